@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from cli.arguments import described, job_of
 from gossipd.printable import printable, printable_lines
-from learner.questions import Answer, CheckData, Checked, ProposeMatching, Question
+from learner.questions import Answer, CheckData, Checked, Question
 
 if TYPE_CHECKING:
     from daemon.config.remembered import Start
@@ -66,7 +66,7 @@ def add_command(commands: Any) -> None:
     check.add_argument(
         "--accept",
         action="store_true",
-        help="write the proposed matching, with its guesses, into gossipd.toml without a question",
+        help="write the proposed matching and these flags into gossipd.toml without a question",
     )
     add_codebook(check)
     add_notation(check)
@@ -145,7 +145,13 @@ def own_table(
         own["missing"] = {**known, name: [*known.get(name, ()), *codes]}
     if arguments.date_numbers:
         own["date_numbers"] = {**own.get("date_numbers", {}), **dict(arguments.date_numbers)}
-    return {**own, **{key: value for key, value in chosen.items() if value}}
+    chosen = {key: value for key, value in chosen.items() if value}
+    if own.get("matching"):  # flags override what was accepted
+        from learner.job.proposal import without
+
+        overridden = [*chosen, *dict(arguments.date_numbers)]
+        own["matching"] = without(own["matching"], overridden, ("notation", "date_numbers"))
+    return own | chosen
 
 
 def look(question: Question[Answer]) -> Answer | None:
@@ -166,10 +172,11 @@ def look(question: Question[Answer]) -> Answer | None:
 
 def show_check(question: CheckData) -> int:
     """Print what a model will see of the data. Returns the exit code."""
-    return _shown(look(question))
+    return print_check(look(question))
 
 
-def _shown(checked: Checked | None) -> int:
+def print_check(checked: Checked | None) -> int:
+    """Print the result of a check. Returns the exit code."""
     if checked is None:
         return 1
     print("\n".join(map(printable, checked.lines)))
@@ -203,68 +210,15 @@ def _compare(arguments: argparse.Namespace, source: str, job: Job | None, start:
         note = f"{file} is not read, but {start.config.file}; to use it, give --config {file}"
         print(f"gossipd: {printable(note)} here and at gossipd start", file=sys.stderr)
     if job is not None and job.data.columns and kind == "csv":
-        return _match(arguments, source, job, start)
+        from cli.peer.table_check import check_table  # few commands need it
+
+        return check_table(arguments, source, job, start)
     if arguments.accept or arguments.match or arguments.factor or arguments.codebook:
         flags = "--match, --factor, --accept and --codebook"
         print(f"gossipd: {flags} need a table, and a job with columns: --job", file=sys.stderr)
         return 2
     own = own_table(arguments, start.config.own_table(job.name if job else ""))
     return show_check(CheckData(source, job.to_json() if job else "", own))
-
-
-def _match(arguments: argparse.Namespace, source: str, job: Job, start: Start) -> int:
-    """Check a table with the proposed matching. If that is not accepted, check it without."""
-    from cli.peer.matching import FORMS, accept, corrected, side_by_side, warnings
-    from learner.job.proposal import matching_of, merged
-
-    own, text = own_table(arguments, start.config.own_table(job.name)), job.to_json()
-    stored, columns = merged(own["matching"]), job.data.columns
-    if not stored and (others := ", ".join(start.config.data.matchings)):
-        print(printable(f"your matching for {others} does not hold for the job {job.name}"))
-    own["matching"] = corrected(stored, columns, arguments.match, arguments.factor)
-    if (proposal := look(ProposeMatching(source, text, own))) is None:
-        return 1
-    if not proposal.keeps_matching:
-        own["matching"] = corrected({}, columns, arguments.match, arguments.factor)
-        if own["matching"].get("names"):
-            names = ", ".join(own["matching"]["names"].values())
-            print(printable(f"gossipd: --match: the table has no column {names}"), file=sys.stderr)
-            return 2
-        print(
-            printable(f"your matching for {job.name} is for another table; a new one replaces it")
-        )
-    own["matching"] = matching = merged(matching_of(proposal), own["matching"])
-    if (checked := look(CheckData(source, text, own))) is None:
-        return 1
-    is_new = bool(matching) and matching != stored
-    has_codebook = any(one.get("description") or one.get("labels") for one in columns.values())
-    if is_new or has_codebook or arguments.codebook or not checked.fits:
-        print("\n".join(map(printable, side_by_side(proposal))))
-        print(f"to correct this: {FORMS}\n")
-        if is_new:
-            print("with this matching:")
-    status = _shown(checked)
-    for line in warnings(proposal):
-        print(printable(line))
-    if not is_new:
-        if arguments.accept:
-            print("nothing new is proposed, so nothing was written")
-        return status
-    if accept(arguments, start, job.name, matching):
-        return status
-    if arguments.match or arguments.factor or any(match.is_misread for match in proposal.matches):
-        return 1
-    return _check_without_proposal(CheckData(source, text, own | {"matching": stored}))
-
-
-def _check_without_proposal(question: CheckData) -> int:
-    """Print the check of a table as the daemon reads it now, if it fits so. Returns the exit
-    code."""
-    checked = look(question)
-    if checked is None or not checked.fits:
-        return 1
-    print("\nthe table also fits without this matching:")
-    return _shown(checked)
 
 
 def _check_invited(arguments: argparse.Namespace, source: str, start: Start) -> int:

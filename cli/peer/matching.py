@@ -15,7 +15,15 @@ from daemon.config.matchings import with_matching
 from daemon.config.remembered import Start
 from gossipd.inputs.proposal import Match, Proposal
 from gossipd.printable import printable
-from learner.job.proposal import PARTS, Matching, merged
+from learner.job.proposal import (
+    ALL_PARTS,
+    PARTS,
+    SEEN,
+    Matching,
+    changed_columns,
+    merged,
+    without,
+)
 from learner.schema import Problem, SchemaError, suggestion
 
 SHOWN_COLUMNS = 60  # beyond these, only those with a proposal
@@ -52,8 +60,8 @@ def corrected(
             raise _wrong("--factor", f"{text!r} needs a number other than 0", "as in weight=0.001")
     # What was accepted for one of the owner's columns does not hold for another.
     moved = {n for n, here in given["names"].items() if here != stored.get("names", {}).get(n, n)}
-    kept = {part: {n: v for n, v in stored[part].items() if n not in moved} for part in stored}
-    return merged(kept, given)
+    kept = without(without(stored, moved), changed_columns(given), SEEN)
+    return merged(kept, given, parts=ALL_PARTS)
 
 
 def _column_in(text: str, columns: Mapping[str, Any], flag: str) -> tuple[str, str]:
@@ -74,6 +82,30 @@ def _wrong(flag: str, message: str, hint: str) -> SchemaError:
     return SchemaError([Problem("command line", flag, message, hint)])
 
 
+def with_reading(matching: Matching, flags: Mapping[str, Any]) -> Matching:
+    """Add what the flags say of the table's notation and codes; `flags` are as under [data]."""
+    missing = dict(matching.get("missing", {}))
+    for name, codes in flags.get("missing", {}).items():
+        missing[name] = list(dict.fromkeys([*missing.get(name, ()), *codes]))
+    notation = {key: flags[key] for key in ("decimal", "dates") if key in flags}
+    return merged(matching, flags, {"missing": missing, "notation": notation}, parts=ALL_PARTS)
+
+
+def confirmation(matching: Matching, name: str) -> str:
+    """Say how the owner confirms a column that an earlier release has matched."""
+    flags = []
+    if name in matching.get("names", ()):
+        flags += ["--match", f"{name}={matching['names'][name]}"]
+    for value, word in matching.get("values", {}).get(name, {}).items():
+        flags += ["--match", f"{name}:{value}={word}"]
+    if name in matching.get("factors", ()):
+        flags += ["--factor", f"{name}={matching['factors'][name]}"]
+    return (
+        f"warning: {name}: its stored matching may be a guess. If it is right, confirm it with"
+        f" {shlex.join(flags)} --accept; else correct it, or delete it in your configuration"
+    )
+
+
 def side_by_side(proposal: Proposal) -> Iterator[str]:
     """Each of the job's columns above the owner's. The lines are not escaped."""
     shown = [one for at, one in enumerate(proposal.matches) if at < SHOWN_COLUMNS or _changes(one)]
@@ -82,8 +114,7 @@ def side_by_side(proposal: Proposal) -> Iterator[str]:
         yield f"job    {one.column:{width}}  {one.meaning}"
         yield f" yours {one.heading or '?':{width}}  {one.own_meaning}".rstrip()
         if changes := _changes(one):
-            guess = f" (A GUESS: {'; '.join(one.guesses)})" if one.guesses else ""
-            yield f"       proposed: {', '.join(changes)}{guess}"
+            yield f"       proposed: {', '.join(changes)}"
     if more := len(proposal.matches) - len(shown):
         yield f"and {more} more columns"
     if proposal.spare and not all(one.heading for one in proposal.matches):

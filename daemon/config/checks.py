@@ -10,12 +10,16 @@ from __future__ import annotations
 import os
 import re
 from dataclasses import replace
+from typing import Any
 
 from daemon.config.settings import Config, ControlSettings, DataSettings
 from learner.job.byzantine.attacks import parse_attack
 from learner.job.columns import check_own
 from learner.job.data_sources import DOWNLOAD, check_source, source_of
-from learner.job.proposal import PARTS
+from learner.job.proposal import (
+    ALL_PARTS,
+    SEEN,
+)
 from learner.job.references import is_code_reference
 from learner.schema import Problem
 from overlay.addresses import MAX_ADDRESSES, is_loopback, split_address
@@ -74,12 +78,29 @@ def _check_matchings(data: DataSettings, source: str) -> list[Problem]:
     for job, matching in data.matchings.items():
         key = f"data.matchings.{job}"
         if isinstance(matching, dict) and all(
-            part in PARTS and isinstance(table, dict) for part, table in matching.items()
+            part in ALL_PARTS and isinstance(table, dict) for part, table in matching.items()
         ):
             found = check_own(DataSettings().own | matching, source)
             problems += [replace(one, key=key + one.key.removeprefix("data")) for one in found]
+            problems += _check_texts(matching, key, source)
         else:
-            problems.append(Problem(source, key, f"can only have the tables {', '.join(PARTS)}"))
+            problems.append(
+                Problem(source, key, f"can only have the tables {', '.join(ALL_PARTS)}")
+            )
+    return problems
+
+
+def _check_texts(matching: dict[str, Any], key: str, source: str) -> list[Problem]:
+    """Check the tables of a matching that [data] does not have."""
+    problems = []
+    for part in SEEN:
+        if not all(isinstance(text, str) for text in matching.get(part, {}).values()):
+            problems.append(Problem(source, f"{key}.{part}", "can only have texts, in quotes"))
+    choices = {"decimal": (".", ","), "dates": ("day first", "month first")}
+    for name, value in matching.get("notation", {}).items():
+        if value not in choices.get(name, ()):
+            message = "can only have decimal and dates, as under [data]"
+            problems.append(Problem(source, f"{key}.notation", message))
     return problems
 
 

@@ -35,7 +35,7 @@ def with_matching(file: Path, job: str, matching: Matching) -> str:
 
 
 def _sections(job: str, matching: Matching) -> str:
-    lines = []
+    lines = [] if matching else [f"[data.matchings.{toml_value(job)}]"]
     for part, settings in matching.items():
         lines.append(f"[data.matchings.{toml_value(job)}.{part}]")
         lines += [f"{toml_value(name)} = {toml_value(value)}" for name, value in settings.items()]

@@ -238,7 +238,7 @@ class DataSettings:
         (), "input columns of the job that this peer does not have; it trains without them"
     )
     matchings: dict[str, Any] = setting(
-        {}, "names, values and factors for one job alone, by its name; data check writes them"
+        {}, "how the table is read for one job alone, by its name; data check writes them"
     )
 
     @property

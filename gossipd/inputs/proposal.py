@@ -24,12 +24,14 @@ class Match:
     """The proposed words of the owner, by the job's values."""
     factor: float | None = None
     """By what the owner's numbers are proposed to be multiplied."""
-    guesses: tuple[str, ...] = ()
-    """The evidence for what follows from no name, label or unit."""
     doubts: tuple[Message, ...] = ()
-    """Why the two may differ although nothing is proposed, and the next step."""
+    """Questions that only the owner can answer, each with the way to answer it."""
     is_misread: bool = False
     """Whether units or labels show that the column is read wrongly without what is proposed."""
+    unit: str = ""
+    """The unit that the owner's heading, codebook or cells state."""
+    needs_answer: bool = False
+    """Whether a doubt is so strong that the table does not fit until the owner answers it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,3 +42,5 @@ class Proposal:
     spare: tuple[str, ...] = ()
     keeps_matching: bool = True
     """Whether it adds to the owner's matching; if not, that is for another table."""
+    outdated: dict[str, str] = field(default_factory=dict)
+    """Why that matching no longer holds for some columns, by the job's name."""

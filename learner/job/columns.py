@@ -19,7 +19,7 @@ from typing import Any
 from gossipd.inputs.columns import NUMBER, SCALED, UNSEEN, folded
 from gossipd.tasks import TASKS, Task
 from learner.job import name_patterns
-from learner.job.proposal import merged
+from learner.job.proposal import PARTS, merged
 from learner.schema import MAX_PROBLEMS, Problem, SchemaError, declared, parse, setting
 
 KINDS = ("number", "date", "yes/no", "category", "text", "picture", "group", "left out")
@@ -171,14 +171,20 @@ class OwnTable:
     matching: Mapping[str, Any] = field(default_factory=dict)  # the job's in `data.matchings`
     codebook: str = ""  # the path of REDCap's data dictionary
 
-    def for_table(self, headings: Collection[str]) -> OwnTable:
-        """With the `matching` in force, unless it is for another table: this one has none of the
-        columns that it names."""
+    def has_matching_for(self, headings: Collection[str]) -> bool:
+        """Whether the `matching` is for a table: that has one of the columns which it names."""
         names = self.matching.get("names", {}).values()
-        applies = not names or any(name in headings for name in names)
-        general = {"names": self.names, "values": self.values, "factors": self.factors}
-        parts: dict[str, Any] = merged(general, self.matching if applies else {})
-        return replace(self, matching={}, **parts)
+        return not names or any(name in headings for name in names)
+
+    def for_table(self, headings: Collection[str]) -> OwnTable:
+        """Put the `matching` in force, unless it is for another table."""
+        matching = self.matching if self.has_matching_for(headings) else {}
+        general = {part: getattr(self, part) for part in (*PARTS, "date_numbers")}
+        settings: dict[str, Any] = merged(general, matching, parts=general)
+        settings["missing"] = dict(self.missing)
+        for name, codes in matching.get("missing", {}).items():
+            settings["missing"][name] = [*self.missing.get(name, ()), *codes]
+        return replace(self, matching={}, **settings)
 
 
 def check_own(own: Mapping[str, Any], source: str) -> list[Problem]:

@@ -1,33 +1,76 @@
 """The settings that follow from a proposal of `gossipd data check`.
 
-A *matching* is a table with `names`, `values` and `factors` as under [data] of gossipd.toml. An
-accepted one is stored in `data.matchings` under its job's name, and holds for that job alone.
+A *matching* is stored in `data.matchings` under its job's name, and holds for that job alone. It
+has these tables:
+- PARTS, as under [data] of gossipd.toml, by the job's column;
+- READING: `missing` and `date_numbers` as under [data], and `notation` with `decimal` and `dates`;
+- SEEN: the owner's heading and stated unit of each column in PARTS, when the owner accepted it.
+  Release 0.3.0 stored guesses too, and no headings. So a column without one is *unconfirmed*.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from gossipd.inputs.proposal import Proposal
 
 PARTS = ("names", "values", "factors")
+READING = ("missing", "date_numbers", "notation")
+SEEN = ("headings", "units")
+ALL_PARTS = (*PARTS, *READING, *SEEN)
+BRIGHTNESS = "brightness"  # in `factors`: no column, but the owner's answer about pictures
 Matching = dict[str, dict[str, Any]]
 
 
 def matching_of(proposal: Proposal) -> Matching:
-    """The settings that accept a proposal; {} if it proposes nothing."""
-    names = {one.column: one.heading for one in proposal.matches if one.is_renamed}
-    values = {one.column: one.values for one in proposal.matches if one.values}
-    factors = {one.column: one.factor for one in proposal.matches if one.factor is not None}
+    """Return the settings that accept a proposal; {} if it proposes nothing."""
+    matches = proposal.matches
+    names = {match.column: match.heading for match in matches if match.is_renamed}
+    values = {match.column: match.values for match in matches if match.values}
+    factors = {match.column: match.factor for match in matches if match.factor is not None}
     return merged({"names": names, "values": values, "factors": factors})
 
 
-def merged(*matchings: Mapping[str, Any]) -> Matching:
-    """One matching without empty parts. For each column, the later ones win."""
-    found: Matching = {}
+def merged(*matchings: Mapping[str, Any], parts: Collection[str] = PARTS) -> Matching:
+    """Merge these `parts` of matchings, without empty ones. For each column, the later ones win."""
+    result: Matching = {}
     for matching in matchings:
-        for part in PARTS:
+        for part in parts:
             if matching.get(part):
-                found.setdefault(part, {}).update(matching[part])
-    return found
+                result.setdefault(part, {}).update(matching[part])
+    return result
+
+
+def without(
+    matching: Mapping[str, Any], columns: Collection[str], parts: Collection[str] = (*PARTS, *SEEN)
+) -> Matching:
+    """Return a matching without what these `parts` say of some columns."""
+    kept = dict(matching)
+    for part in kept.keys() & parts:
+        kept[part] = {name: entry for name, entry in kept[part].items() if name not in columns}
+    return merged(kept, parts=ALL_PARTS)
+
+
+def changed_columns(matching: Mapping[str, Any]) -> set[str]:
+    """Return the job's columns that a matching renames, recodes or multiplies."""
+    return {name for part in PARTS for name in matching.get(part, ())}
+
+
+def unconfirmed(matching: Mapping[str, Any]) -> list[str]:
+    """Return the columns whose matching may be a guess of an earlier release."""
+    names = changed_columns(matching) - matching.get("headings", {}).keys()
+    return sorted(names - {BRIGHTNESS})
+
+
+def confirmed(matching: Mapping[str, Any], proposal: Proposal) -> Matching:
+    """Add the headings and units that a proposal has seen of the matching's columns."""
+    matches = {match.column: match for match in proposal.matches if match.heading}
+    headings = {}
+    units = {}
+    for name in sorted(changed_columns(matching)):
+        match = matches.get(name)
+        headings[name] = match.heading if match else matching.get("names", {}).get(name, name)
+        if match and match.unit and name in matching.get("factors", ()):
+            units[name] = match.unit
+    return merged({"headings": headings, "units": units}, matching, parts=ALL_PARTS)

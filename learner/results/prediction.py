@@ -27,6 +27,9 @@ from learner.errors import LearnerError
 from learner.job import references
 from learner.job.brought_code import is_brought
 from learner.job.columns import OwnTable
+from learner.job.proposal import (
+    changed_columns,
+)
 from learner.protocol.answers import Answered
 from learner.questions import Predict
 from learner.results.bare_weights import complete
@@ -75,7 +78,7 @@ def _prepare(model: gossipd.Model, question: Predict) -> list[Message]:
             )
     matching = question.own.get("matching")
     if matching and not matching.get("names"):
-        changed = ", ".join(sorted({name for part in matching.values() for name in part}))
+        changed = ", ".join(sorted(changed_columns(matching))) or "the table"
         remedy = Remedy(
             "if this table is written as the job says, use --config with an empty file",
             page="write new records as in the file that you chose for it",

@@ -13,6 +13,11 @@ from cli.peer import data
 from cli.results import prediction
 from daemon.config.matchings import with_matching
 from daemon.config.remembered import recall, remember
+from learner.data.tables.matching import fit
+from learner.data.tables.source import opened
+from learner.job import columns
+from learner.job.columns import OwnTable
+from learner.job.proposal import unconfirmed
 from learner.schema import SchemaError
 
 JOB = """\
@@ -22,6 +27,7 @@ weight = {unit = "kg", typical = 70, spread = 10, description = "on admission"}
 ill = {kind = "yes/no", predict = true}
 """
 MATCHING = {"names": {"weight": "Gewicht (g)", "ill": "krank"}, "factors": {"weight": 0.001}}
+MATCHING |= {"headings": MATCHING["names"], "units": {"weight": "g"}}
 
 
 @pytest.fixture
@@ -114,7 +120,7 @@ def test_boxes_and_units_are_compared_by_the_dictionary(check):
     box = 'c___{} = {{kind = "yes/no", description = "Has: {}"}}\n'
     Path("job.toml").write_text(JOB + box.format(1, "Gout") + box.format(2, "CKD"))
     Path("a.csv").write_text("weight,ill,Gout,CKD\n60,1,0,1\n80,0,1,0\n")
-    assert check()[1].count("proposed: this column") == 2
+    assert check()[1].count("is it your") == 2
     Path("a.csv").write_text("weight,ill,c___1,c___2\n60,1,0,1\n80,0,1,0\n")
     Path("d.csv").write_text(
         "field_name,field_type,field_label,select_choices_or_calculations,field_note\n"
@@ -125,7 +131,7 @@ def test_boxes_and_units_are_compared_by_the_dictionary(check):
     assert "warning: weight: 'at discharge' here" in said
     assert "warning: weight: in cm here, in kg" in said
     assert check("--codebook", "d.csv", "--accept")[0] == check("--codebook", "d.csv")[0] == 0
-    assert start().config.data.matchings["ward"] == {"names": {"c___1": "c___2", "c___2": "c___1"}}
+    assert start().config.data.matchings["ward"]["names"] == {"c___1": "c___2", "c___2": "c___1"}
 
 
 def test_far_numbers_are_a_warning_until_confirmed(check):
@@ -155,14 +161,71 @@ def test_predict_reads_the_file_of_the_last_start_for_new_models(monkeypatch, ve
 
 
 def test_a_table_that_fits_without_the_proposal_passes(check):
-    Path("job.toml").write_text(
-        JOB + 'ward = {kind = "category", values = ["surgery", "cardiology"]}\n'
-    )
+    Path("job.toml").write_text(JOB + 'ward = {kind = "category", values = ["surgery", "left"]}\n')
     Path("a.csv").write_text(
-        "weight,ill,ward\n" + "60,1,surgery\n80,0,surgery\n" * 5 + "70,0,Kardiologie\n"
+        "weight,ill,ward\n" + "60,1,surgery\n80,0,surgery\n" * 5 + "70,0,links\n"
     )
     status, output = check()
     assert status == 0
     assert "proposed:" in output
-    assert "Kardiologie (1 row) is not in the job, and taken as other" in output
+    assert "links (1 row) is not in the job, and taken as other" in output
     assert not start().config.data.matchings
+
+
+def test_a_similar_name_is_only_asked_about(check):
+    Path("a.csv").write_text("weight_loss,ill\n60,yes\n80,no\n")
+    status, output = check("--accept")
+    assert status == 1
+    assert "--match weight=weight_loss" in output
+    assert not start().config.data.matchings
+
+
+def test_the_matching_has_all_that_the_accepted_check_used(check):
+    Path("a.csv").write_text("weight;ill\n60,500;yes\n80,250;no\n999;no\n")
+    status, accepted = check("--decimal", ",", "--missing", "weight=999", "--accept")
+    assert status == 0
+    assert "weight (1)" in accepted
+    status, later = check()
+    assert status == 0
+    assert later in accepted
+    assert start().config.data.matchings["ward"]["notation"] == {"decimal": ","}
+
+
+@pytest.mark.parametrize(
+    ("heading", "cell", "weight"),
+    [("Weight (lb)", "100", 45.3592), ("weight (kg)", "100", 100), ("weight", "100", None)],
+)
+def test_a_factor_holds_only_for_the_heading_that_it_saw(check, heading, cell, weight):
+    Path("a.csv").write_text("weight (lb),ill\n130,yes\n170,no\n")
+    assert check("--accept")[0] == 0
+    Path("a.csv").write_text(f"{heading},ill\n{cell},yes\n{cell},no\n")
+    own = OwnTable(**start().config.own_table("ward"))
+    fitted = fit(opened("a.csv", own), columns.read(tomllib.loads(JOB)["data"]["columns"]), own)
+    if weight:
+        assert not fitted.problems
+        assert fitted.values["weight"][0] == pytest.approx(weight)
+    else:
+        assert "your matching is for 'weight (lb)'" in str(fitted.problems[0])
+        assert [check()[0], check("--accept")[0], check()[0]] == [1, 0, 0]
+        assert not start().config.own_table("ward")["matching"]
+
+
+def test_a_factor_holds_only_for_the_unit_that_it_saw(check):
+    Path("a.csv").write_text("weight,ill\n130,yes\n170,no\n")
+    assert check("--factor", "weight=0.45", "--accept")[0] == 0
+    Path("a.csv").write_text("weight,ill\n60 kg,yes\n80 kg,no\n")
+    status, output = check()
+    assert status == 1
+    assert "this column is in kg" in output
+
+
+def test_a_matching_of_0_3_0_applies_and_its_guesses_are_confirmed_singly(check):
+    file = Path("a.toml")
+    file.write_text('[data.matchings.ward.names]\nweight = "v7"\nill = "krank"\n')
+    Path("a.csv").write_text("v7,krank\n60,ja\n80,nein\n")
+    status, output = check("--config", "a.toml", "--accept")
+    assert status == 0
+    assert "confirm it with --match weight=v7 --accept" in output
+    assert unconfirmed(start(file).config.data.matchings["ward"]) == ["weight"]
+    assert "a guess" not in check("--config", "a.toml", "--match", "weight=v7", "--accept")[1]
+    assert not unconfirmed(start(file).config.data.matchings["ward"])

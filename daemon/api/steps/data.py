@@ -3,7 +3,8 @@
 Rules kept here:
 - the ticket is used only when the data fit, and their owner has accepted the matching;
 - the data in use stay so until others are accepted;
-- another file gets the accepted matching for the columns that it has too.
+- another file gets the accepted matching for the columns that it has too, but not what an earlier
+  release may have guessed.
 """
 
 from __future__ import annotations
@@ -31,7 +32,12 @@ from daemon.page.steps.uploads import page_text, without_paths
 from daemon.previews import ATTACHMENTS_S
 from gossipd.messages import Message
 from learner.job.data_sources import TABLES, parquet_parts, path_of, upload_with
-from learner.job.proposal import PARTS, merged
+from learner.job.proposal import (
+    PARTS,
+    merged,
+    unconfirmed,
+    without,
+)
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
 from learner.programs import ProgramFailed
@@ -128,7 +134,8 @@ async def choose(node: Node, job: LocalJob, /, upload: str) -> dict[str, Any]:
         path, study, data = node.steps.uploads.path(upload), await _study(node), node.config.data
         given, sheet = {}, ""
         if study is not None:
-            given = merged(data.own, data.matchings.get(study.name, {}))
+            stored = data.matchings.get(study.name, {})
+            given = merged(data.own) | {"matching": without(stored, unconfirmed(stored))}
             if study.data.columns and len(tables := _tables_in(path)) == 1:
                 (sheet,) = tables
         given |= {"missing": data.missing, "date_numbers": data.date_numbers}

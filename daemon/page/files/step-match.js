@@ -1,11 +1,11 @@
-// A site matches its columns, values and units to the study's codebook. The daemon's proposals are filled in.
+// A site matches its columns, values and units to the study's codebook. Only what follows from evidence is filled in.
 
 import { doubtsCard } from "./doubts.js";
 import { $, badge, card, fill, folded, h, heading, list, live, notes } from "./elements.js";
 import { Activity, errorOf, field, fieldError, idOf, select } from "./forms.js";
 import { account, entry, fileCard, missingField, otherDataChooser } from "./records.js";
 import { study } from "./study.js";
-import { asSentence, numberOf, plural } from "./words.js";
+import { numberOf, plural } from "./words.js";
 
 const CHECKING = "Checking your data …";
 const UNMEASURED = "\n"; // no heading is a line break
@@ -44,11 +44,10 @@ export function matchStep() {
 
 function drawVerdict(match, open, activity) {
   if (!match) return heading("Check your data");
-  const count = (key) => match.columns.filter((column) => column[key].length).length;
-  const [wrong, guessed] = [count("problems"), count("guesses")];
+  const wrong = match.columns.filter((column) => column.problems.length).length;
   const title = wrong ? `Match ${plural(wrong, "more column")}` : !match.fits ? "Your data do not fit yet" :
-    open ? `Answer ${plural(open, "question")} about your data` : guessed ? `Check ${plural(guessed, "proposal")}` : "Your data fit the study";
-  const lead = [match.summary, guessed > 0 && " A proposal is a guess: correct it, or accept it by going on.",
+    open ? `Answer ${plural(open, "question")} about your data` : "Your data fit the study";
+  const lead = [match.summary,
     Boolean(study.status.data) && " These data replace your earlier ones, and an approval that you gave holds for them too."];
   const accept = () => study.act("steps.match", { reading: { brightness: true } });
   return [
@@ -86,7 +85,7 @@ class Codebook {
   arrange(columns) {
     this.rows = new Map(columns.map(({ name }) => [name, live(".column", (column, own) => this.draw(column, own))]));
     const rows = (some) => some.length > 0 && h("div", some.map(({ name }) => this.rows.get(name)));
-    const urgentFirst = columns.filter(differs).sort((a, b) => b.problems.length - a.problems.length || b.guesses.length - a.guesses.length);
+    const urgentFirst = columns.filter(differs).sort((a, b) => b.problems.length - a.problems.length);
     const same = columns.filter((column) => !differs(column));
     const rest = same.length > 0 && folded(`${plural(same.length, "column")} found as the study expects`, rows(same));
     fill(this.element, columns.length > 0 && card("The study's columns, and yours", rows(urgentFirst), rest));
@@ -112,20 +111,19 @@ class Codebook {
   }
 
   draw(column, own) {
-    const { name, heading: yours, problems, guesses } = column;
+    const { name, heading: yours, problems } = column;
     const id = idOf("columns", name);
     this.refused.delete(name);
     const onchange = ({ target: { value } }) => this.correct(name, value === UNMEASURED ? { unmeasured: true } : { heading: value, unmeasured: false });
     const choices = [!yours && ["", "Choose your column …"], ...study.state.file.headings, !column.is_outcome && [UNMEASURED, "Not measured at our site"]];
     const properties = { id, "aria-describedby": `${id}-error`, value: column.unmeasured ? UNMEASURED : yours, onchange };
-    const state = problems.length ? ["To do", "attention"] : guesses.length ? ["Proposed", "proposed"] : column.is_empty ? ["Left empty"] : column.notes.length ? ["See note"] : ["Fits", "good"];
+    const state = problems.length ? ["To do", "attention"] : column.is_empty ? ["Left empty"] : column.notes.length ? ["See note"] : ["Fits", "good"];
     return [
       h(".stack.tight", h(".row", h("h3", name), column.is_outcome && badge("Outcome"), badge(...state)), h("p.quiet", column.meaning && `In the study: ${column.meaning}`)),
       h(
         ".stack.close",
         h(".stack.tight", h("label", { htmlFor: id }, "Your column", h("span.unseen", ` for ${name}`)), select(properties, choices.filter(Boolean)), h("p.quiet", column.own_meaning && `In your file: ${column.own_meaning}`)),
         yours && (column.kind === "number" ? this.numberFields(column) : this.valueFields(column, own)),
-        guesses.length > 0 && h("p.quiet", asSentence(`Why this is proposed: ${guesses.join("; ")}`)),
         notes(problems, "attention"),
         notes(column.notes, column.is_empty ? "attention" : ""),
         errorOf(id),

@@ -22,13 +22,13 @@ from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.data.messages import suffixed
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
+from learner.job.proposal import BRIGHTNESS
 from learner.job.settings import Data
 
 SAMPLED, FEWEST = 100, 5  # pictures; fewer say little of a site's brightness
 FAR = 3.0  # spreads
 DARK = 1 / 4  # of white: the brightest pixel of all pictures leaves two bits unused
 CLIPPED = 0.05  # of the pixels; a guess at more than markers and implants cover
-CONFIRMED = "brightness"  # in an owner's `data.factors`
 DARK_COLOUR = Message(
     "the pictures in 16-bit colour are too dark, as white is 65535", "save them with 8 bits"
 )
@@ -125,12 +125,12 @@ def difference(pictures: Survey, usual: Sequence[float]) -> Message:
 
 def is_enforced(data: Data, own: OwnTable) -> bool:
     """Whether a `difference` keeps the peer from training. Earlier jobs train as they did."""
-    return data.preparation >= WHOLE and own.factors.get(CONFIRMED) != 1
+    return data.preparation >= WHOLE and own.factors.get(BRIGHTNESS) != 1
 
 
 def with_way_out(why: Message, own: OwnTable) -> Message:
     """A `difference`, and how the owner confirms the pictures."""
-    setting = f"write under [data.factors] in {own.file}: {CONFIRMED} = 1"
+    setting = f"write under [data.factors] in {own.file}: {BRIGHTNESS} = 1"
     lead = "If they are right as they are"
     confirm = Remedy(
         f"{lead}, {setting}", page=f"{lead}, confirm their brightness", field="brightness"

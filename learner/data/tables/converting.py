@@ -199,19 +199,24 @@ class Conversion:
         hashes = cells.converted(lambda text: zlib.crc32(text.encode(errors="replace")))
         return numpy.where(empty, numpy.nan, hashes)
 
+    def further_values(self) -> dict[str, str | float]:
+        """Return the owner's words for values that the job does not list, by these values."""
+        folded = partial(rules.folded, exact=self.column.exact)
+        listed = {folded(value) for value in self.column.values}
+        words = self.own.values.get(self.name, {})
+        return {value: word for value, word in words.items() if folded(value) not in listed}
+
     def _category(self, cells: Cells) -> Numbers:
         column, words = self.column, self.own.values.get(self.name, {})
         folded = partial(rules.folded, exact=column.exact)
         places = {folded(value): float(place) for place, value in enumerate(column.values)}
-        if unknown := [value for value in words if folded(value) not in places]:
-            self._note(
-                f"data.values has {named(unknown)} on the left, which the job has not",
-                page=f"your matching names {named(unknown)}, which the study does not have",
-            )
+        further = self.further_values()
+        if further:
+            cells = in_jobs_words(cells, further)
         places |= {
             folded(str(here)): places[folded(value)]
             for value, here in words.items()
-            if value not in unknown
+            if value not in further
         }
 
         def place(text: str) -> float:
@@ -236,6 +241,7 @@ class Conversion:
         """Of values that the job does not list; `absent` are those that only the job has."""
         column, rows, known = self.column, sum(others.values()), sum(counts.values())
         is_answered = self.name in self.own.values and not self.own.values[self.name]
+        is_answered = is_answered or others.keys() <= self.further_values().keys()
         if column.buckets >= rules.MANY_BUCKETS:
             if rows > MOSTLY * known and len(column.values) >= MAX_HINTED and not is_answered:
                 few = f"few of yours ({named([*others], 3)}) are among"
@@ -256,13 +262,11 @@ class Conversion:
             remedies.append(self._own_words("if only the codes differ, ", column.values))
         elif absent:
             remedies.append(self._own_words("if only the words differ, ", absent))
-        # With buckets, the founder had more values than the job lists.
-        are_most = (
-            (rows == known and len(column.values) > 1) if column.buckets else rows > known / 2
-        )
+        # Without any value in common, the whole column may be coded in another way.
+        are_all = rows == known and len(column.values) > 1
         if column.buckets and not absent and rows <= (1 - MOSTLY) * known:
             return
-        if not column.predict and (is_answered or not (are_most or are_codes)):
+        if not column.predict and (is_answered or not (are_all or are_codes)):
             if is_answered:
                 remedies = []
             self._note(

@@ -21,6 +21,7 @@ import numpy
 
 from gossipd.inputs import columns as rules
 from gossipd.inputs.limits import beyond_memory
+from gossipd.inputs.units import unit_in
 from gossipd.messages import Message, Remedy
 from learner.data.account import Account, Lost
 from learner.data.disk.encoding import CellEncoding
@@ -35,10 +36,12 @@ from learner.data.tables.files.cells import Cells, Mask, Numbers, Places
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import NO_NAME, Table, missing
 from learner.data.tables.forms import for_column
-from learner.data.tables.own_codes import as_meant, unknown_columns, without_words
+from learner.data.tables.own_codes import as_meant, in_jobs_words, unknown_columns, without_words
+from learner.data.tables.stored_matching import outdated
 from learner.errors import LearnerError
 from learner.job import reasons
 from learner.job.columns import Column, OwnTable
+from learner.job.proposal import without
 from learner.schema import toml_value
 
 ABSENT = Message("there is no such column")
@@ -51,6 +54,10 @@ NO_SCALE = Message(
         page="If it matters, tell the study's contact",
     ),
     page="the founder had too few values in it, so the model does not see yours.",
+)
+MATCH_AGAIN = Remedy(
+    "match this table anew: gossipd data check FILE --job JOB --accept",
+    page="choose this file as your data, and match it anew",
 )
 # Similar names are looked for so many times: all columns of a wrong table may be missing.
 MAX_HINTS = 10
@@ -106,12 +113,10 @@ def fit(
     Groups matter only if it `is_split` for training. Stops are problems if it `is_strict`, and else
     notes: jobs of earlier releases train in spite of them."""
     own = own or OwnTable()
-    renamed, own = own.matching.get("names", {}), own.for_table(table.columns)
     fitted = Fit(columns)
+    own = _with_matching(fitted, table, own)
     fitted.problems += label_lists.split_for_job(table, columns, own, fitted.account)
     names = dict.fromkeys(n for n in table.columns if table.unclear.get(n) != NO_NAME)
-    if not renamed.items() <= own.names.items():
-        fitted.note("", f"your matching is not used: there is no {named([*renamed.values()])}")
     wanted = {name: column for name, column in columns.items() if column.kind not in rules.UNSEEN}
     pairs = rules.matched([name for name in columns if name not in own.names], table.columns)
     pairs |= {name: own.names[name] for name in columns if name in own.names}
@@ -177,6 +182,25 @@ def fit(
     if is_split:
         _report_losses(fitted, len(table), is_strict=is_strict)
     return fitted
+
+
+def _with_matching(fitted: Fit, table: Table, own: OwnTable) -> OwnTable:
+    """Put the owner's stored matching in force, as far as it holds for this table."""
+    if not own.has_matching_for(table.columns):
+        headings = list(own.matching["names"].values())
+        fitted.note("", f"your matching is not used: there is no {named(headings)}")
+    differences = outdated(table, own, table.codebook)
+    for name, difference in differences.items():
+        column = fitted.columns.get(name)
+        if column is None or column.kind == "left out":
+            continue
+        heading = rules.matched([name], table.columns).get(name, "")
+        if column.unit and unit_in(heading).casefold() == column.unit.casefold():
+            fitted.note(name, f"{difference}, so it is not used")
+        else:
+            fitted.problems.append(Problem(name, Message(difference, MATCH_AGAIN), reasons.UNCLEAR))
+    matching = without(own.matching, differences, ("values", "factors"))
+    return replace(own, matching=matching).for_table(table.columns)
 
 
 def _report_losses(fitted: Fit, rows: int, *, is_strict: bool) -> None:
@@ -375,7 +399,7 @@ def _read(fitted: Fit, table: Table, name: str, column: Column, here: str, own: 
         fitted.texts[name] = cells.as_texts
     if column.kind == "category":  # "none" may be one of its values
         if ((values < 0) | (values >= len(column.values))).any():
-            fitted.unlisted[name] = cells.as_texts
+            fitted.unlisted[name] = in_jobs_words(cells, conversion.further_values())
         empty = numpy.isnan(values)
     if count := int(empty.sum()):
         fitted.missing[name] = count

@@ -110,6 +110,11 @@ def opened(
 ) -> Table:
     """The table in a file; see `read`. Raises LearnerError (data)."""
     with _errors_of(source, own):
+        if notation := own.matching.get("notation"):
+            as_accepted = replace(own, **notation)
+            table = read(source, as_accepted, preparation=preparation, in_parts=in_parts)
+            if own.has_matching_for(table.columns):
+                return table
         return read(source, own, preparation=preparation, in_parts=in_parts)
 
 

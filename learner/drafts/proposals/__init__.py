@@ -6,15 +6,17 @@ A *name* is what the job calls a column, and a *heading* is what the owner's tab
 Rules kept here:
 - a proposal changes no data until the owner accepts it;
 - a proposal never contradicts the owner's settings;
-- a match without an equal name, label or unit is a guess, and is marked with its evidence;
+- only evidence is proposed: equal names, known translations, labels and stated units. Similar
+  spellings and cells only raise a question;
 - of two candidates that fit about equally, neither is proposed;
-- an outcome is never matched by the distribution of its values alone.
+- similar cells alone raise no question about an outcome.
 """
 
 from __future__ import annotations
 
 import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
 
 from gossipd.inputs.columns import matched, usual_numbers
 from gossipd.inputs.proposal import Match, Proposal
@@ -25,12 +27,14 @@ from learner.data.tables.files.codebook import Codebook, Entry
 from learner.data.tables.files.reading import Table
 from learner.data.tables.own_codes import as_meant
 from learner.data.tables.source import opened
+from learner.data.tables.stored_matching import outdated, stated_unit
 from learner.drafts.codebook import codebook_of, listed_values, read_as_listed_value
 from learner.drafts.proposals.candidates import MAX_MATCHED_VALUES, Candidate
 from learner.drafts.proposals.names import Renaming, is_described_otherwise, propose_renamings
 from learner.drafts.proposals.units import propose_factor, unit_doubt
-from learner.drafts.proposals.values import propose_values
+from learner.drafts.proposals.values import propose_values, value_questions
 from learner.job.columns import Column, OwnTable, read
+from learner.job.proposal import without
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.questions import ProposeMatching
 
@@ -50,10 +54,10 @@ def propose(
     table: Table, columns: Mapping[str, Column], own: OwnTable, codebook: Codebook
 ) -> Proposal:
     """Propose what to add to the owner's settings, so that the table fits the job's `columns`."""
-    stored_names = own.matching.get("names", {})
-    own = own.for_table(table.columns)  # applies the stored matching if it is for this table
-    # False if `for_table` has dropped the stored matching.
-    keeps_matching = stored_names.items() <= own.names.items()
+    keeps_matching = own.has_matching_for(table.columns)
+    differences = outdated(table, own, codebook)
+    still_valid = without(own.matching, differences, ("values", "factors"))
+    own = replace(own, matching=still_valid).for_table(table.columns)
     candidates = {
         heading: Candidate(heading, cells, codebook.get(heading, Entry()))
         for heading, cells in as_meant(table.named_columns(), own).items()
@@ -74,7 +78,8 @@ def propose(
     }
     namesakes = {name: candidates[heading] for name, heading in found_by_name.items()}
     absent = {name: column for name, column in needed.items() if name not in headings}
-    renamings = propose_renamings(needed, absent, namesakes, spare)
+    likely = propose_renamings(needed, absent, namesakes, spare)
+    renamings = {name: renaming for name, renaming in likely.items() if not renaming.guess}
     # A namesake becomes spare when another column is proposed in its place.
     released = {found_by_name[name] for name in renamings if name in namesakes}
     spare |= {
@@ -85,17 +90,18 @@ def propose(
     for name, column in needed.items():
         renaming = renamings.get(name)
         heading = renaming.heading if renaming else headings.get(name, "")
+        match = Match(name, meaning_of(column))
         if heading in candidates:
             spare.pop(heading, None)
-            matches.append(
-                _match_column(
-                    name, column, candidates[heading], own, renaming, has_namesake=name in namesakes
-                )
+            match = _match_column(
+                name, column, candidates[heading], own, renaming, has_namesake=name in namesakes
             )
-        else:
-            matches.append(Match(name, meaning_of(column)))
+        if name in likely and renaming is None:
+            doubts = (_heading_question(name, likely[name]), *match.doubts)
+            match = replace(match, doubts=doubts, needs_answer=name in namesakes)
+        matches.append(match)
     matches += _match_label_lists(columns, own, candidates)
-    return Proposal(tuple(matches), tuple(spare), keeps_matching)
+    return Proposal(tuple(matches), tuple(spare), keeps_matching, differences)
 
 
 def _outcome_sources(columns: Mapping[str, Column]) -> set[str]:
@@ -129,18 +135,16 @@ def _match_column(
     *,
     has_namesake: bool,
 ) -> Match:
-    """Propose values or a factor for the owner's column, and collect guesses and doubts.
+    """Propose values or a factor for the owner's column, and collect doubts.
 
     `has_namesake`: the table has a column with the job's name. Training reads that column, unless
     the owner accepts a `renaming` to another one.
 
     The match `is_misread` if, without the proposal, training would read the wrong column, numbers
-    in the wrong unit, or one value as another. A guessed factor or value does not prove that."""
-    guesses = []
+    in the wrong unit, or one value as another."""
     doubts = []
     is_misread = False
     if renaming is not None:
-        guesses.append(renaming.guess)
         is_misread = has_namesake
     elif has_namesake and is_described_otherwise(column, candidate):
         doubts.append(_description_doubt(name, column, candidate))
@@ -148,10 +152,10 @@ def _match_column(
     values: dict[str, str] = {}  # the job's value -> the owner's word for it
     factor = None
     if name not in own.values and name not in own.factors:
-        values, guess = propose_values(column, candidate)
+        values = propose_values(column, candidate)
+        doubts += value_questions(name, column, candidate, values)
         if not values:
-            factor, guess = propose_factor(name, column, candidate)
-        guesses.append(guess)
+            factor = propose_factor(name, column, candidate)
         if not values and factor is None:
             doubts.append(unit_doubt(name, column, candidate))
         changes_numbers = factor not in (None, 1)
@@ -159,7 +163,7 @@ def _match_column(
             read_as_listed_value(own_word, column) not in ("", job_value)
             for job_value, own_word in values.items()
         )
-        if (changes_numbers or swaps_values) and not guess and renaming is None:
+        if (changes_numbers or swaps_values) and renaming is None:
             is_misread = True
     return Match(
         column=name,
@@ -169,9 +173,18 @@ def _match_column(
         is_renamed=renaming is not None,
         values=values,
         factor=factor,
-        guesses=tuple(filter(None, guesses)),
+        unit=stated_unit(candidate.heading, candidate.cells, candidate.entry),
         doubts=tuple(filter(None, doubts)),
         is_misread=is_misread,
+    )
+
+
+def _heading_question(name: str, renaming: Renaming) -> Message:
+    argument = shlex.quote(f"{name}={renaming.heading}")
+    condition = "Only if both measure the same, in the same direction"
+    return Message(
+        f"is it your {renaming.heading!r} ({renaming.guess})?",
+        Remedy(f"{condition}: --match {argument}", page=f"{condition}, choose that column"),
     )
 
 

@@ -27,7 +27,7 @@ from gossipd.inputs.units import unit_in
 from gossipd.inputs.value_labels import with_label
 from gossipd.messages import Message
 from learner.data.account import Account
-from learner.data.tables.converting import Note
+from learner.data.tables.converting import Note, Problem
 from learner.data.tables.files.cells import number_text
 from learner.data.tables.files.reading import Table
 from learner.data.tables.matching import Fit, fit
@@ -38,6 +38,7 @@ from learner.drafts.proposals.candidates import MAX_MATCHED_VALUES, shares_in
 from learner.drafts.report import Report
 from learner.drafts.shares import far_shares
 from learner.errors import LearnerError
+from learner.job import reasons
 from learner.job.analysis import Analysis, without_complete_rows
 from learner.job.columns import Column, OwnTable, read
 from learner.job.settings import Job
@@ -77,6 +78,9 @@ def matching_view(source: str, table: Table, job: Job, own: OwnTable, proposal: 
     fitted.notes += far_shares(fitted)  # values far more or less frequent than in the job
     fitted.notes += _regression_notes(fitted, job)
     matches = list(proposal.matches)
+    for match in matches:
+        if match.needs_answer:
+            fitted.problems += [Problem(match.column, why, reasons.UNCLEAR) for why in match.doubts]
     # Also show the columns that the owner has declared as not measured at this site.
     matches += [
         Match(name, meaning_of(columns[name])) for name in own.unmeasured if name in columns
@@ -178,7 +182,7 @@ def _column_view(match: Match, fitted: Fit, table: Table, own: OwnTable) -> View
         "unit": column.unit,
         "meaning": match.meaning,
         "is_outcome": column.predict,
-        "heading": match.heading,
+        "heading": "" if match.needs_answer else match.heading,  # a question has no default
         "own_meaning": match.own_meaning,
         "unmeasured": name in own.unmeasured,
         "is_empty": fitted.missing.get(name) == len(table),
@@ -193,9 +197,9 @@ def _column_view(match: Match, fitted: Fit, table: Table, own: OwnTable) -> View
             for value in values
         ],
         "is_changed": name in own.names or name in own.values or name in own.factors,
-        "guesses": list(match.guesses),
+        "guesses": [],  # for clients of 0.3.0
         "problems": page_texts(problems),
-        "notes": page_texts([*match.doubts, *notes]),
+        "notes": page_texts(notes if match.needs_answer else [*match.doubts, *notes]),
     }
 
 

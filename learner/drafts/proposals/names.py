@@ -1,6 +1,7 @@
 """Propose which of an owner's columns is which of the job's, where their names do not match.
 
-Equal meanings of names or descriptions count first, then similar names, then similar cells.
+Equal meanings of names or descriptions are evidence. Similar names, and then similar cells, give a
+guess, about which the owner is asked.
 
 A *name* is what the job calls a `Column`. A *heading* is what the owner's table calls its column, a
 `Candidate`, whose `entry` comes from the owner's codebook. `shares` maps each cell text to its
@@ -30,7 +31,7 @@ CELLS_MARGIN = 0.25  # by which the best column's cells must be more alike than 
 
 @dataclass(frozen=True, slots=True)
 class Renaming:
-    """The owner's heading for a job's column. `guess` is the evidence, or '' if it is certain."""
+    """The owner's heading for a job's column. Unless that is certain, `guess` says why."""
 
     heading: str
     guess: str = ""
@@ -63,8 +64,9 @@ def propose_renamings(
 
     # A replaced namesake becomes spare, and the column that replaces it is no longer spare.
     still_spare = dict(spare)
-    for name in reassigned:
-        still_spare[namesakes[name].heading] = namesakes[name]
+    for name, renaming in reassigned.items():
+        if not renaming.guess:
+            still_spare[namesakes[name].heading] = namesakes[name]
     for renaming in reassigned.values():
         still_spare.pop(renaming.heading, None)
     return reassigned | _match_absent(absent, still_spare)

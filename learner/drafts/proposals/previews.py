@@ -19,12 +19,14 @@ import numpy
 
 from gossipd.inputs.columns import matched, one_line
 from gossipd.inputs.preparation import NEWEST
+from gossipd.inputs.proposal import Match, Proposal
 from gossipd.inputs.units import unit_in
 from gossipd.messages import Message
-from learner.data.disk import brightness, folders
+from learner.data.disk import folders
 from learner.data.tables.files.reading import Table
 from learner.data.tables.own_codes import as_meant
 from learner.data.tables.source import opened
+from learner.data.tables.stored_matching import outdated
 from learner.drafts.answers import draft_for, parse_job
 from learner.drafts.codebook import listed_values
 from learner.drafts.column_draft import Draft
@@ -41,7 +43,13 @@ from learner.drafts.proposals.match_view import (
 )
 from learner.job.choices import CODES
 from learner.job.columns import ALL_COLUMNS, Column, OwnTable, read
-from learner.job.proposal import matching_of, merged
+from learner.job.proposal import (
+    BRIGHTNESS,
+    confirmed,
+    matching_of,
+    merged,
+    without,
+)
 from learner.job.settings import Job
 from learner.questions import ShowData, ShowDraft, Shown
 
@@ -57,7 +65,9 @@ def show_data(question: ShowData) -> Shown:
     if job is not None:
         summary = f"{file['count']:,} pictures can be used."
         match = check_view(question.source, job, OwnTable(**question.own), summary)
-    return Shown(file, match, given=question.own, matching=merged(question.own))
+    given = dict(question.own)
+    given |= merged(given, given.pop("matching", {}))
+    return Shown(file, match, given, matching=merged(given))
 
 
 def _show_table(question: ShowData, path: str, job: Job | None) -> Shown:
@@ -66,13 +76,17 @@ def _show_table(question: ShowData, path: str, job: Job | None) -> Shown:
     table = opened(path, previous_own, preparation=job.data.preparation if job else NEWEST)
     columns = read(job.data.columns) if job else {}
     valid_settings = question.own | _settings_still_valid(previous_own, table, columns)
+    stored = valid_settings.pop("matching", {})
+    if previous_own.has_matching_for(table.columns):
+        valid_settings = stored.get("notation", {}) | valid_settings
     own = OwnTable(**valid_settings)
     file = _table_view(table)
 
     if job is None:
         headings = {one_line(heading): heading for heading in table.named_columns()}
         file["doubts"] = _doubt_views(table, headings, columns, own)
-        return Shown(file, None, valid_settings, matching=merged(valid_settings))
+        as_named = Proposal(tuple(Match(name, "", heading) for name, heading in headings.items()))
+        return Shown(file, None, valid_settings, confirmed(merged(valid_settings), as_named))
     if not columns:  # a job for a table of plain numbers
         match = check_view(question.source, job, own, f"{len(table):,} rows can be used.")
         return Shown(file, match, valid_settings, matching=merged(valid_settings))
@@ -89,7 +103,7 @@ def _show_table(question: ShowData, path: str, job: Job | None) -> Shown:
         if column["name"] in columns
     }
     file["doubts"] = _doubt_views(table, headings, columns, own)
-    return Shown(file, match, valid_settings, matching)
+    return Shown(file, match, valid_settings, confirmed(matching, proposal))
 
 
 def _folder_view(path: Path) -> View:
@@ -144,11 +158,15 @@ def _doubt_views(
 def _settings_still_valid(own: OwnTable, table: Table, columns: Mapping[str, Column]) -> View:
     """Drop the owner's settings that were made for an earlier file, and do not suit this one."""
 
+    differences = outdated(table, own, table.codebook)
+    still_valid = without(own.matching, differences, ("values", "factors"))
+    own = replace(own, matching=still_valid).for_table(table.columns)
+
     def applies(name: str) -> bool:
         if name in own.names:
             return own.names[name] in table.columns
         # These two keys name no column, so they stay valid for any file.
-        is_general = name in (ALL_COLUMNS, brightness.CONFIRMED)
+        is_general = name in (ALL_COLUMNS, BRIGHTNESS)
         return is_general or bool(matched([name], table.columns))
 
     valid = {}

@@ -85,29 +85,23 @@ USUAL_UNITS = (
 )
 
 
-def propose_factor(name: str, column: Column, candidate: Candidate) -> tuple[float | None, str]:
-    """Return the factor for the owner's numbers, and the evidence if it is a guess.
-
-    The factor is None if they need none, or if none is known."""
+def propose_factor(name: str, column: Column, candidate: Candidate) -> float | None:
+    """Return the factor between two stated units; None if none is needed or known."""
     if column.kind != "number" or not len(candidate.numbers):
-        return None, ""
-    molar_mass = _molar_mass(
-        f"{name} {column.description} {candidate.heading} {candidate.entry.description}"
-    )
-    if not candidate.unit or not column.unit:
-        return _guess_factor(column, candidate, molar_mass)
-    if candidate.unit.casefold() == column.unit.casefold():
-        return None, ""
-    factor = conversion(candidate.unit, column.unit, molar_mass)
+        return None
+    if not (candidate.unit and column.unit) or candidate.unit.casefold() == column.unit.casefold():
+        return None
+    factor = conversion(candidate.unit, column.unit, _molar_mass(name, column, candidate))
     # Once a factor is set, `gossipd data check` no longer asks about the unit. So propose one only
     # if the converted numbers look like the job's.
     if not factor or other_unit(candidate.numbers * factor, column):
-        return None, ""
-    return factor, ""
+        return None
+    return factor
 
 
-def _molar_mass(names: str) -> float:
+def _molar_mass(name: str, column: Column, candidate: Candidate) -> float:
     """Return the molar mass of the one substance that a column's names mention, or 0."""
+    names = f"{name} {column.description} {candidate.heading} {candidate.entry.description}"
     text = names.casefold().replace("_", " ")
     masses = [mass for pattern, mass in MOLAR_MASSES.items() if re.search(pattern, text)]
     return masses[0] if len(masses) == 1 else 0.0
@@ -116,7 +110,7 @@ def _molar_mass(names: str) -> float:
 def _guess_factor(
     column: Column, candidate: Candidate, molar_mass: float
 ) -> tuple[float | None, str]:
-    """Try usual units where none is named. Returns the factor and its evidence if just one fits."""
+    """Try usual units where none is named. Returns the factor and a question if just one fits."""
     if not other_unit(candidate.numbers, column):  # the numbers are like the job's already
         return None, ""
     possible_units: Sequence[str] = ()
@@ -126,15 +120,15 @@ def _guess_factor(
         possible_units = CONCENTRATIONS
     own_units = [candidate.unit] if candidate.unit else possible_units
     job_units = [column.unit] if column.unit else possible_units
-    evidence_by_factor = {}
+    questions = {}
     for own_unit, job_unit in itertools.product(own_units, job_units):
         factor = conversion(own_unit, job_unit, molar_mass)
         # Below 1, the mean is within one spread of the job's, and the spread within a factor of 2.
         if factor and candidate.distance(column, factor) < 1:
-            evidence_by_factor[factor] = f"the numbers fit from {own_unit} to {job_unit}"
-    if len(evidence_by_factor) != 1:
+            questions[factor] = f"are your numbers in {own_unit}, and should be in {job_unit}?"
+    if len(questions) != 1:
         return None, ""
-    return evidence_by_factor.popitem()
+    return questions.popitem()
 
 
 def unit_doubt(name: str, column: Column, candidate: Candidate) -> Message:
@@ -146,6 +140,11 @@ def unit_doubt(name: str, column: Column, candidate: Candidate) -> Message:
             return NO_MESSAGE
         comparison = f"in {candidate.unit} here, in {column.unit}"
     else:
+        factor, question = _guess_factor(column, candidate, _molar_mass(name, column, candidate))
+        if factor:
+            argument = shlex.quote(f"{name}={factor:g}")
+            page = f"If so, enter the factor {factor:g}"
+            return Message(question, Remedy(f"If so: --factor {argument}", page=page))
         # An input with a known scale, neither logarithmic nor limited to a few fixed numbers.
         is_plain_input = column.spread > 0 and not (
             column.log_around or column.levels or column.predict

@@ -6,6 +6,7 @@ import difflib
 import functools
 import re
 import unicodedata
+from collections.abc import Callable, Collection
 
 from gossipd.inputs.columns import NO, YES
 from gossipd.inputs.units import BRACKETS, unit_in
@@ -53,7 +54,21 @@ def meaning(text: str) -> str:
     if unit_in(text):
         text = BRACKETS.sub("", text)
     letters = SEPARATORS_AND_ACCENTS.sub("", unicodedata.normalize("NFKD", text.casefold()))
-    return MEANINGS.get(letters, letters)
+    return letters if len(letters) == 1 else MEANINGS.get(letters, letters)
+
+
+def value_meanings(job_labels: Collection[str]) -> Callable[[str], str]:
+    """Return `meaning` for the values of a column with these labels in the job.
+
+    A letter stands for a word only in a column of sexes or of yes and no. Elsewhere, M and H may
+    be medium and high."""
+
+    def with_initials(text: str) -> str:
+        return MEANINGS.get(meaning(text), meaning(text))
+
+    meanings = {with_initials(label) for label in job_labels}
+    has_initials = meanings >= {"male", "female"} or meanings >= {"yes", "no"}
+    return with_initials if has_initials else meaning
 
 
 def topic(description: str) -> str:
@@ -63,7 +78,7 @@ def topic(description: str) -> str:
 
 def are_different(first: str, second: str) -> bool:
     """Return whether both words are in MEANINGS and differ there, as weight and height do."""
-    are_known = meaning(first) in MEANINGS and meaning(second) in MEANINGS
+    are_known = {meaning(first), meaning(second)} <= set(MEANINGS.values())
     return are_known and meaning(first) != meaning(second)
 
 

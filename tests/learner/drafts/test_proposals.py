@@ -14,6 +14,7 @@ from learner.job.proposal import matching_of
 
 SEX = {"kind": "yes/no", "shares": {"yes": 0.8}}
 LABELLED = SEX | {"labels": {"yes": "male", "no": "female"}}
+GRADES = {"kind": "category", "values": ["1", "2"], "labels": {"1": "low", "2": "high"}}
 CHOL = {"typical": 240, "spread": 40}
 
 
@@ -29,45 +30,63 @@ def table(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("name", "cells", "heading", "factor", "is_guess"),
+    ("name", "cells", "heading", "factor", "is_asked"),
     [
         ("weight", {"Gewicht": "200 240 290"}, "Gewicht", None, False),
-        ("chol", {"Cholesterin (mmol/l)": "5 6.2 7.4"}, "Cholesterin (mmol/l)", 38.665, True),
-        ("chol", {"v1": "200 240 290", "v2": "20 24 29"}, "v1", None, True),
+        ("chol", {"Cholesterin (mmol/l)": "5 6.2 7.4"}, "", None, True),
+        ("chol", {"chol (mmol/l)": "5 6.2 7.4"}, "chol (mmol/l)", None, True),
+        ("chol_ldl", {"chol_hdl": "200 240 290"}, "", None, True),
+        ("y", {"T": "1 2 3"}, "", None, False),
+        ("chol", {"v1": "200 240 290", "v2": "20 24 29"}, "", None, True),
         ("chol", {"v1": "200 240 290", "v2": "201 240 288"}, "", None, False),
         ("weight", {"Größe": "200 240 290"}, "", None, False),
         ("dose_day1", {"dose_day2": "1 2 3"}, "", None, False),
-        ("weight", {"weight": "20 24 29"}, "weight", None, False),  # may be children
+        ("weight", {"weight": "20 24 29"}, "weight", None, True),  # may be children
     ],
 )
-def test_names_and_units(table, name, cells, heading, factor, is_guess):
+def test_names_and_units(table, name, cells, heading, factor, is_asked):
     (one,) = propose(table(cells), columns.read({name: CHOL}), OwnTable(), {}).matches
-    assert (one.heading, one.factor, bool(one.guesses)) == (heading, factor, is_guess)
+    assert (one.heading, one.factor, bool(one.doubts)) == (heading, factor, is_asked)
 
 
 @pytest.mark.parametrize(
-    ("column", "cells", "labels", "values", "is_guess"),
+    ("column", "cells", "labels", "values", "is_asked"),
     [
         (LABELLED, "m w", {}, {"yes": "m", "no": "w"}, False),
         (LABELLED, "male female", {}, {}, False),
         (LABELLED, "0 1", {"0": "männlich", "1": "weiblich"}, {"yes": "0", "no": "1"}, False),
-        (SEX, "2 2 2 1", {}, {"yes": "2", "no": "1"}, True),
+        (SEX, "2 2 2 1", {}, {}, False),
         (SEX, "2 1", {}, {}, False),
         (SEX, "0 0 0 0 1", {}, {}, False),  # may be other patients
         ({"kind": "yes/no", "predict": True}, "2 2 2 1", {}, {}, False),
-        ({"levels": [1, 2, 3]}, "0 1 2", {}, {"1": "0", "2": "1", "3": "2"}, True),
+        ({"levels": [1, 2, 3]}, "0 1 2", {}, {}, False),
+        ({"kind": "category", "values": ["L", "M"]}, "L H", {}, {}, False),
+        ({"kind": "category", "values": ["ileum", "colon"]}, "ilium colon", {}, {}, False),
+        (GRADES, "1 2", {"1": "low", "2": "unknown"}, {}, True),
+        (GRADES, "1 2", {"1": "high", "2": "highest"}, {"2": "1", "highest": "2"}, False),
         ({"kind": "category", "values": ["typical", "<5"]}, "atypical >5", {}, {}, False),
         ({"kind": "category", "values": ["f", "m"]}, "H M", {}, {}, False),  # hombre, mujer
     ],
 )
-def test_values(table, column, cells, labels, values, is_guess):
+def test_values(table, column, cells, labels, values, is_asked):
     job, here = columns.read({"x": column}), table({"x": cells})
     proposal = propose(here, job, OwnTable(), {"x": Entry("", labels)})
-    assert (proposal.matches[0].values, bool(proposal.matches[0].guesses)) == (values, is_guess)
+    assert (proposal.matches[0].values, bool(proposal.matches[0].doubts)) == (values, is_asked)
     if values:
         own = OwnTable(matching=matching_of(proposal))
         assert not matching_of(propose(here, job, own, {"x": Entry("", labels)}))
         assert not fit(here, job, own).problems
+
+
+def test_unlisted_values_stay_apart_however_many_rows_have_them(table):
+    job = columns.read({"x": GRADES})
+    fitted = fit(table({"x": "1 2 2"}), job, OwnTable(values={"x": {"2": "1", "highest": "2"}}))
+    assert fitted.values["x"][:2].tolist() == [1, -1]
+    assert fitted.unlisted["x"].counts["highest"] == 40
+    job = columns.read({"x": {"kind": "category", "values": ["I", "II"]}})
+    fitted = fit(table({"x": "II III III IV"}), job)
+    assert not fitted.problems
+    assert "III (30 rows)" in str(fitted.notes[0])
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,144 @@
+"""`gossipd data check` for a table and a job with columns: check it with a matching."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from typing import Any
+
+from cli.peer import data
+from cli.peer.matching import (
+    FORMS,
+    accept,
+    confirmation,
+    corrected,
+    side_by_side,
+    warnings,
+    with_reading,
+)
+from cli.printable import printable
+from daemon.config.remembered import Start
+from gossipd.inputs.proposal import Proposal
+from learner.job.proposal import (
+    ALL_PARTS,
+    PARTS,
+    SEEN,
+    Matching,
+    confirmed,
+    matching_of,
+    merged,
+    unconfirmed,
+    without,
+)
+from learner.job.settings import Job
+from learner.questions import CheckData, ProposeMatching
+
+
+def check_table(arguments: argparse.Namespace, source: str, job: Job, start: Start) -> int:
+    """Check a table with the proposed matching, and offer to store that. Returns the exit code."""
+    configured = start.config.own_table(job.name)
+    stored = merged(configured["matching"], parts=ALL_PARTS)
+    if not stored and (others := ", ".join(start.config.data.matchings.keys() - {job.name})):
+        print(printable(f"your matching for {others} does not hold for the job {job.name}"))
+    check = _TableCheck(arguments, source, job, data.own_table(arguments, configured))
+
+    proposal = check.propose(stored)
+    if proposal is None:
+        return 1
+    kept = without(stored, proposal.outdated, ("values", "factors", *SEEN))
+    for name, difference in proposal.outdated.items():
+        print(printable(f"{name}: {difference}; a new matching replaces it"))
+    if not proposal.keeps_matching:
+        kept = {}
+        if names := ", ".join(check.with_flags(kept).get("names", {}).values()):
+            print(printable(f"gossipd: --match: the table has no column {names}"), file=sys.stderr)
+            return 2
+        print(
+            printable(f"your matching for {job.name} is for another table; a new one replaces it")
+        )
+
+    matching = merged(matching_of(proposal), check.with_flags(kept), parts=ALL_PARTS)
+    matching = without(confirmed(matching, proposal), check.still_guessed(kept, matching), SEEN)
+    before = stored if proposal.keeps_matching else {}
+    is_recoded = merged(matching) != merged(before)
+    status = check.show(proposal, matching, is_new=is_recoded)
+    if status is None:
+        return 1
+    if matching == before:
+        if arguments.accept:
+            print("nothing new is proposed, so nothing was written")
+        return status
+    if accept(arguments, start, job.name, matching) or not is_recoded:
+        return status
+    is_misread = any(match.is_misread or match.needs_answer for match in proposal.matches)
+    if arguments.match or arguments.factor or is_misread or proposal.outdated:
+        return 1
+    return check.show_as_stored()
+
+
+class _TableCheck:
+    """Asks about one table, with one matching or another."""
+
+    def __init__(
+        self, arguments: argparse.Namespace, source: str, job: Job, own: dict[str, Any]
+    ) -> None:
+        self._arguments = arguments
+        self._source = source
+        self._columns = job.data.columns
+        self._job_text = job.to_json()
+        self._own = own
+
+    def with_flags(self, matching: Matching) -> Matching:
+        """Add all that the command line says of the table. Raises SchemaError."""
+        arguments = self._arguments
+        matching = corrected(matching, self._columns, arguments.match, arguments.factor)
+        return with_reading(matching, data.own_table(arguments))
+
+    def propose(self, matching: Matching) -> Proposal | None:
+        """Return what evidence adds to a matching and the flags; None after a printed error."""
+        own = self._own | {"matching": self.with_flags(matching)}
+        return data.look(ProposeMatching(self._source, self._job_text, own))
+
+    def still_guessed(self, stored: Matching, matching: Matching) -> list[str]:
+        """Return the unconfirmed columns whose `matching` neither evidence nor a flag gives."""
+        names = unconfirmed(stored)
+        certain = without(stored, names)
+        proposal = self.propose(certain) if names else None
+        if proposal is None:
+            return names
+        supported = merged(matching_of(proposal), self.with_flags(certain))
+        guessed = []
+        for name in names:
+            entries = {part: matching.get(part, {}).get(name) for part in PARTS}
+            if any(e and e != supported.get(part, {}).get(name) for part, e in entries.items()):
+                guessed.append(name)
+        return guessed
+
+    def show(self, proposal: Proposal, matching: Matching, *, is_new: bool) -> int | None:
+        """Print the check with a matching. Returns its exit code; None after a printed error."""
+        own = self._own | {"matching": matching}
+        checked = data.look(CheckData(self._source, self._job_text, own))
+        if checked is None:
+            return None
+        has_codebook = any(
+            column.get("description") or column.get("labels") for column in self._columns.values()
+        )
+        if is_new or has_codebook or self._arguments.codebook or not checked.fits:
+            print("\n".join(map(printable, side_by_side(proposal))))
+            print(f"to correct this: {FORMS}\n")
+            if is_new:
+                print("with this matching:")
+        status = data.print_check(checked)
+        for line in warnings(proposal):
+            print(printable(line))
+        for name in unconfirmed(matching):
+            print(printable(confirmation(matching, name)))
+        return 1 if any(match.needs_answer for match in proposal.matches) else status
+
+    def show_as_stored(self) -> int:
+        """Print the check without the proposal, if the table fits so. Returns the exit code."""
+        checked = data.look(CheckData(self._source, self._job_text, self._own))
+        if checked is None or not checked.fits:
+            return 1
+        print("\nthe table also fits without this matching:")
+        return data.print_check(checked)
