@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection
 from gossipd.inputs.columns import NO, YES
 from gossipd.inputs.units import BRACKETS, unit_in
 
-# Everyday words in English, German, French, Spanish, Italian and Dutch, without accents. Medical
-# terms are mostly spelled alike in these languages, and need no list.
+# Everyday words and common laboratory values in English, German, French, Spanish, Italian and Dutch,
+# without accents.
 SYNONYMS = (
     "age alter edad eta leeftijd",
     "sex gender geschlecht sexe sexo sesso geslacht",
@@ -21,6 +21,13 @@ SYNONYMS = (
     "smoker smoking raucher fumeur fumador fumatore roker",
     "bloodpressure blutdruck pressionarterielle presionarterial pressionearteriosa bloeddruk",
     "heartrate pulse puls herzfrequenz pouls pulso polso hartslag",
+    "cholesterol cholesterin colesterol colesterolo",
+    "creatinine kreatinin creatinin creatinina",
+    "glucose glukose glucosa glucosio",
+    "haemoglobin hemoglobin hamoglobin hemoglobine hemoglobina emoglobina",
+    "sodium natrium sodio",
+    "potassium kalium potasio potassio",
+    "calcium kalzium calcio",
     "disease illness krankheit erkrankung maladie enfermedad malattia ziekte",
     "outcome result ergebnis ausgang resultat resultado esito uitkomst",
     "male m h man mann mannlich maennlich homme masculin hombre masculino maschio",

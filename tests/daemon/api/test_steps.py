@@ -225,7 +225,10 @@ async def test_a_partner_matches_names_values_and_units_once(peers):
         assert await field(b, "steps.use") == "upload"
         assert await field(b, "steps.match", columns={"chol": {"factor": 0}}) == "columns.chol"
         assert await field(b, "steps.match", reading={"codebook": "a.csv"}) == "codebook"
-        found = (await b.call("steps.match", columns=ILL))["match"]
+        chol = next(column for column in found["columns"] if column["name"] == "chol")
+        assert (chol["heading"], "is it your 'Cholesterin" in chol["notes"][0]) == ("", True)
+        answers = ILL | {"chol": {"heading": "Cholesterin (mmol/l)"}}
+        found = (await b.call("steps.match", columns=answers))["match"]
         assert found["rows"][0] == ["63", "231.99", "yes", "male"]
         await b.call("steps.use")
 
