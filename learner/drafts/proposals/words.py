@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection
 from gossipd.inputs.columns import NO, YES
 from gossipd.inputs.units import BRACKETS, unit_in
 
-# Everyday words and common laboratory values in English, German, French, Spanish, Italian and Dutch,
-# without accents.
+# Everyday words and common laboratory values in English, German, French, Spanish, Italian and
+# Dutch, without accents.
 SYNONYMS = (
     "age alter edad eta leeftijd",
     "sex gender geschlecht sexe sexo sesso geslacht",
