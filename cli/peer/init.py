@@ -25,7 +25,7 @@ def add_command(commands: Any) -> None:
         "gossipd init --data ward.csv --predict outcome", "gossipd init --data /data/scans",
         "gossipd init --data cohort.csv --predict died --time days",
         "gossipd init --data ward.csv --predict outcome --sites Cleveland,Budapest,Zurich --closed",
-        "gossipd init --data ward.csv --predict died --sites Cleveland,Zurich --closed --statistics",
+        "gossipd init --data ward.csv --predict outcome --sites Bern,Zurich --closed --statistics",
         "gossipd init --data ward.csv --predict outcome --epsilon 3 --owners 4 --rows 5000",
         "gossipd init", "gossipd init /etc/gossipd",
     ))  # fmt: skip

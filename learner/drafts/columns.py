@@ -9,6 +9,7 @@ Rules kept here:
   left out would bias the outcome (`losses.Stop`);
 - a calendar date is an input only if the founder asks, or if there is no other: new records lie
   beyond all known dates;
+- identifiers, and in a study free text beside other inputs, are used only if the founder asks;
 - comments quote no cell, because the job's file may be handed to others.
 
 The *founder* is the data owner who drafts the job, and `own` is the founder's settings for reading
@@ -42,6 +43,7 @@ from learner.drafts.column_draft import Draft, job_columns, kind_remedy, left_ou
 from learner.drafts.drafting import draft
 from learner.drafts.giveaways import with_giveaway_warnings
 from learner.drafts.headings import find_heading, list_headings, with_exact_headings
+from learner.drafts.personal_columns import leave_out_identifiers, without_free_text
 from learner.drafts.redcap import bookkeeping_columns
 from learner.drafts.survival import draft_with_time
 from learner.job.choices import CODES, Choices
@@ -71,6 +73,7 @@ def drafted_columns(
     choices: Choices | None = None,
     account: Account | None = None,
     why_no_pictures: Message = NO_MESSAGE,
+    is_study: bool = False,
 ) -> dict[str, Draft]:
     """Draft a job's columns, by their names.
 
@@ -115,7 +118,11 @@ def drafted_columns(
     _leave_out_bookkeeping(drafts, bookkeeping_columns(cleaned, codebook) - kinds.keys())
     if why_no_pictures:
         _leave_out_pictures(drafts, why_no_pictures)
+    leave_out_identifiers(drafts, cleaned, codebook, wanted={*choices.kinds, *numbered_dates})
     fitted = _try_on_table(table, drafts, own)
+    if is_study and (remaining := without_free_text(drafts, wanted=choices.kinds)) != drafts:
+        drafts = remaining
+        fitted = _try_on_table(table, drafts, own)
     if not _has_input(drafts, fitted, len(table)):
         _use_fallback_inputs(cleaned, drafts, least)
         fitted = _try_on_table(table, drafts, own)

@@ -27,6 +27,7 @@ from learner.drafts.design_effect import design_effect
 from learner.drafts.exchange import weights_for_table
 from learner.drafts.model_draft import HEAD_ON_BASE, PREPARATION_LINE, TABLE_NETWORK, ModelDraft
 from learner.drafts.options import NO_BASE, DraftOptions, Notify
+from learner.drafts.personal_columns import warning_about_words
 from learner.drafts.table_bases import TableInputs, with_picture_base, with_text_base
 from learner.drafts.wide import Adjustment, adjust_for_width
 from learner.errors import LearnerError
@@ -51,6 +52,9 @@ def draft_from_table(options: DraftOptions, notify: Notify) -> ModelDraft:
         inputs = _choose_inputs(table, options, notify)
     except ValueError as error:  # also Unclear
         raise LearnerError("data", Message.of(error).prefixed(f"{options.path}: ")) from error
+
+    if options.trains and (warning := warning_about_words(inputs.names_of_kind("text"))):
+        notify(warning)
 
     columns = job_columns(inputs.drafts)
     task = tasks_for(columns)[0]  # the default among the tasks that suit the outcomes
@@ -124,6 +128,7 @@ def _draft_columns(
         choices=options.choices,
         account=account,
         why_no_pictures=why_no_pictures,
+        is_study=options.is_study,
     )
     return TableInputs(drafts, account)
 

@@ -68,6 +68,11 @@ class DraftOptions:
         return self.source.partition(":")[2]
 
     @property
+    def is_study(self) -> bool:
+        """Whether the job is a study. The page drafts its columns before it knows the sites."""
+        return bool(self.sites) or self.closed
+
+    @property
     def all_owners(self) -> int:
         """How many owners are expected to take part."""
         return len(self.sites) or self.owners

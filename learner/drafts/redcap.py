@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from gossipd.inputs.columns import matched, one_line
+from gossipd.inputs.columns import matched, one_line, yes_or_no
 from gossipd.inputs.units import is_unit
 from gossipd.messages import Message
 from learner.data.messages import terminal_only
@@ -29,6 +29,7 @@ FIELD_TYPE = ("Field Type", "field_type")
 FIELD_LABEL = ("Field Label", "field_label")
 FIELD_CHOICES = ("Choices, Calculations, OR Slider Labels", "select_choices_or_calculations")
 FIELD_NOTE = ("Field Note", "field_note")
+FIELD_IDENTIFIER = ("Identifier?", "identifier")
 HTML_TAG = re.compile(r"</?[a-zA-Z][^<>]*>")
 
 BOOKKEEPING = re.compile(
@@ -54,25 +55,33 @@ def read_dictionary(path: str) -> Codebook:
 
     names = required_column(FIELD_NAME)
     notes = _find_column(columns, FIELD_NOTE) or [""] * len(names)
+    marks = _find_column(columns, FIELD_IDENTIFIER) or [""] * len(names)
     fields = zip(
         names,
         required_column(FIELD_TYPE),
         required_column(FIELD_LABEL),
         required_column(FIELD_CHOICES),
         notes,
+        marks,
         strict=True,
     )
     entries = {}
-    for name, field_type, description, choices, note in fields:
+    for name, field_type, description, choices, note, mark in fields:
+        # REDCap writes y; an edited dictionary may have yes or x.
+        is_identifier = bool(mark.strip()) and yes_or_no(mark.strip()) != -1
+        exported = {}
         labels = _parse_choices(choices)
         if field_type == "checkbox":  # an export has a column for each box
             for code, label in labels.items():
                 ending = re.sub(r"\W", "_", code.lower())
-                entries[f"{name}___{ending}"] = Entry.of(f"{description}: {label}", {})
+                text = description if is_identifier else f"{description}: {label}"
+                exported[f"{name}___{ending}"] = Entry.of(text, {})
         elif field_type in ("radio", "dropdown"):
-            entries[name] = Entry.of(description, labels, is_choice=True)
+            exported[name] = Entry.of(description, labels, is_choice=True)
         else:
-            entries[name] = replace(Entry.of(description, {}), unit=_unit_in_note(note))
+            exported[name] = replace(Entry.of(description, {}), unit=_unit_in_note(note))
+        for heading, entry in exported.items():
+            entries[heading] = replace(entry, is_identifier=is_identifier)
     return entries
 
 

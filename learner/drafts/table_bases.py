@@ -22,6 +22,7 @@ from learner.drafts import bases, picture_settings, pictures_report, unread
 from learner.drafts.column_draft import Draft
 from learner.drafts.drafting import UNUSABLE_FILES
 from learner.drafts.options import DEFAULT_BASE, DraftOptions, Notify
+from learner.drafts.personal_columns import FREE_TEXT
 
 FEATURES_FOR_WORDS = Message(
     "the base's features take the place of the buckets",
@@ -91,7 +92,7 @@ def with_text_base(
     names = inputs.names_of_kind("text")
     if not names and options.base != DEFAULT_BASE:
         for name, drafted in inputs.drafts.items():
-            if drafted.why in UNUSABLE_FILES:  # the base was probably meant for these
+            if drafted.why in (*UNUSABLE_FILES, FREE_TEXT):  # the base was probably meant for these
                 raise Unclear(drafted.why.prefixed(f"{name}: "))
         raise Unclear(NOTHING_FOR_A_BASE)
     texts = {name: table.columns[inputs.drafts[name].heading] for name in names}

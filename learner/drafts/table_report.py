@@ -24,10 +24,12 @@ from learner.data.tables.forms import as_codes
 from learner.data.tables.matching import Samples, fit, samples
 from learner.data.tables.own_codes import as_meant, unknown_columns
 from learner.drafts import meanings
+from learner.drafts.codebook import codebook_of
 from learner.drafts.column_draft import Draft
 from learner.drafts.columns import account_of
 from learner.drafts.drafting import draft
 from learner.drafts.measurements import read_numbers
+from learner.drafts.personal_columns import leave_out_identifiers
 from learner.drafts.report import Report
 from learner.drafts.shares import far_shares
 from learner.job.columns import Column, OwnTable
@@ -49,6 +51,7 @@ def describe(table: Table, file_name: str, own: OwnTable | None = None) -> Repor
     )
     table = replace(table, columns=as_meant(table.columns, own))
     drafts = draft(table, predict=(), least=1)  # only the owner reads this, so nothing is withheld
+    leave_out_identifiers(drafts, table, codebook_of(table, own))
     by_heading = {drafted.heading: drafted for drafted in drafts.values()}
 
     shown = list(table.named_columns())[:SHOWN_COLUMNS]

@@ -71,7 +71,7 @@ async def draft(node: Node, /, form: dict[str, Any] | None = None) -> dict[str, 
 
 
 def _question(node: Node, form: Form) -> DraftJob:
-    """For a job without sites. Raises RpcError."""
+    """Ask for the draft of a study whose sites are not named yet. Raises RpcError."""
     first = node.catalogue.first
     if first.posted is not None or node.steps.state.invited or first.authors.own_objection():
         raise wrong("", "This site is in a study already, and cannot begin another.")
@@ -95,6 +95,7 @@ def _question(node: Node, form: Form) -> DraftJob:
         events=[joined.get(one, one) for one in form.events] if form.time else [],
         classes=[*filter(None, map(one_line, form.classes))],
         choices=asdict(Choices(form.kinds, *times)),
+        closed=True,
     )
 
 
@@ -140,7 +141,6 @@ async def _planned(node: Node) -> tuple[Job, View]:
     question = replace(
         question,
         sites=[*study.sites],
-        closed=True,
         owners=sites_needed(len(study.sites), is_secure=form.secure_aggregation),
         secure_aggregation=form.secure_aggregation,
         epsilon=form.epsilon,

@@ -10,6 +10,7 @@ import { asSentence, capital, listed } from "./words.js";
 const DRAFTING = "Looking through your data again …";
 const LEFT_OUT = "left out";
 const LEAD = "Leave out what names a person, and what is not known yet when the prediction is needed. " +
+  "This page does not read which columns REDCap marks as identifiers. " +
   "Descriptions are optional: they help the other sites to find their own columns.";
 
 export function columnsStep() {

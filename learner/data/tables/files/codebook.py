@@ -18,6 +18,7 @@ class Entry:
     labels: Mapping[str, str] = field(default_factory=dict)
     is_choice: bool = False
     unit: str = ""  # if it is not in the description
+    is_identifier: bool = False  # as REDCap's dictionary marks it
 
     @classmethod
     def of(cls, description: str, labels: Mapping[str, str], *, is_choice: bool = False) -> Entry:
