@@ -43,6 +43,7 @@ from daemon.service_manager import keep_notifying, notify
 from daemon.signals import handle_signals
 from daemon.storage.lock import Unusable, locked
 from daemon.storage.members import MemberKeeper
+from daemon.storage.permissions import close_to_others
 from daemon.storage.store import Store, StoreFailed
 from daemon.unused_bases import keep_bases_tidy
 from daemon.version import VERSION
@@ -259,9 +260,10 @@ async def _open_overlay(
 
 @contextmanager
 def _own(data_dir: Path) -> Iterator[None]:
-    """Hold the data directory. Raises AlreadyRunning, StartFailed."""
+    """Hold the data directory, and close it to other users. Raises AlreadyRunning, StartFailed."""
     try:
         with locked(data_dir):
+            close_to_others(data_dir)
             yield
     except Unusable as error:
         raise StartFailed(str(error)) from error

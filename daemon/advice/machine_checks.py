@@ -13,6 +13,7 @@ from daemon.advice.clock_watch import SET_CLOCK, look_at_clock
 from daemon.advice.finding import SEE_OPERATIONS, Finding, State
 from daemon.node import Node
 from daemon.storage.kept import kept_copies
+from daemon.storage.permissions import why_open
 from daemon.storage.rescue import LOST, METRICS, damaged_files, missing
 from gossipd.messages import Message, Remedy
 
@@ -23,6 +24,7 @@ def examine_machine(node: Node) -> Iterator[Finding]:
     """Run all checks of this module."""
     yield _clock(node)
     yield _disk(node)
+    yield _permissions(node)
     yield from _stored(node)
     yield from _packages()
 
@@ -47,6 +49,12 @@ def _disk(node: Node) -> Finding:
         page="checkpoints need space: free some",
     )
     return Finding("disk", "problem", Message(text, remedy))
+
+
+def _permissions(node: Node) -> Finding:
+    if problem := why_open(node.config.data_dir):
+        return Finding("files", "problem", problem)
+    return Finding("files", "ok", Message("closed to other users"))
 
 
 def _stored(node: Node) -> Iterator[Finding]:

@@ -24,6 +24,7 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 from daemon.storage import audit
+from daemon.storage.permissions import close_to_others
 from gossipd.inputs.limits import amount, beyond_expansion
 
 DATABASE = "state.db"
@@ -113,6 +114,7 @@ def restore(file: Path, data_dir: Path) -> None:
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     if any(data_dir.iterdir()):
         raise BackupFailed(f"{data_dir} is not empty; name another directory with --data-dir")
+    close_to_others(data_dir)
     try:
         with tarfile.open(file, tarinfo=_Member) as tar:
             _check_sizes(tar, file, data_dir)
