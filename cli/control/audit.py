@@ -24,6 +24,17 @@ WORDS = {
     "model.delete": "deleted models",
     "network.invite": "made a ticket",
     "steps.invite": "made invitations",
+    "job.decline": "declined the job",
+    "job.withdraw": "withdrew from the job",
+    "data.used": "began to use this site's data",
+    "totals.data_changed": "went on with changed records",
+    "job.results": "read the results",
+    "steps.status": "saw the answer",
+    "job.record": "read the run's record, as for a report",
+    "model.evaluate": "evaluated the model",
+    "model.sites": "read the sites' figures",
+    "page.download": "downloaded a file",
+    "token.refused": "was refused",
     "train.allow": "allowed code",
 }
 

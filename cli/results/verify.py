@@ -1,4 +1,4 @@
-"""`gossipctl verify FILE`: check an exported model and say who made it. It needs no daemon."""
+"""`gossipctl verify FILE`: check a model or a study's answer, and say who made it. No daemon."""
 
 from __future__ import annotations
 
@@ -7,13 +7,11 @@ from typing import Any
 
 from cli.control.command import SHORT, Arguments, Commands, present
 from cli.report.contributions import one_source, records_of, rounds_of
+from cli.report.signatures import who_signed
 from cli.tables import pairs, table
 from gossipd.client import REFUSED, ControlError, Target
 
-UNSIGNED = (
-    "its network has no certificates (--insecure), so it has no signatures and anybody could have"
-    " written it"
-)
+MAX_ANSWER_BYTES = 64 << 20  # bounds the memory; an answer has kilobytes
 NO_SITE = (
     "ATTENTION: the record names no site. The model is untrained, or was imported, or an earlier"
     " version of gossipd has trained it."
@@ -24,10 +22,14 @@ COMPARE = "Anybody can found a network: compare its id with the one that its sit
 def add_commands(commands: Commands) -> None:
     """Declare the commands of this module."""
     command = commands.add(
-        "verify", "check an exported model, and show which sites and records made it", _verify,
+        "verify",
+        "check an exported model or a study's answer, and show which sites made it",
+        _verify,
         "gossipctl verify model.safetensors",
-    )  # fmt: skip
-    command.add_argument("file", type=Path, help="a file of 'gossipctl model export'")
+    )
+    command.add_argument(
+        "file", type=Path, help="a file of 'gossipctl model export' or 'gossipctl results --json'"
+    )
 
 
 def _verify(target: Target, arguments: Arguments) -> None:
@@ -36,9 +38,12 @@ def _verify(target: Target, arguments: Arguments) -> None:
 
 def checked(path: Path) -> dict[str, Any]:
     """What a file has proved. Raises ControlError."""
-    from daemon.job.record.sealing import NotVerified, verify  # loads cryptography
+    from daemon.job.record.sealing import UNSIGNED, NotVerified, verify  # loads cryptography
+    from daemon.study.totals.signatures import verify_answer
 
     try:
+        if text := _json_in(path):
+            return verify_answer(text) | {"file": str(path)}
         found = verify(path)
         if found.exporter is None:
             raise NotVerified(UNSIGNED)
@@ -59,8 +64,30 @@ def checked(path: Path) -> dict[str, Any]:
     }
 
 
+def _json_in(path: Path) -> bytes:
+    """Return the contents of a file that begins like a JSON object, or b''. Raises OSError."""
+    with path.open("rb") as file:
+        beginning = file.read(8)  # in a model, the header's length, which ends with zeros
+        if not beginning.startswith(b"{") or b"\0" in beginning:
+            return b""
+        return beginning + file.read(MAX_ANSWER_BYTES)
+
+
+def _shown_study(answer: dict[str, Any]) -> str:
+    notes = [who_signed(answer)]
+    notes += [f"No issuer has certified the name {site}." for site in answer["uncertified"]]
+    blocks = [
+        f"The figures and notes in {answer['file']} are unchanged. Its in_short is not signed.",
+        pairs([("network", answer["network"]), ("run", answer["run"])]),
+        "\n".join([*notes, COMPARE]),
+    ]
+    return "\n\n".join(blocks)
+
+
 def shown(answer: dict[str, Any]) -> str:
     """`gossipctl verify`."""
+    if "signatures" in answer:
+        return _shown_study(answer)
     exporter = answer["exported_by"]
     signers = ", ".join(answer["signed_by"]) or "no site"
     facts = [

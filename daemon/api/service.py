@@ -16,6 +16,7 @@ from daemon.control.auditing import Auditor
 from daemon.control.jsonrpc import Method
 from daemon.control.listener import Tls, serve
 from daemon.control.named_tokens import NamedTokens
+from daemon.control.refusals import Refusals
 from daemon.control.transfers import Transfers
 from daemon.events import EventLog
 from daemon.job.local_job import LocalJob
@@ -41,6 +42,7 @@ class ControlApi:
         self._sessions = Sessions()
         self._transfers = Transfers(config.data_dir)
         self._auditor = Auditor(config.data_dir)
+        self._refusals = Refusals()
         downloads = Downloads(config.data_dir, config.control_socket)
         self._of_page = PageTransfers(
             self._transfers, Uploads(config.data_dir), downloads, self._auditor
@@ -61,6 +63,7 @@ class ControlApi:
 
     async def _listen(self, config: Config) -> None:
         await trio.to_thread.run_sync(self._transfers.delete_leftovers)
+        self._nursery.start_soon(self._refusals.keep_writing, config.data_dir)
         unix = f"unix:{config.control_socket}"
         self.binds.append(await self._nursery.start(serve, self._app(Access()), unix))
         if not config.control.tcp:
@@ -81,7 +84,9 @@ class ControlApi:
                 return next(iter(self._dashboards.values()))
             if port not in self._dashboards:
                 gate = PageGate(self._sessions)
-                control = ControlApp(PageService(self), self.events, access=gate)
+                control = ControlApp(
+                    PageService(self), self.events, access=gate, refusals=self._refusals
+                )
                 app = DashboardApp(control, self._sessions, self._of_page)
                 address: str = await self._nursery.start(serve, app, f"127.0.0.1:{port}")
                 port = int(address.rpartition(":")[2])
@@ -89,7 +94,9 @@ class ControlApi:
             return self._dashboards[port]
 
     def _app(self, access: Gate) -> ControlApp:
-        return ControlApp(self, self.events, access=access, transfers=self._transfers)
+        return ControlApp(
+            self, self.events, access=access, transfers=self._transfers, refusals=self._refusals
+        )
 
     async def _current(self) -> Node:
         while self._node is None or self._node.wants_restart:

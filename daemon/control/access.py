@@ -28,6 +28,11 @@ from overlay.addresses import is_loopback
 # remove nor change the second header.
 BROWSER_HEADERS = (b"origin", b"sec-fetch-site")
 NAMED = "token "  # begins the `who` of a named token
+# The causes of a `TokenRefused`.
+NO_TOKEN = "no token"
+WRONG_TOKEN = "wrong or revoked token"
+ONLY_READS = "the token only reads"
+WRONG_LINK = "wrong or old link or token of the page"
 
 
 class Right(enum.Enum):
@@ -51,6 +56,14 @@ class NotAdmitted(Exception):
     def __init__(self, status: int, reason: str) -> None:
         super().__init__(reason)
         self.status = status
+
+
+class TokenRefused(NotAdmitted):
+    """A refusal for the audit log, in which its `cause` stands."""
+
+    def __init__(self, status: int, reason: str, cause: str) -> None:
+        super().__init__(status, reason)
+        self.cause = cause
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,8 +111,8 @@ class Access:
         if caller is None:
             hint = "send the header 'Authorization: Bearer TOKEN' (see control.token)\n"
             if b"authorization" in headers:
-                hint = f"this token is wrong or revoked; {hint}"
-            raise NotAdmitted(401, hint)
+                raise TokenRefused(401, f"this token is wrong or revoked; {hint}", WRONG_TOKEN)
+            raise TokenRefused(401, hint, NO_TOKEN)
         if scope["type"] == "http" and scope["method"] == "POST":
             media_type = headers.get(b"content-type", b"").partition(b";")[0].strip().lower()
             if media_type != b"application/json":

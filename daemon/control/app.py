@@ -17,11 +17,12 @@ from typing import Any, Protocol
 
 import trio
 
-from daemon.control.access import Caller, NotAdmitted, Right
+from daemon.control.access import ONLY_READS, Caller, NotAdmitted, Right, TokenRefused
 from daemon.control.auditing import WHO
 from daemon.control.errors import Code, RpcError
 from daemon.control.jsonrpc import Method, answer
 from daemon.control.listener import Clock
+from daemon.control.refusals import Refusals
 from daemon.control.responses import Receive, Send, read_body, refuse, reply
 from daemon.control.transfers import PATHS, Transfers
 from daemon.events import EventLog
@@ -63,8 +64,10 @@ class ControlApp:
         *,
         access: Gate,
         transfers: Transfers | None = None,
+        refusals: Refusals | None = None,
     ) -> None:
         """Without `transfers`, the listener has no paths for models."""
+        self._refusals = refusals or Refusals()
         self._transfers = transfers
         self._service = service
         self._events = events
@@ -85,10 +88,16 @@ class ControlApp:
             else:
                 await self._websocket(scope, receive, send, caller.right)
         except NotAdmitted as refusal:
+            self.count(scope, refusal)
             clock.start()  # Hypercorn waits for ever if a large body is left unread
             await refuse(scope, receive, send, refusal)
         finally:
             clock.start()
+
+    def count(self, scope: dict[str, Any], refusal: NotAdmitted) -> None:
+        """Count a refusal for the audit log, if it is about a token."""
+        if isinstance(refusal, TokenRefused):
+            self._refusals.add(scope, refusal.cause)
 
     async def _http(
         self, scope: dict[str, Any], receive: Receive, send: Send, right: Right
@@ -105,7 +114,12 @@ class ControlApp:
                 if (body := await read_body(receive_if_admitted)) is None:
                     return
                 methods = await self._methods(job)
-                text = await answer(body, methods, read_only=right is Right.READ_ONLY)
+                text = await answer(
+                    body,
+                    methods,
+                    read_only=right is Right.READ_ONLY,
+                    on_refused=lambda: self._refusals.add(scope, ONLY_READS),
+                )
                 await reply(send, 200 if text else 204, text, "application/json")
             case "GET", "/metrics":
                 await reply(send, 200, await self._service.metrics())
@@ -169,9 +183,16 @@ class ControlApp:
                 try:
                     self._access.admit(scope)
                     methods = await self._methods(job)
-                except NotAdmitted:  # the token was revoked meanwhile, or the job removed
+                except NotAdmitted as refusal:  # the token was revoked, or the job removed
+                    self.count(scope, refusal)
                     break
-                text = await answer(body, methods, connection, read_only=right is Right.READ_ONLY)
+                text = await answer(
+                    body,
+                    methods,
+                    connection,
+                    read_only=right is Right.READ_ONLY,
+                    on_refused=lambda: self._refusals.add(scope, ONLY_READS),
+                )
                 if text:
                     await connection.send(text)
             nursery.cancel_scope.cancel()

@@ -1,8 +1,12 @@
-"""Put calls into the audit log. The method table does so for every method that is not read-only.
+"""Put calls into the audit log.
+
+The method table does so for every method that is not read-only, and for those that give RESULTS.
 
 Rules kept here:
 - the entry is written before the call. If the call fails, a second entry says so;
 - a call that cannot be recorded is refused, unless it stops something or frees the disk;
+- reading is recorded before the reply, if that has results. If the entry fails, the owner still
+  gets them, and the daemon's log says so;
 - only the values of SHOWN parameters are recorded, so a new one cannot add records or secrets;
 - entries are written in a thread, one at a time, because the event loop must not wait for the disk.
   A caller goes on only when its entry is on the disk, so entries keep the order of their causes.
@@ -15,7 +19,7 @@ import errno
 import functools
 import logging
 import re
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from operator import attrgetter
@@ -37,7 +41,7 @@ SHOWN = {
     *("run", "runs", "name", "names", "peer", "members", "site", "without", "role", "uses"),
     *("path", "folder", "data", "upload", "kind", "best", "later", "code", "unseen", "fresh"),
     *("continues", "epsilon", "version", "shown", "read_only", "number", "ttl_s", "remote"),
-    "address",
+    *("address", "delete"),
 }
 # The settings that decide what others may do with this site's data.
 POLICY = (
@@ -50,11 +54,21 @@ MAX_CHARACTERS = 200
 MAX_ITEMS = 64
 ALWAYS_POSSIBLE = (
     *("node.stop", "overlay.leave", "job.leave", "train.stop", "train.pause", "train.block"),
-    *("token.revoke", "model.delete"),
+    *("token.revoke", "model.delete", "job.decline", "job.withdraw"),
 )
 # Clients repeat these while they wait or type. Equal calls get one entry in REPEATS_S.
 REPEATED = ("job.total", "steps.save", "steps.state", "page.upload")
 REPEATS_S = 3600.0
+# The read-only methods that give results, and whether a reply has some. Pages poll them, so a
+# caller gets one entry in REPEATS_S for each method and run.
+RESULTS: dict[str, Callable[[Any], object]] = {
+    "job.results": lambda reply: reply["state"] == "done" or reply["in_short"]["sentences"],
+    "steps.status": lambda reply: reply["answer"],
+    "job.record": bool,
+    "model.evaluate": bool,
+    "model.sites": bool,
+}
+RETRY_S = 60.0  # after a failed entry of these, so that a page does not flood the daemon's log
 
 
 @dataclass(slots=True)
@@ -64,16 +78,22 @@ class Auditor:
     data_dir: Path
     is_strict: bool = True
     _last: dict[tuple[str, str], tuple[object, float]] = field(default_factory=dict)
+    _read_until: dict[tuple[str, str, str], float] = field(default_factory=dict)
 
     def around(self, method: Method, job: str) -> Method:
         """The method, with an entry for each call."""
-        if method.read_only:
+        if method.read_only and method.name not in RESULTS:
             return method
 
         @functools.wraps(method.handler)
         async def handler(**arguments: Any) -> Any:
             run = arguments.get("run")  # it may be an earlier one
             meant = f"{job.rpartition(' ')[0]} {_shown(run)}" if job and run else job
+            if method.read_only:
+                reply = await method.handler(**arguments)
+                if RESULTS[method.name](reply):
+                    await self._record_reading(method.name, meant)
+                return reply
             async with self.recorded(method.name, meant, arguments):
                 return await method.handler(**arguments)
 
@@ -102,6 +122,18 @@ class Auditor:
                 kind = error.data["kind"] if isinstance(error, RpcError) else type(error).__name__
                 await self._append("failed", job, {"entry": number, "error": kind}, is_needed=False)
             raise
+
+    async def _record_reading(self, action: str, job: str) -> None:
+        """Record that the caller gets results, unless a recent entry says so."""
+        now = trio.current_time()
+        self._read_until = {key: end for key, end in self._read_until.items() if end > now}
+        reading = (WHO.get(), action, job)
+        if reading in self._read_until:
+            return
+        self._read_until[reading] = now + RETRY_S
+        with trio.CancelScope(shield=True):  # the caller's next calls rely on this entry
+            if await self._append(action, job, {}, is_needed=False):
+                self._read_until[reading] = now + REPEATS_S
 
     async def _append(
         self, action: str, job: str, details: Mapping[str, Any], *, is_needed: bool

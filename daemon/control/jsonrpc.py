@@ -80,8 +80,11 @@ async def answer(
     connection: Any = None,
     *,
     read_only: bool = False,
+    on_refused: Callable[[], None] = lambda: None,
 ) -> str:
-    """The JSON response to `body`, '' if there is none (notifications)."""
+    """The JSON response to `body`, '' if there is none (notifications).
+
+    `on_refused` is called for each method that a `read_only` caller may not call."""
     try:
         request = json.loads(body, parse_constant=_refuse_constant)
     except ValueError:
@@ -90,7 +93,7 @@ async def answer(
         return json.dumps(_too_deep())
     if _is_too_deep(request):
         return json.dumps(_too_deep())
-    caller = _Caller(methods, connection, read_only)
+    caller = _Caller(methods, connection, read_only, on_refused)
     if not isinstance(request, list):
         response = await _answer_one(request, caller)
         return "" if response is None else _text(response)
@@ -109,6 +112,7 @@ class _Caller:
     methods: Mapping[str, Method]
     connection: Any
     read_only: bool
+    on_refused: Callable[[], None]
 
 
 async def _answer_one(item: Any, caller: _Caller) -> dict[str, Any] | None:
@@ -142,6 +146,7 @@ def _called(item: Any, caller: _Caller) -> tuple[Method, dict[str, Any]]:
         message = f"there is no method {item['method'][:80]!r}; rpc.discover lists them"
         raise RpcError(Code.METHOD_NOT_FOUND, message)
     if caller.read_only and not method.read_only:
+        caller.on_refused()
         message = f"{method.name} needs the admin token; this one only reads"
         raise RpcError(Code.NOT_ALLOWED, message)
     if error:

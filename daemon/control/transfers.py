@@ -26,7 +26,7 @@ from urllib.parse import parse_qsl
 
 import trio
 
-from daemon.control.access import NotAdmitted, Right
+from daemon.control.access import ONLY_READS, NotAdmitted, Right, TokenRefused
 from daemon.control.errors import Code, RpcError
 from daemon.control.jsonrpc import Method, answer
 from daemon.control.responses import Header, Receive, Send, reply
@@ -82,7 +82,9 @@ class Transfers:
     ) -> None:
         """Answer a request for one of PATHS. Raises NotAdmitted."""
         if right is not Right.ADMIN:
-            raise NotAdmitted(403, "moving a model needs the admin token; this one only reads\n")
+            raise TokenRefused(
+                403, "moving a model needs the admin token; this one only reads\n", ONLY_READS
+            )
         query = dict(parse_qsl(scope["query_string"].decode("latin-1")))
         try:
             match scope["method"], path:

@@ -21,7 +21,14 @@ from typing import Any
 
 import trio
 
-from daemon.control.access import Caller, NotAdmitted, Right, host_name
+from daemon.control.access import (
+    WRONG_LINK,
+    Caller,
+    NotAdmitted,
+    Right,
+    TokenRefused,
+    host_name,
+)
 from daemon.control.app import ControlApp
 from daemon.control.listener import Clock
 from daemon.control.responses import Header, Receive, Send, read_body, refuse, reply
@@ -71,7 +78,7 @@ class PageGate:
         ]
         caller = self.sessions.caller(tokens[0]) if tokens else None
         if caller is None:
-            raise NotAdmitted(401, USED)
+            raise TokenRefused(401, USED, WRONG_LINK)
         return caller
 
 
@@ -109,6 +116,7 @@ class DashboardApp:
         try:
             await self._http(scope, receive, send)
         except NotAdmitted as refusal:
+            self._control.count(scope, refusal)
             clock.start()  # Hypercorn waits for ever if a large body is left unread
             await refuse(scope, receive, send, refusal)
         finally:
@@ -139,7 +147,7 @@ class DashboardApp:
             check_origin(scope)
         caller = self._sessions.caller(headers.get("authorization", "").removeprefix("Bearer "))
         if caller is None:
-            raise NotAdmitted(401, USED)
+            raise TokenRefused(401, USED, WRONG_LINK)
         return caller
 
     async def _begin(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
@@ -152,7 +160,7 @@ class DashboardApp:
         )
         found = self._sessions.begin(body.decode(errors="replace"), user)
         if found is None:
-            raise NotAdmitted(401, USED)
+            raise TokenRefused(401, USED, WRONG_LINK)
         answer = {"token": found[0], "read_only": found[1] is Right.READ_ONLY}
         await reply(send, 200, json.dumps(answer), "application/json", SAFE)
 

@@ -19,6 +19,7 @@ import json
 import logging
 import os
 import pwd
+import threading
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from pathlib import Path
@@ -31,8 +32,11 @@ NO_HEAD = "head_was_missing"  # in the details of the next entry
 VERSION = 1
 KEYS = {"version", "number", "time", "who", "action", "job", "details", "previous", "hash"}
 TAIL_BYTES = 1 << 20  # more than two entries
+DAEMON = "gossipd"  # the `who` of what no caller has asked for
 
 Entry = dict[str, Any]
+
+_COMPARING = threading.Lock()  # of `append_if_changed`, which only the daemon calls
 
 
 def user(uid: int | None = None) -> str:
@@ -76,6 +80,27 @@ def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str
             if not number:  # an old one does no harm after a crash, but a missing one does
                 os.fsync(head.fileno())
     return number + 1
+
+
+def append_if_changed(
+    data_dir: Path, action: str, name: str, run: str, details: Mapping[str, Any]
+) -> None:
+    """Add an entry of the daemon about a job's run, unless it repeats the last. Raises OSError."""
+    with _COMPARING:
+        earlier = [entry for entry in about_run(data_dir, run) if entry["action"] == action]
+        if not earlier or earlier[-1]["details"] != details:
+            append(data_dir, DAEMON, action, f"{name} {run}", details)
+
+
+def about_run(data_dir: Path, run: str) -> list[Entry]:
+    """Return the entries about a run, without checking the chain. Raises OSError."""
+    entries = []
+    with contextlib.suppress(FileNotFoundError), (data_dir / FILE).open("rb") as file:
+        for line in file:
+            entry = _entry(line) if run.encode() in line and line.endswith(b"\n") else None
+            if entry is not None and str(entry["job"]).endswith(f" {run}"):
+                entries.append(entry)
+    return entries
 
 
 def note(data_dir: Path, action: str, *, who: str = "", job: str = "", **details: Any) -> None:

@@ -11,10 +11,13 @@ import trio
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
+from daemon.job.processes.learner_process import LearnerFailed
+from daemon.job.training.data_use import record_use
 from daemon.results.stored_runs import StoredRuns
 from daemon.study.extension import study_run
 from daemon.study.totals.integers import WORD, TotalFailed
-from daemon.study.totals.study_run import OUTSIDE, Stage, StudyRun, stored_answer
+from daemon.study.totals.signatures import signatures_of
+from daemon.study.totals.study_run import OUTSIDE, Stage, StudyRun, stored_answer, stored_proof
 from gossipd.messages import Message
 from learner.metadata.answer import PAGE_WORDING
 from learner.metadata.in_short import InShort, of_one_site, of_study, question
@@ -36,6 +39,8 @@ async def results(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     - `sites`, the number of their `totals`, and whether these were `masked`
     - `records`, `evaluation` (docs/metrics.md), `regression` and the other statistics
       (docs/statistics.md); null or empty until it is done
+    - `signatures`: the sites that have signed the `same` answer or a `different` one, those whose
+      signature is `missing`, and the `proof` for `gossipctl verify`; null until it is done
     - `in_short`: the `question`, and the answer in up to three `sentences`, with `figures` and a
       `tone`. Without an evaluation over all sites, a model's figures are this site's"""
     study = study_run(job)
@@ -46,6 +51,7 @@ async def results(job: LocalJob, /, run: str = "") -> dict[str, Any]:
         run = study.run
         answer = study.answer
         stage = study.stage()
+        study.collect_signatures()
     elif answer := await store.in_thread(stored_answer, store, run):
         stage = Stage("done")
     else:
@@ -60,7 +66,10 @@ async def results(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     }
     short = await _in_short(job, study, run, answer)
     figures = {key: value for key, value in answer.items() if key != PAGE_WORDING}
-    return empty | figures | about | {"in_short": short}
+    signatures = None
+    if answer:
+        signatures = await store.in_thread(lambda: signatures_of(answer, stored_proof(store, run)))
+    return empty | figures | about | {"in_short": short, "signatures": signatures}
 
 
 async def _in_short(
@@ -103,8 +112,10 @@ async def total(
         if run not in ("", study.run):
             raise refused("the job was replaced after this script's first total; start it again")
         try:
+            if not study.totals.count and job.posted is not None:
+                await record_use(job.local, job.board, job.config, job.posted)
             found = await study.total_for_script(number, data, label)
-        except TotalFailed as error:
+        except (LearnerFailed, TotalFailed) as error:
             raise refused(str(error)) from None
         sites = list(study.group.sites)
         return {"total": base64.b64encode(found).decode(), "run": study.run, "sites": sites}
@@ -118,7 +129,11 @@ async def end_totals(job: LocalJob, /) -> dict[str, Any]:
     `waits_for` are the sites that may still need this daemon for their last one."""
     study = _of_script(job)
     if study.totals.count and not study.answer:
-        await study.end({})
+        try:  # the script has the results, so the sites sign what they rest on
+            digest = await trio.to_thread.run_sync(study.totals.sha256)
+        except OSError as error:
+            raise refused(f"the stored totals cannot be read: {error}; check the disk") from None
+        await study.end({"totals_sha256": digest})
     return {"waits_for": list(study.stage().waits_for) if study.answer else []}
 
 

@@ -49,6 +49,10 @@ NO_RECORD = (
     "it has no record: it is damaged, of gossipd before 0.3, or no model of a run. A site can"
     " export a run's model again: gossipctl model export FILE RUN"
 )
+UNSIGNED = (
+    "its network has no certificates (--insecure), so it has no signatures and anybody could have"
+    " written it"
+)
 CHANGED = "it was changed after its export, or damaged. Ask its site for the file again"
 
 
@@ -139,20 +143,27 @@ def _check(enclosed: Enclosed, digest: str, signature: bytes) -> tuple[str, Cert
             raise NotVerified(CHANGED)
         return "", None
     network = id_of_key(authority_key(enclosed.authority))
-
-    def author(chain: Chain, signature: bytes, purpose: str, words: tuple[Any, ...]) -> Certified:
-        member = check_chain(chain, enclosed.authority, read_chain(chain).begins_at)
-        if not is_signed(member.public_key, signature, purpose, network, words):
-            raise NotVerified(f"a signature is wrong, so {CHANGED}")
-        return member
-
     for one in enclosed.signed:
         words = (one.peer, TOPIC, enclosed.run, one.text, one.at)
-        if author(one.chain, one.signature, NOTICE, words).peer_id != one.peer:
+        if (
+            author_of(enclosed.authority, one.chain, one.signature, NOTICE, words).peer_id
+            != one.peer
+        ):
             raise NotVerified("a statement in it is signed in the name of another member")
     if len({one.peer for one in enclosed.signed}) < len(enclosed.signed):
         raise NotVerified("it has two statements of one member")
-    return network, author(enclosed.chain, signature, EXPORT, (digest,))
+    return network, author_of(enclosed.authority, enclosed.chain, signature, EXPORT, (digest,))
+
+
+def author_of(
+    authority: bytes, chain: Chain, signature: bytes, purpose: str, words: tuple[Any, ...]
+) -> Certified:
+    """Return the member that has signed these `words`. Raises NotVerified, BadCertificate."""
+    network = id_of_key(authority_key(authority))
+    member = check_chain(chain, authority, read_chain(chain).begins_at)
+    if not is_signed(member.public_key, signature, purpose, network, words):
+        raise NotVerified(f"a signature is wrong, so {CHANGED}")
+    return member
 
 
 def _header(file: IO[bytes]) -> dict[str, Any]:

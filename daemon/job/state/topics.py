@@ -57,7 +57,8 @@ DEPUTY = _declare("deputy", Topic())
 JOBS = _declare("jobs", Topic(is_stored=True))
 # Whether a member is ready for a run, and whether its study has begun.
 READY = _declare("ready", Topic())
-# A site's public key for a study's totals, and whether it has ended them or failed.
+# A site's public key for a study's totals, whether it has ended them or failed, and the hashes of
+# its answer.
 TOTALS = _declare("totals", Topic(is_stored=True, needs_exchange=True))
 # Which sites an issuer has invited, and which have joined.
 SITES = _declare("sites", Topic(is_stored=True))

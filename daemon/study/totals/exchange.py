@@ -87,6 +87,15 @@ class Totals:
         self._wake()
         return total
 
+    def sha256(self) -> str:
+        """Hash all stored totals, which are the same at every site. Raises OSError."""
+        digest = hashlib.sha256()
+        for number in range(self.count):
+            if not (slices := self._journal.read(f"{number}.total")):
+                break
+            digest.update(slices)
+        return digest.hexdigest()
+
     def _begin(self, number: int, name: str, terms: bytes) -> bytes:
         """Commit this site to its terms. Returns the total's slices if they are stored."""
         integers.check_range(terms, len(self._group.sites))

@@ -21,10 +21,12 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from daemon.job.posting.board import PostedJob
 from daemon.job.posting.notices import Notices
+from daemon.job.record.statements import Signed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.topics import TOTALS
 from daemon.study.totals.integers import REPEAT, SAME_PROGRAM, TotalFailed, cut
 from daemon.study.totals.journal import Journal
+from daemon.study.totals.signatures import Fingerprint
 from gossipd.messages import Message, Remedy
 from learner.protocol.sums import KEY_BYTES
 
@@ -33,13 +35,14 @@ LAST_GROUP = "totals_with"  # in the store: the sites of the last group, with co
 
 class SiteState(msgspec.Struct, frozen=True):
     """A site's notice. `group` is the digest of all keys, once it has stored them. `ended_after`
-    so many totals, it needs no more."""
+    so many totals, it needs no more, and signs its `answer` (since 0.4.0)."""
 
     key: Annotated[bytes, msgspec.Meta(max_length=KEY_BYTES)] = b""
     group: str = ""
     ended_after: int | None = None
     has_failed: bool = False
     checks_parts: bool = False  # see `computation.Group`; false if 0.3.0 has made the key
+    answer: Fingerprint | None = None
 
 
 class FixedGroup:
@@ -80,6 +83,19 @@ class FixedGroup:
             with contextlib.suppress(msgspec.DecodeError):  # then its site is waited for
                 told[notice.peer] = msgspec.json.decode(notice.text, type=SiteState)
         return {site: told.get(self.member(site), SiteState()) for site in self.sites}
+
+    def signed_answers(self) -> dict[str, Signed]:
+        """Return the notices in which sites have signed an answer, by site."""
+        notices = {notice.peer: notice for notice in self._notices.about(TOTALS, self.run)}
+        signed = {}
+        for site, state in self.states().items():
+            if state.answer is not None and state.answer.site == site:
+                notice = notices[self.member(site)]
+                proof = notice.proof
+                signed[site] = Signed(
+                    notice.peer, notice.text, proof.at, proof.chain, proof.signature
+                )
+        return signed
 
     def tell(self, **changes: Any) -> None:
         """Change this site's notice."""

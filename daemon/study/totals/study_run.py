@@ -3,7 +3,8 @@
 Rules kept here:
 - a new learner or script begins at the first total, and gets the stored ones again;
 - a site that fails tells the others. They go on waiting, because its owner may mend it;
-- the answer is stored before this site says that it has ended;
+- the answer is stored before this site says that it has ended, and signs it. The sites' signatures
+  are stored with the run, and outlive their notices;
 - until all sites have ended, this one keeps its totals and links to all, whatever the topology.
   A script's totals stay until the next run, because they are all that is left of its answer.
 """
@@ -16,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import trio
 
 from daemon.job.exchange.mixing_graph import topology_of
@@ -30,6 +32,7 @@ from daemon.study.totals.exchange import Totals
 from daemon.study.totals.group import FixedGroup
 from daemon.study.totals.integers import TotalFailed
 from daemon.study.totals.journal import Journal
+from daemon.study.totals.signatures import Proof, fingerprint_of
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.metadata.answer import has_answer, has_totals
 from learner.protocol.messages import Compute, Computed, TakeTotal
@@ -74,6 +77,15 @@ def stored_answer(store: JobStore, run: str) -> dict[str, Any]:
     return answer
 
 
+def stored_proof(store: JobStore, run: str) -> Proof:
+    """Return the signatures of a run's answer that have reached this site."""
+    return msgspec.json.decode(store.get(_proof_key(run), "{}"), type=Proof)
+
+
+def _proof_key(run: str) -> str:
+    return f"record signatures {run}"
+
+
 def job_key(run: str) -> str:
     """Where the store has the job of an answered run that has no checkpoint to hold it."""
     return f"record job {run}"
@@ -94,6 +106,7 @@ class StudyRun:
         self.group = FixedGroup(local, notices, posted, self._journal)
         self.totals = Totals(local, self.group, self._journal)
         self._take(stored_answer(local.store, posted.run))
+        self._proof = stored_proof(local.store, posted.run)
         self._failure = NO_MESSAGE
         self._scope = trio.CancelScope()
         self._asked: tuple[int, bytes, str] | None = None  # by the script
@@ -101,6 +114,7 @@ class StudyRun:
 
     def _take(self, answer: dict[str, Any]) -> None:
         self.answer = answer
+        self._fingerprint = fingerprint_of(answer)
         if answer.get("standing") == "ahead":
             self._local.progress.ahead_in = self.run
             self._local.progress.follow_study()
@@ -115,21 +129,43 @@ class StudyRun:
                 if self.job.statistics.script:
                     nursery.start_soon(self._serve_script)
                 if has_totals(self.job):
+                    nursery.start_soon(self._keep_signatures)
                     await self._link_until_all_end()
                     await self._tidy(is_needed=self.job.statistics.script)
                 await trio.sleep_forever()
 
     def close(self) -> None:
         """Another run has begun."""
+        self.collect_signatures()
         self._scope.cancel()
+
+    async def _keep_signatures(self) -> None:
+        while True:
+            self._sign()  # also after a crash, a change of key or an upgrade
+            self.collect_signatures()
+            await self._local.news()
+
+    def _sign(self) -> None:
+        """Tell the other sites that this one has ended, and with which answer, if it has one."""
+        if self.answer and (site := self.group.own):
+            fingerprint = msgspec.structs.replace(self._fingerprint, site=site)
+            self.group.tell(ended_after=self.answer["totals"], answer=fingerprint)
+
+    def collect_signatures(self) -> None:
+        """Store the signatures that have arrived, once this site has the answer."""
+        if not self.answer:
+            return
+        signed = self._proof.signed | self.group.signed_answers()
+        if signed != self._proof.signed:
+            self._proof = Proof(self._local.overlay.signer.authority, signed)
+            text = msgspec.json.encode(self._proof, order="sorted").decode()
+            self._local.remember({_proof_key(self.run): text})
 
     async def _link_until_all_end(self) -> None:
         overlay = self._local.overlay
         group = self.group
         has_changed = False
         while not self._scope.cancel_called and self._unfinished():
-            if self.answer:
-                group.tell(ended_after=self.answer["totals"])
             is_fixed = group.own and group.states()[group.own].group
             if is_fixed and self.job.gossip.topology != "complete":
                 if overlay.graph.choice != Choice("complete"):
@@ -211,7 +247,7 @@ class StudyRun:
         kept = {} if self.job.trains else {job_key(self.run): self.job.to_json()}
         await store.in_thread(store.put, kept | {_key(self.run): json.dumps(answer)})
         self._take(answer)
-        self.group.tell(ended_after=count)
+        self._sign()
         self._local.report("study.answered", {"run": self.run, "totals": count})
 
     def _fail(self, reason: Message) -> None:

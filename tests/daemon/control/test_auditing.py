@@ -12,7 +12,7 @@ import trio
 
 from daemon.api import methods
 from daemon.config.settings import Config, NodeSettings, OverlaySettings
-from daemon.control.auditing import WHO, Auditor, note_policy, note_run
+from daemon.control.auditing import REPEATS_S, RESULTS, WHO, Auditor, note_policy, note_run
 from daemon.control.errors import RpcError
 from daemon.main import run_node
 from daemon.storage import audit
@@ -37,6 +37,8 @@ async def test_every_method_that_is_not_read_only_has_its_entry_before_it_acts(
     job, seen = SimpleNamespace(posted=True, name="ward", run="1-a"), []
     WHO.set("token ann")
     for name, one in methods.table(None, job, None, Auditor(tmp_path)).items():
+        if name in RESULTS:
+            continue
         seen += [("token ann", name)] * (not one.read_only)
         found = await one.handler(text="secret", peer="gossipd-ticket-secret")
         assert [(e["who"], e["action"]) for e in found] == seen
@@ -44,6 +46,25 @@ async def test_every_method_that_is_not_read_only_has_its_entry_before_it_acts(
     assert (jobs["job.approve"], jobs["token.issue"]) == ("ward 1-a", "")
     assert len(seen) > 40
     assert "secret" not in (tmp_path / audit.FILE).read_text()
+
+
+async def test_polled_results_get_an_entry_for_each_reader_run_and_hour(tmp_path, clock):
+    reply = {"state": "computing", "in_short": {"sentences": []}}
+
+    async def results(**_):
+        return reply
+
+    method = replace(methods.declared()["job.results"], handler=results)
+    read = Auditor(tmp_path).around(method, "ward 2-b").handler
+    await read()
+    reply["state"] = "done"
+    for who, run in [("ann", ""), ("ann", "1-a"), ("bob", "")] * 3:
+        WHO.set(who)
+        await read(run=run)
+    clock.jump(REPEATS_S)
+    await read()
+    readings = [f"{entry['who']} {entry['job']}" for entry in audit.read(tmp_path)[0]]
+    assert readings == ["ann ward 2-b", "ann ward 1-a", "bob ward 2-b", "bob ward 2-b"]
 
 
 @pytest.mark.parametrize("at", range(3))

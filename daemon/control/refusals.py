@@ -1,0 +1,70 @@
+"""Count refused tokens, and put them into the audit log.
+
+Rules kept here:
+- an entry has counts, reasons and addresses, and nothing that the client has sent;
+- the first refusal is written at once. Further ones share an entry after a pause that doubles, so a
+  stranger cannot fill the disk;
+- the rest is written when the daemon stops. A crash loses the count since the last entry.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from daemon.control.auditing import note
+
+REFUSED = "token.refused"
+MIN_PAUSE_S = 1.0  # a person's first few attempts get an entry each
+MAX_PAUSE_S = 3600.0  # an attack that lasts adds 24 entries a day
+MAX_ADDRESSES = 8  # in one entry. Overflow rule: further ones are counted together
+OTHERS = "others"
+
+
+class Refusals:
+    """The refusals that are not in the audit log yet."""
+
+    def __init__(self) -> None:
+        self._reasons = Counter[str]()
+        self._addresses = Counter[str]()
+        self._has_any = trio.Event()
+
+    def add(self, scope: Mapping[str, Any], reason: str) -> None:
+        """Count the refusal of the request with this ASGI `scope`. `reason` is a fixed text."""
+        address = str(scope["client"][0]) if scope.get("client") else OTHERS
+        if address not in self._addresses and len(self._addresses) >= MAX_ADDRESSES:
+            address = OTHERS
+        self._addresses[address] += 1
+        self._reasons[reason] += 1
+        self._has_any.set()
+
+    async def keep_writing(self, data_dir: Path) -> None:
+        """Write the counts to the audit log of a data directory, until cancelled."""
+        pause_s = MIN_PAUSE_S
+        try:
+            while True:
+                quiet_since = trio.current_time()
+                await self._has_any.wait()
+                if trio.current_time() - quiet_since > MAX_PAUSE_S:
+                    pause_s = MIN_PAUSE_S
+                await self._write(data_dir)
+                await trio.sleep(pause_s)
+                pause_s = min(2 * pause_s, MAX_PAUSE_S)
+        finally:
+            if self._reasons:
+                await self._write(data_dir)  # `note` is shielded
+
+    async def _write(self, data_dir: Path) -> None:
+        details = {
+            "count": self._reasons.total(),
+            "reasons": dict(self._reasons),
+            "addresses": dict(self._addresses),
+        }
+        self._reasons.clear()
+        self._addresses.clear()
+        self._has_any = trio.Event()
+        await note(data_dir, REFUSED, who="unknown", **details)

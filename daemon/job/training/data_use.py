@@ -1,0 +1,95 @@
+"""Put each run that uses this site's data into the audit log, with the approval that covers it.
+
+Rules kept here:
+- the entry is on the disk before a learner starts or a script's terms are taken. If it cannot be
+  written, the run waits;
+- a run has one entry, however often it restarts, and another if its approval or its source changes.
+  The log itself says what it has, so a restored log gets the entry again.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from daemon.config.settings import Config
+from daemon.job.posting.board import JobBoard, PostedJob
+from daemon.job.processes.learner_process import LearnerFailed
+from daemon.job.state.local_peer import LocalPeer
+from daemon.storage import audit
+from gossipd.messages import ASK_OPERATOR, Message, Remedy
+from learner.metadata.answer import has_totals
+
+USED = "data.used"
+CHANGED = "totals.data_changed"
+APPROVING_ACTIONS = ("job.approve", "submitted")
+
+
+async def record_use(local: LocalPeer, board: JobBoard, config: Config, posted: PostedJob) -> None:
+    """Record that a run is about to use this site's data. Raises LearnerFailed."""
+    job = posted.job
+    purposes = []
+    if job.trains:
+        purposes.append("training")
+    if has_totals(job):
+        purposes.append("totals")
+    source = config.data.source or job.data.source
+    if job.trains_script or (job.statistics.script and not job.trains):
+        source = "what the owner's script reads"
+    details = {"for": " and ".join(purposes), "data": source, **_approval_of(board, posted)}
+    await _record(local, config, USED, posted, details)
+
+
+async def record_change(
+    local: LocalPeer, board: JobBoard, config: Config, posted: PostedJob, records: int | None
+) -> None:
+    """Record that a standing approval covers so many changed `records`; None if their number is
+    not known. Raises LearnerFailed."""
+    details = {"records": records, **_approval_of(board, posted)}
+    await _record(local, config, CHANGED, posted, details)
+
+
+async def _record(
+    local: LocalPeer, config: Config, action: str, posted: PostedJob, details: dict[str, Any]
+) -> None:
+    try:
+        await local.store.in_thread(_append_once, config.peer_dir, action, posted, details)
+    except OSError as error:
+        message = Message(
+            f"the audit log cannot be written ({error.strerror or error}), so the run waits",
+            Remedy(f"free some space, or check {config.peer_dir / audit.FILE}", page=ASK_OPERATOR),
+        )
+        raise LearnerFailed("audit", message) from None
+
+
+def _approval_of(board: JobBoard, posted: PostedJob) -> dict[str, str]:
+    """Say why a run may use the data, and which run the owner has approved for that."""
+    approval = board.approval
+    if posted.run == board.own_run:
+        return {"approval": "submitted here"}
+    if not board.is_approved(posted):
+        return {"approval": "not asked", "setting": f"learner.approve = {board.approve}"}
+    if posted.run == approval.run:
+        ground = "of this run"
+    elif approval.kind:
+        ground = "standing"
+    else:
+        ground = "the same job again"
+    return {"approval": ground, "approved_run": approval.run}
+
+
+def _append_once(data_dir: Path, action: str, posted: PostedJob, details: dict[str, Any]) -> None:
+    """Add the entry, unless the run's last one says the same. Raises OSError."""
+    if "approved_run" in details:
+        details = details | _approver(data_dir, details["approved_run"])
+    audit.append_if_changed(data_dir, action, posted.job.name, posted.run, details)
+
+
+def _approver(data_dir: Path, run: str) -> dict[str, Any]:
+    """Find who has last approved or submitted a run, and in which entry. Raises OSError."""
+    entries = audit.about_run(data_dir, run)
+    failed = [entry["details"].get("entry") for entry in entries if entry["action"] == "failed"]
+    for entry in reversed(entries):
+        if entry["action"] in APPROVING_ACTIONS and entry["number"] not in failed:
+            return {"approved_by": entry["who"], "approval_entry": entry["number"]}
+    return {"approved_by": "not in this log"}
