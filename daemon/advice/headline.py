@@ -22,7 +22,9 @@ from daemon.advice.partner_headlines import concern, waiting
 from daemon.advice.result_headlines import after_collapse, finished, other_models, study_headline
 from daemon.advice.roster import awaited_sites
 from daemon.job.local_job import LocalJob
+from daemon.job.state.closed_group import OUTSIDE
 from daemon.node import Node
+from daemon.study.extension import study_run
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from learner.job.reasons import NO_BASE
 
@@ -90,6 +92,8 @@ def _apart_from_collapse(node: Node, job: LocalJob) -> Headline:
     if problem := _problem(node, job):
         return Headline("attention", as_sentences(problem))
     usual = _of_job(job)
+    if (study := study_run(job)) is not None and study.records.warning:
+        usual = Headline(usual.tone, usual.message.with_remedies(study.records.warning))
     # A site that is not in a finished model comes first. What else needs attention follows.
     message = left_out_of_model(job)
     if message is None:
@@ -127,6 +131,8 @@ def _of_job(job: LocalJob) -> Headline:
     if job.config.learner.enabled and not (job.id or job.local.overlay.members.me.learner):
         join = Remedy(f"To take part again: gossipctl job join {shlex.quote(job.name)}.", page="")
         return Headline("quiet", Message("This site has withdrawn from the job.", join))
+    if job.local.is_outside:
+        return Headline("quiet", as_sentences(OUTSIDE))
     if lack := unapproved_members(job):
         return Headline("attention", as_sentences(lack.message))
     if progress.state in ("waiting", "off") and (awaited := awaited_sites(job)):

@@ -83,6 +83,7 @@ class LocalJob:
                 code=config.learner.code,
                 file=config.file,
                 max_base_gb=config.bases.max_gb,
+                is_outside=lambda: local.is_outside,
                 last_group=lambda: self.extension.last_group(),
             ),
             authors,
@@ -93,7 +94,7 @@ class LocalJob:
         )
         self.board = self.spreader.board
         self.approval_keeper = self.spreader.approval_keeper
-        self.extension: Extension = make_extension(local, self.notices, self.board, config.data_dir)
+        self.extension: Extension = make_extension(local, self.notices, self.board, config)
         self.left_out = LeftOut(local, self.notices, self.board)
         self.record = RecordKeeper(local, self.notices, self.board)
         self.final_models = FinalModels(local, self.notices)
@@ -166,6 +167,7 @@ class LocalJob:
             nursery.start_soon(self.notices.run)
             nursery.start_soon(self.approval_keeper.keep)
             nursery.start_soon(self._readiness.keep)
+            nursery.start_soon(self.dispatcher.follow_sites)
             nursery.start_soon(watch_absences, self.local)
             nursery.start_soon(share_sizes, self.local, self.notices, self.board)
             nursery.start_soon(
@@ -178,7 +180,7 @@ class LocalJob:
                 nursery.start_soon(self.record.keep)
                 nursery.start_soon(self._early_end.agree)
                 nursery.start_soon(self._supervisor.obey)
-                nursery.start_soon(self.extension.run)
+                nursery.start_soon(self.extension.run, self._supervisor.open_table)
                 nursery.start_soon(self._supervisor.supervise)
                 nursery.start_soon(self._supervisor.script.run)
 
@@ -223,6 +225,7 @@ class LocalJob:
         """Save a checkpoint and start a new learner, which reads the data again."""
         with trio.CancelScope(shield=True):  # a client that disconnects must not interrupt this
             await self._supervisor.save()
+            self.extension.try_again()
             self._supervisor.restart()
 
     async def block(self, peer: str, blocked: bool) -> None:
@@ -281,6 +284,8 @@ class LocalJob:
         """The blob that a neighbour requests. Raises FetchFailed."""
         if self.local.trust.blocks(peer):
             raise FetchFailed("this peer's owner has blocked you")
+        if not self.local.gate.may_fetch(peer, want.stream):
+            raise FetchFailed("the study is closed, and only its sites exchange anything")
         if not self.local.gate.passes_blob(want.scope, want.stream):
             if self._supervisor.current is None:
                 raise FetchFailed("no learner is running")
@@ -308,6 +313,7 @@ class LocalJob:
         self.base.on_posted()
         self.record.on_posted()
         if (posted := self.board.posted) is not None:
+            local.closed_group.begin_run(posted.job.study)
             ways = exchange_of(posted.job).ways if posted.job.trains else AllowedMessages()
             local.gate.begin_run(posted.run, ways + self.extension.begin_run())
             choice = topology_of(posted.job.gossip, may_call=not posted.refused)
