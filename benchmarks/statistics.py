@@ -150,7 +150,10 @@ def through_daemons(study: Study, folder: Path) -> tuple[list[Json], list[float]
         wait_until(lambda: all([*map(_has_answer, peers)]), LIMIT_S, "the answer", poll_s=1.0)
         seconds = [tree_cpu_s([peer.process.pid]) for peer in peers]
         return (
-            [peer.call("job.results") | {"waits_for": [], "reason": ""} for peer in peers],
+            [
+                peer.call("job.results") | {"waits_for": [], "reason": "", "signatures": None}
+                for peer in peers
+            ],
             seconds,
             starts_s,
         )

@@ -292,7 +292,7 @@ class Peer:
         self.config = config
         self.id = peer_id or id_of_key(config.node.name.encode())
         self.events = EventLog()
-        config.data_dir.mkdir(parents=True, exist_ok=True)
+        config.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         self.store = Store(config.data_dir / "state.db")
         self.credentials, self.signer = Credentials(config.data_dir), None
         self.prepare = lambda peer: None  # called once the node is there, before its first link

@@ -11,6 +11,7 @@ import pytest
 
 import gossipd
 from cli.local.daemons import end_process
+from daemon.storage import audit
 from tests.system.documents import ROOT
 from tests.system.test_study import ROWS, Year
 from tests.system.waiting import wait_until
@@ -47,6 +48,7 @@ def answer_of(year):
     wait_until(have_ended, LIMIT_S, "all sites have the answer")
     first, *others = answers()
     assert others == [first, first]
+    assert first["signatures"]["same"] == list(SITES)
     return first
 
 
@@ -88,6 +90,12 @@ def test_a_drafted_study_has_one_answer_although_a_site_is_killed(year):
     year.stop("North")
     for answer in (first, second):
         assert json.loads(year.ctl("North", "--json", "results", answer["run"])) == answer
+        (file := year.folder / "answer.json").write_text(json.dumps(answer))
+        assert "signed by North, South, Lake" in year.ctl("North", "verify", file)
+        logged = audit.about_run(year.folder / "Lake", answer["run"])
+        (use,) = [entry["details"] for entry in logged if entry["action"] == "data.used"]
+        assert (use["approval"], use["approved_by"]) == ("of this run", audit.user())
+        assert audit.read(year.folder / "North")[0][-1]["action"] == "job.results"
         assert "Table 1" in year.ctl(
             "North", "report", answer["run"], "--markdown", "--output", "-"
         )
@@ -113,5 +121,11 @@ def test_the_example_finds_the_principal_components_although_a_script_crashes(ye
         stack.callback(end_process, scripts[-1], LIMIT_S)
     (printed,) = {script.communicate(timeout=LIMIT_S)[0] for script in scripts}
     assert [script.returncode for script in scripts] == [0, 0, 0]
+    signatures = year.sites["North"].call("job.results")["signatures"]
+    assert "North" in signatures["same"]
+    assert not signatures["different"]
+    for site in SITES:
+        actions = [entry["action"] for entry in audit.read(year.folder / site)[0]]
+        assert "data.used" in actions
     variances = [float(found) for found in re.findall(rb"variance (\S+)", printed)]
     assert variances == pytest.approx(np.linalg.eigvalsh(np.cov(rows.T))[::-1], rel=1e-7)

@@ -12,7 +12,7 @@ from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.processes.learner_process import LearnerFailed
-from daemon.job.training.data_use import record_use
+from daemon.job.training.data_use import record_change, record_use
 from daemon.results.stored_runs import StoredRuns
 from daemon.study.extension import study_run
 from daemon.study.totals.integers import WORD, TotalFailed
@@ -112,8 +112,9 @@ async def total(
         if run not in ("", study.run):
             raise refused("the job was replaced after this script's first total; start it again")
         try:
-            if not study.totals.count and job.posted is not None:
-                await record_use(job.local, job.board, job.config, job.posted)
+            if not study.totals.count and (posted := job.posted) is not None:
+                await record_use(job.local, job.board, job.config, posted)
+                await record_change(job.local, job.board, job.config, posted, study.records.warning)
             found = await study.total_for_script(number, data, label)
         except (LearnerFailed, TotalFailed) as error:
             raise refused(str(error)) from None

@@ -41,12 +41,13 @@ async def record_use(local: LocalPeer, board: JobBoard, config: Config, posted: 
 
 
 async def record_change(
-    local: LocalPeer, board: JobBoard, config: Config, posted: PostedJob, records: int | None
+    local: LocalPeer, board: JobBoard, config: Config, posted: PostedJob, warning: str
 ) -> None:
-    """Record that a standing approval covers so many changed `records`; None if their number is
-    not known. Raises LearnerFailed."""
-    details = {"records": records, **_approval_of(board, posted)}
-    await _record(local, config, CHANGED, posted, details)
+    """Record that a standing approval covers changed records, if the run has a `warning` that
+    says so. Raises LearnerFailed."""
+    if warning:
+        details = {"change": warning, **_approval_of(board, posted)}
+        await _record(local, config, CHANGED, posted, details)
 
 
 async def _record(
