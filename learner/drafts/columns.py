@@ -120,7 +120,8 @@ def drafted_columns(
         _leave_out_pictures(drafts, why_no_pictures)
     leave_out_identifiers(drafts, cleaned, codebook, wanted={*choices.kinds, *numbered_dates})
     fitted = _try_on_table(table, drafts, own)
-    if is_study and (remaining := without_free_text(drafts, wanted=choices.kinds)) != drafts:
+    remaining = without_free_text(drafts, cleaned, wanted=choices.kinds, is_study=is_study)
+    if remaining != drafts:
         drafts = remaining
         fitted = _try_on_table(table, drafts, own)
     if not _has_input(drafts, fitted, len(table)):

@@ -14,6 +14,7 @@ import re
 import unicodedata
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from itertools import pairwise
 
 import numpy
 
@@ -105,6 +106,22 @@ def looks_like_identifier(heading: str, cells: Cells) -> bool:
         return _are_arbitrary(plain_numbers)
     min_digits = MIN_DIGITS if len(texts) >= MIN_VALUES else MIN_DIGITS_OF_LONG
     return _most(_digit_count(text) >= min_digits and not _is_range(text) for text in texts)
+
+
+def seems_to_name_people(cells: Cells) -> bool:
+    """Return whether free text has different pairs of words like 'Ann Example' in most cells."""
+    texts = _sampled_counts(cells)
+    names: set[tuple[str, str]] = set()
+    named_texts = 0
+    for text in texts:
+        pairs = {
+            (first, second)
+            for first, second in pairwise(text.split())
+            if first.rstrip(",").isalpha() and first.istitle() and second.istitle()
+        }
+        names |= pairs
+        named_texts += bool(pairs)
+    return named_texts > len(texts) / 2 and len(names) >= MIN_VALUES
 
 
 def _sampled_counts(cells: Cells) -> Counter[str]:

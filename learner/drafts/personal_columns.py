@@ -21,7 +21,7 @@ from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import Table
 from learner.data.tables.losses import column_flag
 from learner.drafts.column_draft import Draft, kind_remedy, left_out
-from learner.drafts.identifiers import looks_like_identifier
+from learner.drafts.identifiers import looks_like_identifier, seems_to_name_people
 
 MARKED = "the dictionary marks it as an identifier"
 LOOKS_LIKE = "it looks like an identifier, such as a phone, case or insurance number"
@@ -71,14 +71,18 @@ def _without_values(drafted: Draft, finding: str) -> Draft:
     return replace(drafted, column=column, why=Message(warning), is_warning=True)
 
 
-def without_free_text(drafts: Mapping[str, Draft], *, wanted: Collection[str]) -> dict[str, Draft]:
-    """Leave out the free text whose heading is not `wanted`, if another input can be used."""
-    texts = {
-        name: left_out(FREE_TEXT, drafted.heading)
-        for name, drafted in drafts.items()
-        if drafted.column.kind == "text" and drafted.heading not in wanted
-    }
-    remaining = {**drafts, **texts}
+def without_free_text(
+    drafts: Mapping[str, Draft], table: Table, *, wanted: Collection[str], is_study: bool
+) -> dict[str, Draft]:
+    """Leave out the free text whose heading is not `wanted`, if another input can be used.
+
+    Outside a study, this holds only for text that seems to name people."""
+    remaining = dict(drafts)
+    for name, drafted in drafts.items():
+        if drafted.column.kind != "text" or drafted.heading in wanted:
+            continue
+        if is_study or seems_to_name_people(table.columns[drafted.heading]):
+            remaining[name] = left_out(FREE_TEXT, drafted.heading)
     # Without a spread, the model sees no value.
     has_input = any(drafted.is_input and drafted.column.spread for drafted in remaining.values())
     return remaining if has_input else dict(drafts)

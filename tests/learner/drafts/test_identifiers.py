@@ -130,6 +130,7 @@ def test_what_the_dictionary_marks_is_used_only_if_named_and_is_never_listed(dra
         ({"age": AGES}, {"closed": True}, False),
         ({"age": AGES}, {"sites": ["A", "B"], "kinds": {"notes": "text"}}, True),
         ({"age": AGES}, {}, True),
+        ({"age": AGES, "notes": drawn("saw Ann Doe### for a cough")}, {}, False),
         ({"phone": drawn("%######"), "empty": [""], "title": NOTES}, {"sites": ["A", "B"]}, True),
     ],
 )
