@@ -11,6 +11,7 @@ from daemon.job.posting.notices import Notices
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.training.data_use import record_change
 from daemon.job.training.extension import OpenTable
 from daemon.study.totals.approved_records import ApprovedRecords
 from daemon.study.totals.exchange import WAYS
@@ -31,6 +32,7 @@ class StudyExtension:
         self._local = local
         self._notices = notices
         self._board = board
+        self._config = config
         self._folder = config.data_dir
         self._record_states = RecordStates(config.peer_dir, config.job)
         self._study: StudyRun | None = None
@@ -90,8 +92,11 @@ class StudyExtension:
 
     async def check_records(self, learner: Learner) -> None:
         study = self.current()
-        if study is not None and study.will_compute:
+        posted = self._board.posted
+        if study is not None and posted is not None and study.will_compute:
             await study.records.check(learner)
+            warning = study.records.warning
+            await record_change(self._local, self._board, self._config, posted, warning)
 
     async def compute(self, learner: Learner) -> None:
         study = self.current()

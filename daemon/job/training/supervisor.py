@@ -27,6 +27,7 @@ from daemon.job.state.closed_group import OUTSIDE
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training.configuration import Configuration
 from daemon.job.training.data_part import PartImpossible
+from daemon.job.training.data_use import record_use
 from daemon.job.training.extension import Extension
 from daemon.job.training.failures import Failures
 from daemon.job.training.launcher import Launcher, StartLearner
@@ -293,6 +294,7 @@ class Supervisor:
         error: BaseException = LearnerDied("it ended by itself")
         self._learner_ended = trio.Event()
         try:
+            await record_use(self._local, self._board, self._config, posted)
             await self._launcher.run(posted)
             return None
         except* (LearnerDied, LearnerFailed, PartImpossible) as group:
