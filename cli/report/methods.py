@@ -72,7 +72,9 @@ def summary(facts: Facts) -> str:
     if model.get("personal"):
         sentences.append(f"These layers stayed at each site: {', '.join(model['personal'])}.")
     if model.get("site_intercepts"):
-        sentences.append("Each site had an intercept of its own.")
+        sentences.append(
+            "Each site with enough records of each outcome had an intercept of its own."
+        )
 
     sentences += [
         _final_merge(facts),

@@ -209,6 +209,8 @@ def methods(answer: Json) -> Iterator[str]:
         if fit["kind"] == "cox":
             sites = "stratification by site and Efron's method for ties"
         yield f"{KINDS[fit['kind']][0]} regression used the complete records, with {sites}."
+        if fit["kind"] == "cox" or (fit["site_effects"] and fit["kind"] != "linear"):
+            yield "Any site without different outcomes to compare adds nothing to the estimates."
         if fit["is_firth"]:
             yield "Because of separation, it has Firth's correction."
         yield f"Intervals and tests are Wald's, from {ERRORS[fit['errors']]}."
@@ -225,3 +227,5 @@ def methods(answer: Json) -> Iterator[str]:
     min_records = answer["least_records"]
     if min_records > 1:
         yield withheld_note(min_records)
+        if not answer.get("are_parts_checked"):
+            yield "A site ran gossipd 0.3.0, so that limit held only for all sites together."

@@ -13,6 +13,7 @@ A count is None if the study withholds it, because it is small or a small one wo
 
 from __future__ import annotations
 
+from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any
 
@@ -25,6 +26,7 @@ from cli.report.number_formats import (
     format_p,
     withheld_note,
 )
+from learner.metadata.statistics import MAX_EXACT_DIGITS, ROUNDED_DIGITS
 
 Json = dict[str, Any]
 
@@ -43,7 +45,7 @@ def table_one(answer: Json) -> list[Block]:
     table = answer.get("table_one")
     if not table:
         return []
-    columns = table["columns"]
+    columns = [_without_long_quartiles(column) for column in table["columns"]]
     head = ["characteristic", "all"]
     head += [f"{table['outcome']}: {value}" for value in table["groups"][1:]]
     if any(column["test"] for column in columns):
@@ -67,9 +69,26 @@ def table_one(answer: Json) -> list[Block]:
     note = "Percentages and tests are of the records that have a value."
     if any(column["counts"] and None in column["missing"] for column in columns):
         note += " Where the number of missing values is withheld, percentages are of all records."
+    rounded = [column["column"] for column in columns if column.get("has_rounded_quartiles")]
+    if rounded:
+        note += (
+            f" Medians and quartiles of {', '.join(rounded)} are rounded to {ROUNDED_DIGITS}"
+            " significant digits, because a long number can identify a patient."
+        )
     if any(WITHHELD in row for row in rows):
         note += f" {withheld_note(answer['least_records'])}"
     return [Table(head, rows, note, subjects=subjects)]
+
+
+def _without_long_quartiles(column: Json) -> Json:
+    """Round the long quartiles of an answer that was computed by or beside gossipd 0.3.0."""
+    column = deepcopy(column)
+    for summary in filter(None, column["summaries"]):
+        for key in ("lower_quartile", "median", "upper_quartile"):
+            if abs(summary[key]) >= 10**MAX_EXACT_DIGITS:
+                summary[key] = float(f"{summary[key]:.{ROUNDED_DIGITS}g}")
+                column["has_rounded_quartiles"] = True
+    return column
 
 
 def _numeric_rows(name: str, column: Json) -> list[list[str]]:

@@ -64,6 +64,8 @@ class Model:
         for a new site, with the median of their intercepts. Risks by a time are always those of
         the site that exported the model. Raises ValueError."""
         known = {name.casefold(): name for name in self.sites}
+        if site.casefold() == str(self.facts.get("site_without_intercept", "")).casefold():
+            site = ""  # the exporting site had too few records, and has trained with the median
         if site and "baseline" in self.facts:
             if not (own := str(self.facts.get("figures_at", ""))):
                 raise ValueError(

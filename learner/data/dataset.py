@@ -103,6 +103,8 @@ class Dataset:
     """Where it is: a peer's folder of bases, '' for this user's."""
     site: str = ""
     """The site whose records these are, if it has an intercept or a baseline hazard; else ''."""
+    site_without_intercept: str = ""
+    """That site, if its records are too few for the intercept that the job gives it."""
 
     def __post_init__(self) -> None:
         if len(self.choosing) != len(self.y_test):

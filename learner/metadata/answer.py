@@ -22,7 +22,10 @@ PAGE_WORDING = "page_wording"
 MASKED = "Your part of each total is masked. All other sites together could work it out."
 PLAIN = "With two sites, totals are NOT MASKED: the other site learns your part of each."
 DIFFERENCES = "Two studies that differ by a site or a few records reveal that difference."
-OF_SCRIPT = "All sites get the totals of what your script passes to gossipd.total."
+OF_SCRIPT = (
+    "All sites get the totals of what your script passes to gossipd.total. Nothing checks how many"
+    " records they rest on, so they can show a single one."
+)
 
 
 def has_answer(job: Job) -> bool:

@@ -19,6 +19,9 @@ KINDS = {
     "poisson": ("Poisson", "rate ratio"),
     "cox": ("Cox", "hazard ratio"),
 }
+# Measurements seldom have more significant digits; phone, case and insurance numbers do.
+MAX_EXACT_DIGITS = 5
+ROUNDED_DIGITS = 4  # of a quartile of longer numbers, which so loses at least two digits
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +54,7 @@ class Described:
     summaries: list[Summary | None] = field(default_factory=list)
     test: str = ""
     p: float | None = None
+    has_rounded_quartiles: bool = False  # to ROUNDED_DIGITS
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +163,7 @@ class StudyStatistics:
     curves: Curves | None = None
     notes: list[str] = field(default_factory=list)
     page_wording: dict[str, str] = field(default_factory=dict)  # see `learner.metadata.answer`
+    are_parts_checked: bool = False  # see `learner.statistics.disclosure`; not beside 0.3.0
 
 
 def is_of_column(term: str, fit: Mapping[str, Any], sites: Sequence[str]) -> bool:
@@ -168,34 +173,29 @@ def is_of_column(term: str, fit: Mapping[str, Any], sites: Sequence[str]) -> boo
 
 
 IN_GENERAL = (
-    "The statistics use all your rows. All sites see their totals, also the small counts that the"
-    " results withhold. Totals of a column or value that only you have are your own figures. The"
-    " others learn your limit for small counts (share.least_records), how many sites have extreme"
-    " numbers in a column, and the name of each value that the job does not list"
-    " if at least that many of your records have it."
+    "The statistics use all your rows. They get coarser where a site could subtract its own part"
+    " and be left with a few records. The others learn where that is so, your limit for small"
+    " counts, numbers of missing values, which columns have extreme numbers, and the names of your"
+    " frequent values."
 )
+BESIDE_OLD_SITES = "If a site runs gossipd 0.3.0, they cannot get coarser: {consequence}."
 OF_TABLE_ONE = (
-    "Table 1 reveals, for each column and outcome: counts, sums, sums of squares, a coarse"
-    " histogram, and the single numbers nearest to each quartile, without their site or row."
+    "Table 1 reveals counts, sums and sums of squares by outcome. The search for quartiles reveals"
+    " a histogram, and single patients' exact numbers near each quartile."
 )
 OF_REGRESSION = (
-    "The regression reveals whether you have enough complete rows with different outcomes, and at"
-    " each step weighted sums of its columns and of their products. These can tell the values of a"
-    " row that alone has some value, or that alone is left out."
+    "The regression reveals sums of its columns and of their products, and so small counts of two"
+    " values together."
 )
-OF_IDLE_SITES = (
-    "If you have no complete rows with different outcomes, the regression goes on without you, and"
-    " the difference shows your site's sums and sums of squares. If only two sites are left, each"
-    " can work out the other's."
-)
+OF_INCOMPLETE_ROWS = "Its totals can tell the values of a row that alone is left out."
+OF_IDLE_SITES = "If it goes on without your rows, the difference shows your site's sums."
 OF_SITE_EFFECTS = (
-    "Site effects reveal your site's adjusted level of the outcome and its standard error. The"
-    " first site with enough rows also reveals its weighted mean of each term; among three sites,"
-    " the others' means can follow from it."
+    "Site effects reveal your site's level of the outcome, unless few records have or lack it, and"
+    " can reveal your mean of each column."
 )
 OF_CURVES = (
-    "The curves reveal the time of every event{step}, and the number at risk then{by}, without the"
-    " site."
+    "The curves reveal the time of every event{step}, and the number at risk then{by}. If only one"
+    " other site has events, it knows which are yours."
 )
 
 
@@ -205,10 +205,16 @@ def revealed(job: Job) -> list[str]:
         return []
     asked = job.statistics
     sentences = [IN_GENERAL]
+    is_masked = len(job.study.expected) > 2
+    if not job.study.closed:
+        consequence = "only the masks protect you" if is_masked else "your site then stops instead"
+        sentences.append(BESIDE_OLD_SITES.format(consequence=consequence))
     if asked.table_one:
         sentences.append(OF_TABLE_ONE)
     if asked.regression != "none":
         sentences.append(OF_REGRESSION)
+        if is_masked or not job.study.closed:
+            sentences.append(OF_INCOMPLETE_ROWS)
         if not job.privacy.secure_aggregation:
             sentences.append(OF_IDLE_SITES)
         if asked.site_effects and asked.regression != "cox":

@@ -178,7 +178,7 @@ def revealed(job: Job) -> list[str]:
     records = "held-out records" if is_held_out else "records, also the held-out ones"
     lines = [
         f"For the evaluation, every site gets totals over all sites' {records}: their number, the"
-        " models' errors, and the outcomes in ranges of the prediction. A range can hold a single"
+        " models' errors, and a histogram of the predictions by outcome. A bin can hold a single"
         " record, so a member who knows a person's inputs may learn that person's outcome."
     ]
     if not is_held_out:

@@ -202,6 +202,8 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
         return found
     if job.model.site_intercepts:
         found |= {"site_intercepts": job.model.site_intercepts, "figures_at": data.site}
+        if data.site_without_intercept:
+            found["site_without_intercept"] = data.site_without_intercept
     elif data.site:
         found["figures_at"] = data.site
     if job.model.base:

@@ -16,6 +16,7 @@ from learner.job.columns import OwnTable
 from learner.job.data_sources import check_source
 from learner.job.settings import Job
 from learner.protocol import messages
+from learner.training.base_rate import is_rate_of_few
 from learner.training.device import choose
 
 logger = logging.getLogger("learner")
@@ -23,6 +24,10 @@ logger = logging.getLogger("learner")
 NO_INTERCEPT = (
     "this peer stands for no site in model.site_intercepts, so the model assumes the other sites'"
     " median base rate here; the job's author can add your site"
+)
+FEW_FOR_INTERCEPT = (
+    "your site trains no intercept of its own, because that would tell the outcomes of under"
+    " {limit} records; the model assumes the other sites' median base rate here"
 )
 
 
@@ -49,6 +54,9 @@ class RunData:
         self.notes = (*self.dataset.notes, *data.privacy_notes(job, self.dataset))
         if job.model.site_intercepts and not command.site:
             self.notes += (NO_INTERCEPT,)
+        elif job.model.site_intercepts and is_rate_of_few(job, self.dataset, command.least_records):
+            self.dataset = replace(self.dataset, site="", site_without_intercept=command.site)
+            self.notes += (FEW_FOR_INTERCEPT.format(limit=command.least_records),)
         self.changed, self.since = "", 0
         self._has_failed = False
 

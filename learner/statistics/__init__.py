@@ -6,4 +6,5 @@ regression and the survival curves, `evaluation` judges the model, and `study` c
 daemon.
 
 Sites of different releases compute together, so the order and layout of the totals must not change.
+The totals with which the sites check their parts (`disclosure`) exist only if all sites know them.
 """

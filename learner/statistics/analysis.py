@@ -7,7 +7,8 @@ sites (see `computation`), so all sites end with the same result. docs/statistic
 methods.
 
 Each owner sets the minimum number of patients behind a published figure. The highest of these
-limits, `min_records`, applies to the whole study.
+limits, `min_records`, applies to the whole study. It also holds for what is left of a total when a
+site subtracts its own part (see `disclosure`).
 """
 
 from __future__ import annotations
@@ -25,8 +26,10 @@ from learner.metadata.answer import page_wording
 from learner.metadata.statistics import StudyStatistics
 from learner.statistics.categories import with_common_levels
 from learner.statistics.computation import Computation, Group
+from learner.statistics.disclosure import must_withhold, too_few
 from learner.statistics.kaplan_meier import curves
 from learner.statistics.regression import regression
+from learner.statistics.regression_checks import check_regression
 from learner.statistics.rows import Rows
 from learner.statistics.table_one import table_one
 
@@ -44,11 +47,18 @@ def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistic
     total = yield np.array([len(rows), rows.patients, rows.without_outcome, *limits], np.int64)
     records, patients, without_outcome, *limits = total.tolist()
     min_records = max(limits)
+    group = replace(group, least_records=min_records)
 
-    result = StudyStatistics(records, without_outcome, min_records)
+    result = StudyStatistics(
+        records, without_outcome, min_records, are_parts_checked=group.checks_parts
+    )
     needed = max(2, min_records)  # a standard deviation needs two
     if patients < needed:
         note = f"There are no statistics: under {needed} records have an outcome."
+        return replace(result, notes=[note])
+    (is_exposed,) = yield from must_withhold([[rows.patients]], group)
+    if is_exposed:
+        note = f"There are no statistics: {too_few(min_records)}. They need more records or sites."
         return replace(result, notes=[note])
 
     notes: list[Message] = []  # the steps below append to it
@@ -59,18 +69,29 @@ def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistic
     notes += yield from _warn_of_outliers(rows)
     rows = yield from with_common_levels(rows, group, min_records)
 
+    checked = None
+    if settings.regression != "none":
+        checked = yield from check_regression(rows, analysis, group)
     if settings.table_one:
+        described = rows
+        if checked and checked.only_complete:
+            described = rows.only(checked.is_complete)
+            text = "Table 1 is coarser: it has only the regression's complete records"
+            notes.append(Message(f"{text}. Otherwise {too_few(min_records)}."))
         table = yield from table_one(
-            rows, analysis.outcome, min_records, notes, is_grouped=is_grouped
+            described, analysis.outcome, group, notes, is_grouped=is_grouped
         )
         result = replace(result, table_one=table)
     failure = Message()
-    if settings.regression != "none":
-        strictest = replace(group, least_records=min_records)
-        terms, fit, failure = yield from regression(rows, analysis, strictest, notes)
+    if checked:
+        terms, fit, failure = yield from regression(checked, analysis, group, notes)
         result = replace(result, regression=terms, regression_fit=fit)
     if settings.curves:
-        survival = yield from curves(rows, analysis, min_records, notes, is_grouped=is_grouped)
+        # The curves have all rows. Their events minus those of Table 1 are the incomplete rows'.
+        hides_events = checked is not None and checked.only_complete
+        survival = yield from curves(
+            rows, analysis, group, notes, is_grouped=is_grouped, hides_events=hides_events
+        )
         result = replace(result, curves=survival)
     return replace(
         # `notes` are worded for the terminal; `page_wording` has the web page's wording.

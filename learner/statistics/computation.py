@@ -37,6 +37,8 @@ class Group:
     sites: tuple[str, ...]  # their names, in the same order everywhere
     own: int  # this site's index in `sites`
     least_records: int  # this owner's minimum of patients behind a published figure
+    # Whether all sites can agree on coarser totals (`disclosure`). Those of 0.3.0 cannot.
+    checks_parts: bool = True
 
     @property
     def is_masked(self) -> bool:

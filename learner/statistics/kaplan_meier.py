@@ -13,24 +13,33 @@ A row is *at risk* until its time. It is *censored* if its follow-up ends then w
 
 A full curve would show the time of each patient's event. So the result has a curve only at the
 ticks and at some regular times between them. It withholds (as None) every figure from which a count
-below `min_records` would follow.
+below `min_records` would follow. The totals themselves cannot be made coarser, but the result also
+withholds the sizes and numbers of events that are exposed (see `disclosure`).
 """
 
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 
 from gossipd.messages import Message
 from learner.job.analysis import Analysis
 from learner.metadata.statistics import Curve, Curves, Point
-from learner.statistics.computation import Computation, Integers, total_of_counts, totals_of_counts
+from learner.statistics.computation import (
+    Computation,
+    Group,
+    Integers,
+    total_of_counts,
+    totals_of_counts,
+)
+from learner.statistics.disclosure import exposed, too_few
 from learner.statistics.figures import is_small, rounded, withheld_lines
 from learner.statistics.fixed_point import Floats, totals_of_floats
 from learner.statistics.life_table import LifeTable, excess_events, log_rank_test
-from learner.statistics.rows import Mask, Rows
+from learner.statistics.pooling import no_pools, widen_pools
+from learner.statistics.rows import Mask, Rows, Variable
 
 MAX_CELLS = 1 << 19  # steps times curves; beyond it, the step is made longer
 MAX_TICKS = 12
@@ -65,24 +74,37 @@ class _Level:
 
 
 def curves(
-    rows: Rows, analysis: Analysis, min_records: int, notes: list[Message], *, is_grouped: bool
+    rows: Rows,
+    analysis: Analysis,
+    group: Group,
+    notes: list[Message],
+    *,
+    is_grouped: bool,
+    hides_events: bool,
 ) -> Computation[Curves]:
     """Compute a curve for each value of the column `statistics.curves_by`, or one for all rows.
 
-    `is_grouped` says that some patients have several rows. Omissions are explained in `notes`."""
+    `is_grouped` says that some patients have several rows. Omissions are explained in `notes`.
+    `hides_events` withholds each curve's number of events."""
+    min_records = group.least_records
     grouping_column = analysis.settings.curves_by
     times = rows.variables[analysis.time].values
     has_event = rows.variables[analysis.outcome].values == 1
-    names: tuple[str, ...] = ("all",)
-    level_of_row = np.zeros(len(rows), np.int64)
+    grouping = Variable(rows.variables[analysis.outcome].column, np.zeros(len(rows)), ("all",))
     if grouping_column:
         grouping = rows.variables[grouping_column].as_category()
-        names = grouping.levels
-        level_of_row = grouping.level_indices()
+    level_of_row = grouping.level_indices()
 
     # Choose the levels that get a curve.
-    *levels, missing = yield from _count_levels(rows, names, level_of_row, has_event, min_records)
-    left_out = None if missing.hides_rows else missing.rows
+    row_pool, event_pool = yield from _exposed_levels(rows, grouping, has_event, group)
+    event_pool = event_pool | hides_events
+    if event_pool.any():
+        text = "The curves are coarser: some of their counts are withheld"
+        notes.append(Message(f"{text}. Otherwise {too_few(min_records)}."))
+    *levels, missing = yield from _count_levels(
+        rows, grouping, has_event, min_records, row_pool=row_pool, event_pool=event_pool
+    )
+    left_out = None if grouping_column and missing.hides_rows else missing.rows
     too_small = [level.name for level in levels if 0 < level.patients < min_records]
     if too_small:
         text = f"Curves and test leave out {', '.join(too_small)}: under {min_records} records."
@@ -132,18 +154,45 @@ def curves(
 # Counting over the sites.
 
 
+def _exposed_levels(
+    rows: Rows, grouping: Variable, has_event: Mask, group: Group
+) -> Computation[tuple[Mask, Mask]]:
+    """Mark the levels whose rows, and those whose events, Table 1 would only count together."""
+    name = "grouping"
+    rows = replace(rows, variables={name: grouping})
+    pools = no_pools(rows, [name])
+    if not group.checks_parts:
+        return pools[name], pools[name]
+    strata = [rows.only(has_event), rows.only(~has_event)]
+    few_events, few_censored = yield from exposed([[part.patients] for part in strata], group)
+    all_levels = ~pools[name]
+    if few_events:  # exact steps and numbers at risk would tell their times
+        return all_levels, all_levels
+    pools = yield from widen_pools([rows], pools, group)
+    if few_censored:
+        return pools[name], all_levels
+    by_outcome = yield from widen_pools(strata, pools, group)
+    return pools[name], by_outcome[name]
+
+
 def _count_levels(
-    rows: Rows, names: tuple[str, ...], level_of_row: Integers, has_event: Mask, min_records: int
+    rows: Rows,
+    grouping: Variable,
+    has_event: Mask,
+    min_records: int,
+    *,
+    row_pool: Mask,
+    event_pool: Mask,
 ) -> Computation[list[_Level]]:
     """Count each level over all sites. A last entry has the rows whose level is missing."""
-    names = (*names, "missing")
+    names = (*grouping.levels, "missing")
     # Each level has two cells: censored, and with the event.
     total = yield from total_of_counts(
-        rows.count_by_cell(2 * level_of_row + has_event, 2 * len(names))
+        rows.count_by_cell(2 * grouping.level_indices() + has_event, 2 * len(names))
     )
     row_counts, patients = total.reshape(2, len(names), 2)  # each [levels, censored and event]
-    hides_rows = withheld_lines(patients.sum(1, keepdims=True), min_records)
-    hides_events = withheld_lines(patients, min_records, hides_rows)
+    hides_rows = withheld_lines(patients.sum(1, keepdims=True), min_records, row_pool)
+    hides_events = withheld_lines(patients, min_records, hides_rows | event_pool)
     levels = []
     for index, name in enumerate(names):
         censored, events = row_counts[index].tolist()

@@ -3,7 +3,7 @@
 Every site runs this on its own rows. Each `yield from` sums something over all sites (see
 `computation`), so all get the same estimates. The steps are:
 
-- select the rows, terms and sites (`regression_sample`);
+- select the rows, terms and sites (`regression_checks`, `regression_sample`);
 - maximise the likelihood (`newton`). If a logistic estimate is infinite, fit again with Firth's
   correction (`firth`);
 - estimate the variances (`uncertainty`);
@@ -38,8 +38,9 @@ from learner.statistics.figures import NORMAL_95, rounded
 from learner.statistics.fixed_point import Floats, total_of_floats
 from learner.statistics.generalized import FAMILIES, Generalized
 from learner.statistics.newton import Likelihood, NotEstimable, State, maximize, pooled_state
+from learner.statistics.regression_checks import Checked
 from learner.statistics.regression_sample import FEWER_TERMS, Sample
-from learner.statistics.rows import Mask, Rows
+from learner.statistics.rows import Mask
 from learner.statistics.summaries import Moments
 
 # The limit of a Newton step, in log odds or log rates per standard deviation, as in R's logistf.
@@ -64,12 +65,12 @@ class _Estimate:
 
 
 def regression(
-    rows: Rows, analysis: Analysis, group: Group, notes: list[Message]
+    checked: Checked, analysis: Analysis, group: Group, notes: list[Message]
 ) -> Computation[tuple[list[Term], RegressionFit, Message]]:
     """Fit the job's regression; return its terms, how it was fitted, and why it failed if it did.
 
     `group.least_records` must be the same at all sites. Warnings are appended to `notes`."""
-    sample = Sample(rows, analysis, group, notes)
+    sample = Sample(checked, analysis, group, notes)
     try:
         outcome = yield from sample.select()
         model, start = _build_model(sample, outcome)

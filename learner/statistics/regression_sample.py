@@ -2,7 +2,8 @@
 
 The regression uses the *complete* rows: those with a value in each of its columns. Fitting reveals
 sums over these rows to all sites. So it is refused, with NotEstimable, if these sums would be about
-too few patients, or would expose a site that must be protected.
+too few patients, or would expose a site that must be protected. No note or refusal names a site
+because of its outcomes, except beside 0.3.0, whose totals have a flag for each site.
 
 Every site runs this on its own rows. Each `yield` sends a vector and gets back its sum over all
 sites (see `computation`). All decisions rest on such totals, so all sites decide alike.
@@ -23,8 +24,16 @@ from learner.job.analysis import MOST_TERMS, Analysis
 from learner.metadata.statistics import RegressionFit
 from learner.statistics import design
 from learner.statistics.computation import Computation, Group, total_of_counts
+from learner.statistics.disclosure import MIN_MASKED_SITES, exposed, too_few
+from learner.statistics.figures import is_small
 from learner.statistics.fixed_point import Floats
 from learner.statistics.newton import NotEstimable
+from learner.statistics.regression_checks import (
+    Checked,
+    informative_rows,
+    is_informative,
+    outcome_cells,
+)
 from learner.statistics.rows import Mask, Rows
 from learner.statistics.summaries import Moments
 
@@ -32,13 +41,19 @@ from learner.statistics.summaries import Moments
 # the totals then show each site's sums. The value is DataSHIELD's default.
 ROWS_PER_TERM = 3
 FEWER_TERMS = Remedy("name fewer statistics.terms", page="plan a study with fewer columns")
+NO_COMPLETE_ROWS = "every record there lacks one of its columns, as when one was not measured"
+NO_CONTRIBUTORS = "no site has complete rows with different outcomes"
 
 
 class Sample:
     """The data of one regression. `select` narrows `rows`, and fills in the other attributes."""
 
-    def __init__(self, rows: Rows, analysis: Analysis, group: Group, notes: list[Message]) -> None:
+    def __init__(
+        self, checked: Checked, analysis: Analysis, group: Group, notes: list[Message]
+    ) -> None:
         """`group.least_records` must be the same at all sites. Warnings are appended to `notes`."""
+        rows = checked.rows
+        self._checked = checked
         self.rows = rows  # of this site
         self.analysis = analysis
         self.group = group
@@ -78,38 +93,69 @@ class Sample:
         """Select rows, terms and sites, and return the outcome's moments. Raises NotEstimable."""
         analysis = self.analysis
         not_estimated = self.fit.not_estimated
+        checked = self._checked
         names = [*analysis.terms, analysis.outcome]
-        columns = yield from design.usable_columns(
-            self.rows, names, self._min_records, not_estimated
-        )
+        scaled = self.rows
+        if self.group.checks_parts:
+            not_estimated.update(checked.not_estimated)
+            if checked.is_refused:
+                yield from self._keep_complete_rows(checked.columns)
+                raise self._too_few()
+            self.notes += checked.notes
+            names = [*checked.columns, analysis.outcome]
+            scaled = self._rows_for_scales()
+        columns = yield from design.usable_columns(scaled, names, self._min_records, not_estimated)
         outcome = columns.pop(analysis.outcome, None)
         if outcome is None:
             raise NotEstimable(Message("the outcome has numbers too large to total", "check them"))
 
-        yield from self._keep_complete_rows(list(columns))
+        required = checked.columns if self.group.checks_parts else list(columns)
+        yield from self._keep_complete_rows(required)
         yield from self._check_dropouts(drops_out=len(self.rows) == 0)
         if columns:
-            references = analysis.settings.references
+            rows = informative_rows(self.rows, analysis) if self.group.checks_parts else self.rows
             self.terms = yield from design.regressors(
-                self.rows, columns, references, self._min_records, not_estimated, self.notes
+                rows, columns, checked.references, self._min_records, not_estimated, self.notes
             )
+        if not outcome.deviation and self.fit.kind != "cox":
+            raise NotEstimable("all rows have the same outcome")
+        if not self.terms and self.group.checks_parts and checked.not_estimated:
+            problem = "none of its columns can be used"
+            raise NotEstimable(Message(problem, "it needs more records, sites or columns"))
         if not 0 < len(self.terms) <= MOST_TERMS:
             problem = f"it has {len(self.terms)} terms, not 1 to {MOST_TERMS}"
             remedy = Remedy("change statistics.terms", page="plan a study with other columns")
             raise NotEstimable(Message(problem, remedy))
-        if not outcome.deviation and self.fit.kind != "cox":
-            raise NotEstimable("all rows have the same outcome")
         if self.fit.kind != "linear":
             yield from self._count_events()
-        yield from self._choose_sites()
+        if self.group.checks_parts:
+            yield from self._choose_sites()
+        else:
+            yield from self._choose_sites_by_name()
+        self.rows = informative_rows(self.rows, analysis)
         return outcome
+
+    def _too_few(self) -> NotEstimable:
+        """Return the one refusal for all causes that lie in a site's outcomes."""
+        remedy = "it needs more sites, or more complete records of each outcome"
+        return NotEstimable(Message(too_few(self._min_records), remedy))
+
+    def _rows_for_scales(self) -> Rows:
+        """Return the rows of Table 1, whose means and deviations standardise the columns.
+
+        Categories need no scale, and the sums of their indices would give counts, so they are 0."""
+        checked = self._checked
+        rows = self.rows.only(checked.is_complete) if checked.only_complete else self.rows
+        variables = dict(rows.variables)
+        for name in checked.columns:
+            if variables[name].levels:
+                variables[name] = replace(variables[name], values=np.zeros(len(rows)))
+        return replace(rows, variables=variables)
 
     def _keep_complete_rows(self, columns: list[str]) -> Computation[None]:
         """Drop the rows with a missing value, and check that enough remain at all sites
         together."""
-        is_incomplete = np.zeros(len(self.rows), np.bool_)
-        for name in columns:
-            is_incomplete |= np.isnan(self.rows.variables[name].values)
+        is_incomplete = ~self.rows.have_values(columns)
         has_negative_count = self.fit.kind == "poisson" and (self.y < 0).any()
         self.rows = self.rows.only(~is_incomplete)
 
@@ -142,6 +188,11 @@ class Sample:
         # Publish the number of events only if no small count follows from it. The study's summary
         # (Table 1) has the events of all rows, so subtraction gives those of the incomplete rows.
         would_expose_few = 0 < without_event < limit or 0 < self.fit.left_out < limit
+        (is_rest_exposed,) = yield from exposed(
+            [[self.rows.patients_among(self.y == 0)]], self.group
+        )
+        if is_rest_exposed or self._checked.exposes_incomplete:
+            would_expose_few = True
         if self.fit.kind != "poisson" and not would_expose_few:
             self.fit = replace(self.fit, events=int(row_counts[1]))
 
@@ -172,56 +223,103 @@ class Sample:
         )
 
     def _choose_sites(self) -> Computation[None]:
-        """Leave out the sites that add no information, and check that the others are large
-        enough."""
+        """Check that the sites which add information are enough, and choose the effects to show.
+
+        Whatever depends on a site's outcomes is only counted over the sites."""
+        has_rows, has_enough_rows = yield from self._gather_flags(
+            len(self.rows) > 0, len(self.rows) >= self._rows_needed
+        )
+        self._note_unused_sites(~has_rows, NO_COMPLETE_ROWS)
+        contributes = is_informative(self.rows, self.analysis)
+        is_idle = len(self.rows) > 0 and not contributes
+        own_flags = [
+            contributes,
+            contributes and len(self.rows) < self._rows_needed,
+            is_idle and self.rows.patients < self._min_records,
+            self.fit.site_effects and (is_idle or self._has_few_of_an_outcome),
+        ]
+        total = yield np.array(own_flags, np.int64)
+        contributors, short_sites, small_idle_sites, hidden_effects = total.tolist()
+        idle_sites = int(has_rows.sum()) - contributors
+
+        is_masked = contributors >= MIN_MASKED_SITES
+        if small_idle_sites and (self.analysis.is_secure or not is_masked):
+            raise self._too_few()
+        if not contributors:
+            raise NotEstimable(NO_CONTRIBUTORS)
+        if idle_sites and self.analysis.is_secure:
+            problem = "its totals would reveal a site's sums that secure aggregation protects"
+            raise NotEstimable(Message(problem, "it needs different outcomes at every site"))
+        if short_sites and not is_masked:
+            raise self._too_short(has_rows & ~has_enough_rows)
+        if idle_sites > small_idle_sites:
+            text = "The regression learns nothing from a site whose rows all have the same outcome."
+            self.notes.append(Message(text))
+
+        if not self.fit.site_effects:
+            return
+        self.site_intercepts = contributors
+        if not hidden_effects:
+            self.shown_sites = np.flatnonzero(has_rows).tolist()
+            return
+        # A single gap would name the site, and its outcomes would follow from the others' effects.
+        reason = f"withheld for all sites: one could tell of under {self._min_records} records"
+        for name in self._names(has_rows):
+            self.fit.not_estimated[f"site={name}"] = reason
+
+    @property
+    def _rows_needed(self) -> int:
+        """The complete rows that a site needs if its sums are not masked."""
         coefficient_count = len(self.terms) if self.fit.kind == "cox" else len(self.terms) + 1
-        rows_needed = ROWS_PER_TERM * coefficient_count
+        return ROWS_PER_TERM * coefficient_count
+
+    @property
+    def _has_few_of_an_outcome(self) -> bool:
+        """Whether this site's intercept would state the outcomes of too few patients."""
+        cells = np.array(outcome_cells(self.rows, self.analysis))
+        return bool(is_small(cells, self._min_records).any())
+
+    def _too_short(self, sites: Mask) -> NotEstimable:
+        """Return the refusal for sites that have too few rows for so many terms."""
+        problem = (
+            "with rows of fewer than three sites, the totals show each site's sums. Each then"
+            f" needs {max(self._rows_needed, self._min_records)} complete rows (at least"
+            f" {ROWS_PER_TERM} for each term), and there are fewer at"
+            f" {' and '.join(self._names(sites))}"
+        )
+        return NotEstimable(Message(problem, FEWER_TERMS))
+
+    def _choose_sites_by_name(self) -> Computation[None]:
+        """Choose the sites with the totals of 0.3.0, which have flags for each site.
+
+        A site with few patients of an outcome says that it has too few patients. Then 0.3.0 too
+        withholds its effect, and refuses sums to which only two sites contribute."""
         has_rows, contributes, has_enough_rows, has_enough_patients = yield from self._gather_flags(
             len(self.rows) > 0,
-            self._is_informative(),
-            len(self.rows) >= rows_needed,
-            self.rows.patients >= self._min_records,
+            is_informative(self.rows, self.analysis),
+            len(self.rows) >= self._rows_needed,
+            self.rows.patients >= self._min_records and not self._has_few_of_an_outcome,
         )
-        self._note_unused_sites(
-            ~has_rows, "every record there lacks one of its columns, as when one was not measured"
-        )
+        self._note_unused_sites(~has_rows, NO_COMPLETE_ROWS)
         self._note_unused_sites(has_rows & ~contributes, "all complete rows have the same outcome")
         if not contributes.any():
-            raise NotEstimable("no site has complete rows with different outcomes")
+            raise NotEstimable(NO_CONTRIBUTORS)
         drops_out = not contributes[self.group.own]
         if not contributes.all():
             yield from self._check_dropouts(drops_out=drops_out)
 
-        too_small = self._names(contributes & ~(has_enough_rows & has_enough_patients))
-        if contributes.sum() <= 2 and too_small:
-            problem = (
-                "with rows of fewer than three sites, the totals show each site's sums. Each then"
-                f" needs {max(rows_needed, self._min_records)} complete rows (at least"
-                f" {ROWS_PER_TERM} for each term), and there are fewer at {' and '.join(too_small)}"
-            )
-            raise NotEstimable(Message(problem, FEWER_TERMS))
+        if contributes.sum() < MIN_MASKED_SITES:
+            if (contributes & ~has_enough_rows).any():
+                raise self._too_short(contributes & ~has_enough_rows)
+            if (contributes & ~has_enough_patients).any():
+                raise self._too_few()
 
-        if drops_out:  # it goes on without rows, and so adds zeros to all totals
-            self.rows = self.rows.only(np.zeros(len(self.rows), np.bool_))
         if self.fit.site_effects:
             self.site_intercepts = int(contributes.sum())
             self.shown_sites = np.flatnonzero(contributes & has_enough_patients).tolist()
-            reason = f"withheld: under {self._min_records} complete records"
+            reason = f"withheld: it could tell of under {self._min_records} records"
             for name in self._names(contributes & ~has_enough_patients):
                 self.fit.not_estimated[f"site={name}"] = reason
-
-    def _is_informative(self) -> bool:
-        """Whether this site's rows say anything about the coefficients.
-
-        Without a shared intercept, rows are compared only within their site. A site whose rows all
-        lack the event, or in a logistic regression all have it, then has nothing to compare."""
-        if len(self.rows) == 0:
-            return False
-        if self.has_shared_intercept or self.fit.kind == "linear":
-            return True
-        if self.fit.kind == "logistic" and self.y.all():
-            return False
-        return bool(self.y.any())
 
     def _note_unused_sites(self, sites: Mask, reason: str) -> None:
         """Say in the results why these sites are not in the regression."""

@@ -9,7 +9,7 @@ patient can have several rows. Limits on small counts apply to patients, so both
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
 import numpy as np
@@ -95,6 +95,17 @@ class Rows:
     def patients(self) -> int:
         """The number of distinct patients."""
         return len(self) if self.ids is None else len(np.unique(self.ids))
+
+    def patients_among(self, chosen: Mask) -> int:
+        """Count the distinct patients of the rows for which `chosen` is true."""
+        return int(chosen.sum()) if self.ids is None else len(np.unique(self.ids[chosen]))
+
+    def have_values(self, names: Iterable[str]) -> Mask:
+        """Mark the rows that have a value in each of these columns."""
+        is_complete = np.ones(len(self), np.bool_)
+        for name in names:
+            is_complete &= ~np.isnan(self.variables[name].values)
+        return is_complete
 
     def count_by_cell(self, cell_of_row: Integers, cell_count: int) -> Integers:
         """Count the rows, and the distinct patients, in each cell of a contingency table.

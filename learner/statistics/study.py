@@ -55,7 +55,9 @@ class StudyCommands:
             return RowsRead(), memoryview(b"")
         try:
             if isinstance(command, Compute):
-                group = Group(command.sites, command.own, command.least_records)
+                group = Group(
+                    command.sites, command.own, command.least_records, command.checks_parts
+                )
                 self._computation = self._answer(group)
                 terms = next(self._computation)
             else:  # the payload is the total of the last terms

@@ -13,7 +13,9 @@ from decimal import Decimal
 
 import numpy as np
 
+from learner.metadata.statistics import MAX_EXACT_DIGITS, ROUNDED_DIGITS
 from learner.statistics.computation import Computation, total_of_counts
+from learner.statistics.figures import rounded
 from learner.statistics.fixed_point import Floats, total_of_floats
 from learner.statistics.rows import Variable
 
@@ -32,6 +34,14 @@ class Moments:
     count: int
     mean: float
     deviation: float  # NaN if the numbers are too large for a total
+
+
+@dataclass(frozen=True, slots=True)
+class Quartiles:
+    """A sample's three quartiles over all sites."""
+
+    values: list[float]
+    are_rounded: bool = False
 
 
 def moments(samples: Sequence[Variable]) -> Computation[list[Moments]]:
@@ -65,15 +75,20 @@ def moments(samples: Sequence[Variable]) -> Computation[list[Moments]]:
     ]
 
 
-def quartiles(samples: Sequence[Variable], all_moments: Sequence[Moments]) -> Computation[Floats]:
-    """Compute the three quartiles of each sample over all sites: [samples, 3].
+def quartiles(
+    samples: Sequence[Variable], all_moments: Sequence[Moments], *, rounds_long: bool
+) -> Computation[list[Quartiles]]:
+    """Compute the three quartiles of each sample over all sites.
 
     As in numpy and R, a quartile is interpolated between the two numbers whose ranks are next to
     it. Each of these is found by a search like bisection: the sites count their numbers below some
     bounds, and go on between the two bounds that enclose the rank. The result is exact to a
-    millionth of the deviation."""
+    millionth of the deviation.
+
+    A quartile is often one patient's number, and a long number can identify that patient. With
+    `rounds_long`, the quartiles of a sample are rounded if any lies next to a long number."""
     if not samples:
-        return np.zeros((0, len(QUARTILES)))
+        return []
     # The search works on integers: each number is rounded to a multiple of its sample's resolution.
     resolutions = np.array([_resolution(sample) for sample in all_moments])
     means = np.array([sample.mean for sample in all_moments]) / resolutions
@@ -103,7 +118,15 @@ def quartiles(samples: Sequence[Variable], all_moments: Sequence[Moments]) -> Co
     upper = low[..., 1]
     fractions = positions % 1
     interpolated: Floats = (lower + fractions * (upper - lower)) * resolutions[:, None]
-    return interpolated
+    results = []
+    for values, neighbours in zip(interpolated.tolist(), low, strict=True):
+        digits = max(len(str(abs(int(number))).rstrip("0")) for number in neighbours.flat)
+        if rounds_long and digits > MAX_EXACT_DIGITS:
+            short = [rounded(value, ROUNDED_DIGITS) for value in values]
+            results.append(Quartiles(short, are_rounded=True))
+        else:
+            results.append(Quartiles(values))
+    return results
 
 
 def _resolution(sample: Moments) -> float:

@@ -7,7 +7,8 @@ quartiles. A test says whether the outcome groups differ.
 Every site runs this on its own rows, and each `yield from` sums something over all sites (see
 `computation`). A figure is withheld (None) if it is about fewer than `min_records` patients, or if
 such a figure would follow from it. So the counts come first, and the sites then sum only those
-numbers whose summary may be shown.
+numbers whose summary may be shown. Before each step they check their own parts (see `disclosure`),
+and make the table coarser where these are too small.
 
 `Rows` is this site's table, with a `Variable` for each column. `variable.levels` are the values of
 a categorical column, and empty for a numeric one. `variable.column.levels` is something else: the
@@ -24,16 +25,17 @@ import numpy as np
 
 from gossipd.messages import Message
 from learner.metadata.statistics import Count, Described, Summary, TableOne
-from learner.statistics.computation import Computation, Integers, total_of_counts
+from learner.statistics.computation import Computation, Group, Integers, total_of_counts
+from learner.statistics.disclosure import must_withhold, patients_behind, too_few
 from learner.statistics.figures import is_small, rounded, withheld_lines
-from learner.statistics.fixed_point import Floats
 from learner.statistics.group_tests import compare_counts, compare_means
-from learner.statistics.rows import OTHER, Rows, Variable
-from learner.statistics.summaries import Moments, moments, quartiles
+from learner.statistics.pooling import count_lines, no_pools, widen_pools
+from learner.statistics.rows import OTHER, Mask, Rows, Variable
+from learner.statistics.summaries import Moments, Quartiles, moments, quartiles
 
 ALL_ROWS = 0  # the index of the first group
 
-Summaries = dict[int, tuple[Moments, Floats]]  # a column's moments and quartiles, by group
+Summaries = dict[int, tuple[Moments, Quartiles]]  # a column's moments and quartiles, by group
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,27 +44,38 @@ class _Counts:
 
     rows: Integers
     patients: Integers
+    # The lines that were counted together (see `pooling`), in the first group and in the others.
+    overall_pool: Mask
+    outcome_pool: Mask
 
 
 def table_one(
-    rows: Rows, outcome: str, min_records: int, notes: list[Message], *, is_grouped: bool
+    rows: Rows, outcome: str, sites: Group, notes: list[Message], *, is_grouped: bool
 ) -> Computation[TableOne]:
     """Describe all columns of `rows`. Omissions are explained in `notes`.
 
     `is_grouped` says that some patients have several rows, which rules out the tests."""
-    group_names, group_sizes, groups = yield from _split_by_outcome(
-        rows, outcome, min_records, notes
-    )
+    min_records = sites.least_records
+    group_names, group_sizes, groups = yield from _split_by_outcome(rows, outcome, sites, notes)
     names = list(rows.variables)
     if rows.variables[outcome].levels:
         names.remove(outcome)  # the groups describe it already
-    counts = yield from _count_levels(groups, names)
+    counts = yield from _count_levels(groups, names, sites)
     numeric = {
         name: counts[name]
         for name in names
         if _is_numeric(rows.variables[name], counts[name], min_records)
     }
-    summaries = yield from _summarize(groups, numeric, min_records, notes)
+    allowed = yield from _groups_to_summarize(groups, list(numeric), sites)
+    summaries = yield from _summarize(groups, numeric, allowed, sites, notes)
+    coarser = [
+        name
+        for name in names
+        if counts[name].outcome_pool.any() or allowed.get(name, len(groups)) < len(groups)
+    ]
+    if coarser:
+        text = f"Table 1 is coarser for {', '.join(coarser)}: figures are withheld or rounded"
+        notes.append(Message(f"{text}. Otherwise {too_few(min_records)}."))
 
     columns = []
     for name in names:
@@ -86,11 +99,18 @@ def table_one(
 
 
 def _split_by_outcome(
-    rows: Rows, outcome: str, min_records: int, notes: list[Message]
+    rows: Rows, outcome: str, sites: Group, notes: list[Message]
 ) -> Computation[tuple[list[str], list[int], list[Rows]]]:
     """Return the groups' names, their sizes over all sites, and this site's rows in each."""
     variable = _for_counting(rows.variables[outcome])
     own_counts = rows.count_by_cell(variable.level_indices(), len(variable.levels))
+    min_records = sites.least_records
+    (is_exposed,) = yield from must_withhold([own_counts[1]], sites)
+    if is_exposed:
+        text = f"Table 1 is coarser: it is not divided by {outcome}"
+        notes.append(Message(f"{text}. Otherwise {too_few(min_records)}."))
+        total = yield np.array([len(rows)])
+        return ["all"], total.tolist(), [rows]
     row_counts, patients = yield from total_of_counts(own_counts)
     names = ["all"]
     sizes = [int(row_counts.sum())]
@@ -126,38 +146,79 @@ def _is_numeric(variable: Variable, counts: _Counts, min_records: int) -> bool:
         return True
     # The mean of two distinct numbers reveals their counts, unless enough patients have others.
     patients_with_other = counts.patients[-2, ALL_ROWS]  # the line OTHER, just before "missing"
-    return bool(patients_with_other >= max(1, min_records))
+    return bool(patients_with_other >= max(1, min_records) and not counts.overall_pool[-2])
 
 
-def _count_levels(groups: Sequence[Rows], names: Sequence[str]) -> Computation[dict[str, _Counts]]:
+def _count_levels(
+    groups: Sequence[Rows], names: Sequence[str], sites: Group
+) -> Computation[dict[str, _Counts]]:
     """Count the levels and the missing values of each column in each group, over all sites."""
     if not names:
         return {}
+    everyone, *by_outcome = (
+        replace(group, variables={name: _for_counting(group.variables[name]) for name in names})
+        for group in groups
+    )
+    overall_pools = no_pools(everyone, names)
+    checked = dict(overall_pools)
+    if not sites.checks_parts:
+        # A mean needs its divisor in any case, so a few missing numbers are no reason to stop.
+        checked = {n: checked[n] for n in names if everyone.variables[n].levels != (OTHER,)}
+    checked = yield from widen_pools([everyone], checked, sites)
+    overall_pools |= checked
+    if by_outcome:
+        checked = yield from widen_pools(by_outcome, checked, sites)
+    outcome_pools = overall_pools | checked
+
     own_tables = []  # each is [rows and patients, levels + 1, groups]
     for name in names:
-        by_group = []
-        for group in groups:
-            variable = _for_counting(group.variables[name])
-            by_group.append(group.count_by_cell(variable.level_indices(), len(variable.levels) + 1))
-        own_tables.append(np.stack(by_group, axis=-1))
+        parts = [count_lines([everyone], name, overall_pools[name])]
+        if by_outcome:
+            parts.append(count_lines(by_outcome, name, outcome_pools[name]))
+        own_tables.append(np.concatenate(parts, axis=-1))
     total = yield from total_of_counts(np.concatenate(own_tables, axis=1))
     ends = np.cumsum([table.shape[1] for table in own_tables])
     tables = np.split(total, ends[:-1], axis=1)
-    return {name: _Counts(*table) for name, table in zip(names, tables, strict=True)}
+    return {
+        name: _Counts(table[0], table[1], overall_pools[name], outcome_pools[name])
+        for name, table in zip(names, tables, strict=True)
+    }
+
+
+def _groups_to_summarize(
+    groups: Sequence[Rows], names: Sequence[str], sites: Group
+) -> Computation[dict[str, int]]:
+    """Return in how many groups each numeric column may be summed: none, the first, or all."""
+    allowed = dict.fromkeys(names, 0)
+    for strata in (groups[:1], groups[1:]):
+        if not strata:
+            break
+        questions = [[patients_behind(rows, name) for rows in strata] for name in names]
+        are_exposed = yield from must_withhold(questions, sites)
+        names = [
+            name for name, is_exposed in zip(names, are_exposed, strict=True) if not is_exposed
+        ]
+        for name in names:
+            allowed[name] += len(strata)
+    return allowed
 
 
 def _summarize(
-    groups: Sequence[Rows], numeric: dict[str, _Counts], min_records: int, notes: list[Message]
+    groups: Sequence[Rows],
+    numeric: dict[str, _Counts],
+    allowed: dict[str, int],
+    sites: Group,
+    notes: list[Message],
 ) -> Computation[dict[str, Summaries]]:
     """Compute the moments and quartiles of the numeric columns, in the groups that may show
     them."""
-    needed = max(2, min_records)
+    needed = max(2, sites.least_records)
     samples = {}  # by column and group
     for name, counts in numeric.items():
         patients = counts.patients[:-1].sum(0)  # with a value, [groups]
         # The mean of a small group would follow from the means of the others, so all are skipped.
         has_small_group = is_small(patients, needed).any()
-        for index, group in enumerate(groups):
+        for index, group in enumerate(groups[: allowed[name]]):
             if patients[index] >= needed and (index == ALL_ROWS or not has_small_group):
                 samples[name, index] = group.variables[name]
     all_moments = yield from moments(list(samples.values()))
@@ -167,8 +228,11 @@ def _summarize(
     for name in sorted(too_large):
         notes.append(Message(f"{name} has numbers too large to total", "check them."))
     keys = [(name, index) for name, index in samples if name not in too_large]
+    keys = [key for key in keys if moments_of[key].count]  # a pool can hide that a group is empty
     all_quartiles = yield from quartiles(
-        [samples[key] for key in keys], [moments_of[key] for key in keys]
+        [samples[key] for key in keys],
+        [moments_of[key] for key in keys],
+        rounds_long=sites.checks_parts,
     )
     summaries: dict[str, Summaries] = {name: {} for name in numeric}
     for (name, index), sample_quartiles in zip(keys, all_quartiles, strict=True):
@@ -181,8 +245,10 @@ def _summarize(
 
 def _shown_counts(counts: _Counts, min_records: int) -> list[list[int | None]]:
     """Return the row counts [lines, groups], with None for those that are withheld."""
-    hides_overall = withheld_lines(counts.patients[:, :1], min_records)
-    hides_by_outcome = withheld_lines(counts.patients[:, 1:], min_records, already=hides_overall)
+    hides_overall = withheld_lines(counts.patients[:, :1], min_records, counts.overall_pool)
+    hides_by_outcome = withheld_lines(
+        counts.patients[:, 1:], min_records, hides_overall | counts.outcome_pool
+    )
     lines = []
     for index, (overall, *by_outcome) in enumerate(counts.rows.tolist()):
         if hides_overall[index]:
@@ -213,6 +279,8 @@ def _describe_numbers(
     known_and_missing = _Counts(
         rows=np.stack([counts.rows[:-1].sum(0), counts.rows[-1]]),
         patients=np.stack([counts.patients[:-1].sum(0), counts.patients[-1]]),
+        overall_pool=np.full(2, counts.overall_pool[-1]),
+        outcome_pool=np.full(2, counts.outcome_pool[-1]),
     )
     _, missing = _shown_counts(known_and_missing, min_records)
     # All digits of a mean would reveal its divisor, and so a withheld number of missing values.
@@ -237,14 +305,17 @@ def _describe_numbers(
             decimals = 1 - math.floor(math.log10(deviation))  # two digits of the deviation
             mean = round(mean, decimals)
             deviation = round(deviation, decimals)
-        figures = [rounded(figure, 14) for figure in (mean, deviation, *sample_quartiles)]
+        figures = [rounded(figure, 14) for figure in (mean, deviation, *sample_quartiles.values)]
         shown[index] = Summary(*figures)
         if index != ALL_ROWS:
             outcome_groups.append(sample)
     test, p = compare_means(outcome_groups)
     if p and is_coarse:
         p = rounded(p, 1)  # to one significant digit
-    return Described(name, unit, missing, summaries=shown, test=test, p=p)
+    is_rounded = any(sample_quartiles.are_rounded for _, sample_quartiles in summaries.values())
+    return Described(
+        name, unit, missing, summaries=shown, test=test, p=p, has_rounded_quartiles=is_rounded
+    )
 
 
 def _reveals_small_count(sample: Moments, min_records: int) -> bool:

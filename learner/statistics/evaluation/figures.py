@@ -12,7 +12,9 @@ Rules kept here:
 - a metric that too few sites contribute to is dropped before it is summed, because the sum would
   reveal their own figures;
 - each site's owner sets the minimum of groups behind a figure. A figure that misses the highest of
-  these limits is withheld.
+  these limits is withheld;
+- so is a figure that misses it once a site subtracts its own part (`statistics.disclosure`). If
+  that is so only for a class, the main metric and the loss remain, which count no outcomes.
 """
 
 from __future__ import annotations
@@ -38,6 +40,7 @@ from learner.metadata.study_evaluation import (
     StudyEvaluation,
 )
 from learner.statistics.computation import Computation, Group
+from learner.statistics.disclosure import exposed, too_few
 from learner.statistics.evaluation.answers import Answers
 from learner.statistics.evaluation.intervals import DIGITS, POOLED, Cohort, Key, estimate_figures
 from learner.statistics.evaluation.pooled import Pooled, pooled
@@ -56,7 +59,8 @@ def figures_of(
 
     `answers` holds the models' predictions for this site's records, of which there must be at least
     one. `scoring` has the task, the class that counts as the event, and the targets' unit."""
-    cohort = yield from _count_cohort(answers, scoring, group)
+    is_site_exposed, is_class_exposed = yield from _check_parts(answers, scoring, group)
+    cohort = yield from _count_cohort(answers, scoring, group, counts_classes=not is_site_exposed)
     evaluation = StudyEvaluation(
         answers.method, cohort.records, cohort.groups, event=scoring.event_name, unit=scoring.unit
     )
@@ -65,6 +69,9 @@ def figures_of(
         notes.append(
             f"There are no figures for {TITLES[model]}: training has diverged; lower optimizer.lr."
         )
+    if is_site_exposed:
+        notes.append(f"All figures are withheld: {too_few(cohort.min_groups)} ({SETTING}).")
+        return replace(evaluation, notes=tuple(notes))
     counted_items = (
         "records or groups with an event" if scoring.task.has_events else "records or groups"
     )
@@ -102,6 +109,16 @@ def figures_of(
     for metric, ratio in across_sites.ratios.items():
         ratios[Key(POOLED, metric)] = ratio
 
+    if is_class_exposed:
+        main_model = POOLED if main_metric in across_sites.ratios else JOINT
+        main_key = Key(main_model, main_metric)
+        ratios = {key: ratios[key] for key in ratios if key.metric == "loss" or key == main_key}
+        across_sites = Pooled()
+        notes.append(
+            "The evaluation is coarser: it has no plots, and compares models by their loss."
+            f" Otherwise {too_few(cohort.min_groups)}."
+        )
+
     figures = yield from estimate_figures(ratios, answers, cohort)
     values: dict[str, dict[str, Figure]] = {}  # both by model and metric
     differences: dict[str, dict[str, Figure]] = {}
@@ -123,7 +140,28 @@ def figures_of(
     )
 
 
-def _count_cohort(answers: Answers, scoring: Scoring, group: Group) -> Computation[Cohort]:
+def _check_parts(
+    answers: Answers, scoring: Scoring, group: Group
+) -> Computation[tuple[bool, bool]]:
+    """Return whether all evaluated records of a site are exposed, and whether a class is."""
+    if not group.checks_parts:
+        return False, False
+    own_limit = np.zeros(len(group.sites), np.int64)
+    own_limit[group.own] = group.least_records
+    limits = yield own_limit
+    strictest = replace(group, least_records=int(limits.max()))
+    group_count = int(answers.groups.max()) + 1
+    (is_site_exposed,) = yield from exposed([[group_count]], strictest)
+    class_sizes = _class_sizes(answers, scoring, group_count)
+    if is_site_exposed or not class_sizes:
+        return bool(is_site_exposed), False
+    (is_class_exposed,) = yield from exposed([class_sizes], strictest)
+    return False, bool(is_class_exposed)
+
+
+def _count_cohort(
+    answers: Answers, scoring: Scoring, group: Group, *, counts_classes: bool
+) -> Computation[Cohort]:
     """Count the records of all sites, and learn the owners' limits and which models have failed."""
     own_group_count = int(answers.groups.max()) + 1
     own_failures = []
@@ -138,7 +176,7 @@ def _count_cohort(answers: Answers, scoring: Scoring, group: Group) -> Computati
 
     totals = yield from totals_of_floats(
         [len(answers.y), own_group_count, has_negative_loss],
-        _class_sizes(answers, scoring, own_group_count),
+        _class_sizes(answers, scoring, own_group_count) if counts_classes else [],
         own_limit,
         own_failures,
     )

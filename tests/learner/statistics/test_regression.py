@@ -136,15 +136,16 @@ def test_a_site_with_one_outcome_has_no_effect(tmp_path):
     data["ill"][data["site"] == 1] = 1
     (names, x), rest = design(data, "C"), data["site"] != 1
     found = answer(tmp_path, data)
-    assert_agrees(found, names, *logistic(x[rest], data["ill"][rest]))
-    assert "same outcome" in found.regression_fit.not_estimated["site=B"]
+    estimates, covariance = logistic(x[rest], data["ill"][rest])
+    assert_agrees(found, names[:4], estimates[:4], covariance[:4, :4])
+    assert "a site whose rows all have the same outcome" in found.notes[0]
 
 
 def test_one_of_two_sites_needs_three_rows_for_each_term(tmp_path):
-    found = answer(tmp_path, cohort((14, 90)), "linear")
+    found = answer(tmp_path, cohort((14, 90)), "linear", least=2)
     assert not found.regression
     assert "fewer at A" in found.regression_fit.failure
-    assert answer(tmp_path, cohort((15, 90)), "linear").regression
+    assert answer(tmp_path, cohort((15, 90)), "linear", least=2).regression
 
 
 def test_a_small_site_counts_but_its_effect_is_withheld(tmp_path):
@@ -173,9 +174,9 @@ def test_robust_errors_do_not_collapse_under_separation(tmp_path, ward):
 
 @pytest.mark.parametrize("kind", ["logistic", "cox"])
 def test_a_regression_needs_enough_events(tmp_path, kind):
-    few, enough = (cohort() | {"ill": (np.arange(240) % every == 0) * 1} for every in (27, 24))
-    assert "under 10 complete records have" in answer(tmp_path, few, kind).regression_fit.failure
-    assert answer(tmp_path, enough, kind).regression_fit.events == 10
+    few, enough = (cohort() | {"ill": (np.arange(240) % every == 0) * 1} for every in (24, 15))
+    assert "under 10 records" in answer(tmp_path, few, kind).regression_fit.failure
+    assert answer(tmp_path, enough, kind).regression_fit.events == 16
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,30 @@
+"""Decides whether a site may train an intercept of its own (`model.site_intercepts`).
+
+Only that site changes its intercept, so masks do not hide it, and every export has it under the
+site's name. Together with the site's number of records, it tells how many have each outcome.
+"""
+
+from __future__ import annotations
+
+import torch
+
+from learner.data.dataset import Dataset
+from learner.job.settings import Job
+
+
+def is_rate_of_few(job: Job, data: Dataset, min_records: int) -> bool:
+    """Whether the site's base rate would tell the outcomes of under `min_records` patients."""
+    task = job.data.task
+    if min_records <= 1 or task.has_events:  # Cox's loss does not depend on an intercept
+        return False
+    y = data.y_train
+    patients = torch.arange(len(y)) if data.train_groups is None else data.train_groups
+    cells = [patients]
+    if task.has_classes:
+        # Of two classes, an empty one counts too, or a missing intercept would prove an event.
+        classes = range(2) if data.classes == 2 else torch.unique(y).tolist()
+        cells += [patients[y == value] for value in classes]
+    elif task.gives_probabilities:  # several yes/no labels
+        for label in y.T:
+            cells += [patients[label == value] for value in (0, 1) if (label == value).any()]
+    return any(len(torch.unique(cell)) < min_records for cell in cells)
