@@ -27,6 +27,7 @@ from daemon.job.posting.readiness import Readiness
 from daemon.job.posting.record_keeper import RecordKeeper
 from daemon.job.posting.sizes import share_sizes
 from daemon.job.posting.spreading import JobSpreader
+from daemon.job.posting.withdrawals import Withdrawals
 from daemon.job.round.modes import exchange_of
 from daemon.job.state.gate import ANY_JOB, AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
@@ -94,7 +95,10 @@ class LocalJob:
         )
         self.board = self.spreader.board
         self.approval_keeper = self.spreader.approval_keeper
-        self.extension: Extension = make_extension(local, self.notices, self.board, config.data_dir)
+        self.extension: Extension = make_extension(local, self.notices, self.board, config)
+        self.withdrawals = Withdrawals(
+            local, self.notices, self.board, config.data_dir, first or local
+        )
         self.left_out = LeftOut(local, self.notices, self.board)
         self.record = RecordKeeper(local, self.notices, self.board)
         self.final_models = FinalModels(local, self.notices)
@@ -166,6 +170,7 @@ class LocalJob:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.notices.run)
             nursery.start_soon(self.approval_keeper.keep)
+            nursery.start_soon(self.withdrawals.keep)
             nursery.start_soon(self._readiness.keep)
             nursery.start_soon(self.dispatcher.follow_sites)
             nursery.start_soon(watch_absences, self.local)
@@ -180,7 +185,7 @@ class LocalJob:
                 nursery.start_soon(self.record.keep)
                 nursery.start_soon(self._early_end.agree)
                 nursery.start_soon(self._supervisor.obey)
-                nursery.start_soon(self.extension.run)
+                nursery.start_soon(self.extension.run, self._supervisor.open_table)
                 nursery.start_soon(self._supervisor.supervise)
                 nursery.start_soon(self._supervisor.script.run)
 
@@ -221,10 +226,23 @@ class LocalJob:
         await self._supervisor.stop(stopped)
         self.local.paused = False
 
+    async def withdraw(self, kind: str) -> None:
+        """Decline the job or withdraw from it, and wait for the learner's end.
+
+        Raises OSError if that cannot be stored; it then holds until the daemon stops."""
+        self.record.update(at_once=True)  # the others' records need the rounds so far
+        try:
+            self.withdrawals.begin(kind)
+        finally:
+            self.spreader.end_approval()
+            self.local.report(f"job.{kind}", {"run": self.run})
+            await self._supervisor.end_learner(f"this peer's owner has {kind}")
+
     async def load_again(self) -> None:
         """Save a checkpoint and start a new learner, which reads the data again."""
         with trio.CancelScope(shield=True):  # a client that disconnects must not interrupt this
             await self._supervisor.save()
+            self.extension.try_again()
             self._supervisor.restart()
 
     async def block(self, peer: str, blocked: bool) -> None:
@@ -281,6 +299,12 @@ class LocalJob:
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """The blob that a neighbour requests. Raises FetchFailed."""
+        if want.stream == COLUMNS:  # part of the job, which every member passes on
+            return await self._provide(peer, want)
+        with self.withdrawals.serving():
+            return await self._provide(peer, want)
+
+    async def _provide(self, peer: str, want: Want) -> Blob:
         if self.local.trust.blocks(peer):
             raise FetchFailed("this peer's owner has blocked you")
         if not self.local.gate.may_fetch(peer, want.stream):
@@ -312,9 +336,9 @@ class LocalJob:
         self.base.on_posted()
         self.record.on_posted()
         if (posted := self.board.posted) is not None:
+            local.closed_group.begin_run(posted.job.study)
             ways = exchange_of(posted.job).ways if posted.job.trains else AllowedMessages()
             local.gate.begin_run(posted.run, ways + self.extension.begin_run())
-            local.closed_group.begin_run(posted.job.study)
             choice = topology_of(posted.job.gossip, may_call=not posted.refused)
             local.overlay.set_topology(choice)
             author = posted.brief()["author"]
