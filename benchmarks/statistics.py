@@ -182,15 +182,24 @@ def _pooled_seconds(study: Study) -> float:
     return time.process_time() - began
 
 
+def _complete(answer: Json, rows: Any) -> Any:
+    """Return the rows that have all columns which the regression has used."""
+    unused = list(answer["regression_fit"]["not_estimated"])
+    return rows.dropna(subset=rows.columns.difference(unused))
+
+
 def _distance(answer: Json, rows: Any, study: Study) -> float:
     """The largest relative difference of an estimate or error from the pooled fit's."""
-    fit, rows = answer["regression_fit"], rows.dropna()
+    fit = answer["regression_fit"]
+    rows = _complete(answer, rows)
     found = pandas.DataFrame(answer["regression"]).set_index("term")
     x = pandas.DataFrame(index=rows.index)
     for term in (*found.index, *(t for t, why in fit["not_estimated"].items() if why == INFINITE)):
         column, _, value = term.partition("=")
         x[term] = (
-            1.0 if term == INTERCEPT else (rows[column] == value if value else rows[term]) * 1.0
+            1.0
+            if term == INTERCEPT
+            else (rows[column].isin(value.split(" or ")) if value else rows[term]) * 1.0
         )
     if study.time:
         from lifelines import CoxPHFitter
@@ -203,6 +212,9 @@ def _distance(answer: Json, rows: Any, study: Study) -> float:
             )
         estimates, errors = cox.params_, cox.standard_errors_
     else:
+        if INTERCEPT not in x:  # the sites' effects are withheld
+            x = x.join(pandas.get_dummies(rows["site"], drop_first=True, dtype=float))
+            x[INTERCEPT] = 1.0
         # Uncentred, statsmodels itself loses digits in a column near a million.
         means, raw = x.mean() * (x.columns != INTERCEPT), np.eye(x.shape[1])
         raw[x.columns.get_loc(INTERCEPT)] -= means.to_numpy()
@@ -219,7 +231,7 @@ def _distance(answer: Json, rows: Any, study: Study) -> float:
 def _has_pooled_counts(answer: Json, rows: Any) -> bool:
     pairs = [
         (answer["records"], len(rows)),
-        (answer["regression_fit"]["records"], len(rows.dropna())),
+        (answer["regression_fit"]["records"], len(_complete(answer, rows))),
     ]
     for described in (answer["table_one"] or {}).get("columns", ()):
         cells = rows[described["column"]]

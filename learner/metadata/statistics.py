@@ -187,7 +187,7 @@ OF_REGRESSION = (
     "The regression reveals sums of its columns and of their products, and so small counts of two"
     " values together."
 )
-OF_INCOMPLETE_ROWS = "Its totals can tell the values of a row that alone is left out."
+OF_INCOMPLETE_ROWS = "Its totals can show a few rows that are left out, or that have a rare value."
 OF_IDLE_SITES = "If it goes on without your rows, the difference shows your site's sums."
 OF_SITE_EFFECTS = (
     "Site effects reveal your site's level of the outcome, unless few records have or lack it, and"

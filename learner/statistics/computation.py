@@ -39,6 +39,8 @@ class Group:
     least_records: int  # this owner's minimum of patients behind a published figure
     # Whether all sites can agree on coarser totals (`disclosure`). Those of 0.3.0 cannot.
     checks_parts: bool = True
+    # Whether a cell to which three sites contribute needs the minimum only in its total.
+    trusts_masks: bool = False
 
     @property
     def is_masked(self) -> bool:

@@ -60,7 +60,7 @@ def exposed(questions: Sequence[ArrayLike], group: Group) -> Computation[Mask]:
     parts = [np.asarray(question, np.int64).ravel() for question in questions]
     own = np.concatenate(parts)
     if group.is_masked:
-        objects = yield from _objections_under_masks(own, group.least_records)
+        objects = yield from _objections_under_masks(own, group)
     else:
         objects = is_small(own, group.least_records)
     ends = np.cumsum([len(part) for part in parts])
@@ -79,8 +79,9 @@ def must_withhold(questions: Sequence[ArrayLike], group: Group) -> Computation[M
     return (yield from exposed(questions, group))
 
 
-def _objections_under_masks(own: Integers, min_records: int) -> Computation[Mask]:
+def _objections_under_masks(own: Integers, group: Group) -> Computation[Mask]:
     """Return the cells that this site finds exposed, among three or more sites."""
+    min_records = group.least_records
     own_flags = np.array([is_small(own, min_records), own >= min_records], np.int64)
     small_sites, large_sites = yield from total_of_counts(own_flags)
     objects: Mask = (small_sites > 0) & (large_sites < 2)
@@ -88,7 +89,8 @@ def _objections_under_masks(own: Integers, min_records: int) -> Computation[Mask
     if is_open.any():
         capped = np.minimum(own[is_open], min_records)
         total = yield capped
-        objects[is_open] = total - capped < min_records
+        rest = total if group.trusts_masks else total - capped
+        objects[is_open] = rest < min_records
     return objects
 
 

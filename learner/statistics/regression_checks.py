@@ -69,7 +69,9 @@ def check_regression(rows: Rows, analysis: Analysis, group: Group) -> Computatio
             return replace(checked, is_refused=True)
 
         categorical = [name for name in checked.columns if rows.variables[name].levels]
-        pools = yield from widen_pools([used], no_pools(used, categorical), group)
+        # A pool changes all estimates, and no result has a level's sums. So masks are enough here.
+        trusting = replace(group, trusts_masks=True)
+        pools = yield from widen_pools([used], no_pools(used, categorical), trusting)
         unusable = yield from _sparse_columns(used, checked.columns, group)
         unusable += yield from _wholly_pooled(used, pools)
         if not unusable:

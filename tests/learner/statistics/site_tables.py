@@ -46,7 +46,17 @@ def cohort(sizes=(90, 70, 80)):
     }
 
 
-def answer(folder, data, kind="logistic", *, columns=None, least=10, secure=False, **settings):
+def answer(
+    folder,
+    data,
+    kind="logistic",
+    *,
+    columns=None,
+    least=10,
+    secure=False,
+    checks_parts=True,
+    **settings,
+):
     """What every site gets. `least` is the last site's limit; the others have none."""
     sites = tuple("ABCD"[: data["site"].max() + 1])
     table = {
@@ -60,7 +70,7 @@ def answer(folder, data, kind="logistic", *, columns=None, least=10, secure=Fals
         cells = [column[data["site"] == at].tolist() for column in data.values()]
         with (path := folder / f"{site}.csv").open("w", newline="") as file:
             csv.writer(file).writerows([data, *zip(*cells, strict=True)])
-        group = Group(sites, at, least * (site == sites[-1]))
+        group = Group(sites, at, least * (site == sites[-1]), checks_parts)
         computations.append(statistics(job, read_rows(job, str(path), OwnTable()), group))
     found = run_together(computations)
     assert len({json.dumps(asdict(one), allow_nan=False) for one in found}) == 1

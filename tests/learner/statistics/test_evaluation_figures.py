@@ -82,7 +82,7 @@ def test_every_metric_is_that_of_the_pooled_predictions(task, outputs, more):
 def test_ranks_agree_with_scikit_learn_for_rare_outcomes_ties_and_narrow_scores(change, base):
     outputs, y = yes_no(3000, base)
     outputs[:, 1] = change(outputs[:, 1]) - 3
-    found = evaluated(outputs, y).to_json()
+    found = evaluated(outputs, y, ends=(1000, 2000)).to_json()
     wanted = (
         metrics.roc_auc_score(y, outputs[:, 1]),
         metrics.average_precision_score(y, outputs[:, 1]),
@@ -131,10 +131,12 @@ def test_the_auroc_of_the_only_site_with_both_classes_stays_there():
 
 def test_the_strictest_owner_decides_what_is_withheld():
     outputs, y = yes_no()
-    assert min(one.predictions for one in evaluated(outputs, y, least=90).calibration) >= 90
-    few = evaluated(outputs, y, least=300)
+    ends = (100, 200, 300)
+    points = evaluated(outputs, y, ends=ends, least=90).calibration
+    assert min(point.predictions for point in points) >= 90
+    few = evaluated(outputs, y, ends=ends, least=300)
     assert (few.main, few.roc, few.calibration) == ("loss", (), ())
-    assert few.figures.keys() == {"loss", "log_loss", "brier", "accuracy"}
+    assert few.figures.keys() == {"loss"}
     assert not evaluated(outputs, y, least=401).figures
 
 
@@ -196,3 +198,13 @@ def test_a_loss_interval_reaches_below_zero_only_if_a_loss_does(offset):
     outputs[0], outputs[-1] = y[0], 100.0  # the first site has the least loss, the last an outlier
     found = evaluated(outputs, y, Scoring(Shifted()), alone=outputs * torch.nan)
     assert (found.figures["loss"].low < 0) == (offset == -0.5)
+
+
+def test_no_figure_counts_the_outcomes_of_a_small_partner():
+    outputs, y = yes_no()
+    assert not evaluated(outputs, y, ends=(3,)).figures
+    y[:80] = torch.arange(80) == 0
+    result = evaluated(outputs, y, ends=(80,))
+    assert (set(result.figures), result.roc, result.calibration) == ({"auroc", "loss"}, (), ())
+    assert result.within_sites["joint"].keys() == {"loss"}
+    assert "coarser" in sentences(result)[-1]

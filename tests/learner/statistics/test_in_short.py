@@ -68,7 +68,7 @@ def test_the_intercept_is_no_finding(tmp_path):
 
 
 def test_a_failure_has_a_remedy_for_the_terminal_and_one_for_the_page(tmp_path):
-    stored = asdict(answer(tmp_path, cohort((8, 90)), "linear")) | ABOUT
+    stored = asdict(answer(tmp_path, cohort((8, 90)), "linear", least=0)) | ABOUT
     message = study_message(stored)
     assert str(message).endswith("fewer at A; name fewer statistics.terms.")
     assert str(message.for_page()).endswith("fewer at A; plan a study with fewer columns.")
@@ -80,7 +80,9 @@ def test_a_failure_has_a_remedy_for_the_terminal_and_one_for_the_page(tmp_path):
 def test_a_note_on_the_page_keeps_a_name_that_looks_like_a_flag(tmp_path):
     data = cohort()
     data["--time"] = (data["patient"] == 0).astype(int)
-    stored = asdict(answer(tmp_path, data, "linear", columns={"--time": {"kind": "yes/no"}}))
+    stored = asdict(
+        answer(tmp_path, data, "linear", columns={"--time": {"kind": "yes/no"}}, checks_parts=False)
+    )
     (note,) = cautions(stored)
     assert str(note) == stored["notes"][0]
     assert str(note).endswith("(gossipd manual matching).")

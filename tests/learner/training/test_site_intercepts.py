@@ -10,9 +10,11 @@ from gossipd.inputs.site_intercepts import SiteIntercepts
 from learner.data.dataset import Dataset
 from learner.job.reading import job_from_table
 from learner.model import checkpoint
+from learner.protocol.messages import Configure
 from learner.results.prediction import answered
 from learner.schema import SchemaError
 from learner.session.files import meaning_of
+from learner.session.held_out import RunData
 from learner.training import assembly
 from learner.training.gradients import ManyPeers, OneModule
 
@@ -90,3 +92,25 @@ def test_neither_an_extreme_site_nor_an_absent_one_moves_a_new_site():
     layer = SiteIntercepts("abcd", 1)
     assert layer(torch.ones(1, 1)).item() == 1
     assert layer.chosen(torch.tensor([[1.0], [2.0], [30.0], [0.0]])).item() == 2
+
+
+@pytest.mark.parametrize(("events", "site"), [(0, ""), (1, ""), (50, "South"), (95, "")])
+def test_a_site_with_few_of_an_outcome_has_no_intercept(tmp_path, events, site):
+    table = tmp_path / "south.csv"
+    rows = [f"{row},{'yes' if row < events else 'no'}" for row in range(100)]
+    table.write_text("\n".join(["age,died", *rows]))
+    columns = {"age": {"typical": 50, "spread": 30}, "died": {"kind": "yes/no", "predict": True}}
+    job = job_from_table(JOB | {"data": {"source": "own", "columns": columns}}, source="job")
+    command = Configure("", f"csv:{table}", "", 0, str(tmp_path), False, 1)
+    data = RunData(job, replace(command, site="South", least_records=10), "", print)
+    assert data.dataset.site == site
+    assert any("no intercept" in note for note in data.notes) == (not site)
+
+    x, computation, _ = computations(job, data.dataset)
+    x = x - computation.gradients_and_losses(x, [torch.arange(20)])[0]
+    file = tmp_path / "model.safetensors"
+    checkpoint.export(file, computation.module(x), meaning_of(job, data.dataset))
+    model = gossipd.load(file)
+    assert model.sites == ((site,) if site else ())
+    model.assume_site("South")
+    assert model.site == site
