@@ -103,7 +103,8 @@ class Withdrawals:
         # this peer joined their network. A peer that has a job joins no other network.
         if not self.is_announced and self._board.posted is not None:
             overlay = self._first_job.overlay
-            if overlay.signer.knows(overlay.members.me):
+            me = overlay.members.me  # it has no address while no daemon runs
+            if me.addresses and overlay.signer.knows(me):
                 self._announce()
         self._collect()
 
