@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from typing import Any
 
 from cli.control.command import SHORT, Arguments, chosen_run, present
@@ -19,12 +20,16 @@ from daemon.advice.consent import (
     waits_for_owner,
     what_was_read,
 )
+from daemon.advice.consent_summary import summary, warnings
 from gossipd.client import REFUSED, USAGE, ControlError, Target, call
 
 YES, LATER = ("y", "yes"), ("l", "later")
+DETAILS = ("d", "details")
 QUESTION = (
-    f"{ASKS_JOB} y: yes; l: yes, and {LATER_VERSIONS}; n: no. Type the letter here [y/l/N]:\n"
+    f"{ASKS_JOB} y: yes; l: yes, and {LATER_VERSIONS}; n: not now. For all details: d."
+    " Type the letter here [y/l/N]:\n"
 )
+TO_DECLINE = "to tell the others no: gossipctl job decline"
 MEMBERS = f"{ASKS_MEMBERS} Type the letter here [y/N]:\n"
 
 
@@ -33,20 +38,28 @@ def approve(target: Target, arguments: Arguments) -> None:
     answer = call(target, "job.show")
     if chosen := getattr(arguments, "members", None):
         answer = _with_members(answer, chosen)
+    is_full = getattr(arguments, "full", False)
     if not waits_for_owner(answer):
+        if is_full and answer["job"] and not arguments.json:
+            print(_terms(target, answer | {"changes": None}, is_full=True), end="\n\n")
         waits = "there is no job yet" if answer["job"] is None else "the job needs no approval"
         present(lambda: answer, lambda _: waits, arguments)
         return
+    is_unasked = getattr(arguments, "yes", False) or getattr(arguments, "code", None)
+    if is_unasked and answer.get("data_change"):
+        print(f"ATTENTION: {printable(answer['data_change']['text'])}", file=sys.stderr)
     later, ask = getattr(arguments, "later", False), {"run": answer["run"], **shown_members(answer)}
     if code := getattr(arguments, "code", None):
         ask["code"] = code
     elif not getattr(arguments, "yes", False):
-        asked, brought = question(target, answer), answer["unapproved"] and answer.get("code")
+        brought = answer["unapproved"] and answer.get("code")
         if not sys.stdin.isatty():
-            print(asked.rpartition("\n\n")[0])
+            print(question(target, answer, is_full=is_full).rpartition("\n\n")[0])
             how = f"--code {brought['hash'][:16]}" if brought else "--yes"
-            raise ControlError(USAGE, f"to approve it: gossipctl job approve {how}")
-        said = input(asked).strip().lower()
+            raise ControlError(
+                USAGE, f"--full shows all details; to approve it: gossipctl job approve {how}"
+            )
+        said = ask_owner(target, answer, input, is_full=is_full)
         if said not in (*YES, *LATER):
             raise ControlError(REFUSED, f"not approved; {what_stays(answer)}")
         later = later or said in LATER
@@ -63,8 +76,11 @@ def approve(target: Target, arguments: Arguments) -> None:
 
 def what_stays(answer: dict[str, Any]) -> str:
     """What holds if the owner does not approve."""
-    is_whole = answer["unapproved"]
-    return "the job waits, and nothing is sent" if is_whole else "the same members count as before"
+    if answer.get("withdrawal"):
+        return printable(answer["unapproved"])
+    if answer["unapproved"]:
+        return f"the job waits, and nothing is sent ({TO_DECLINE})"
+    return "the same members count as before"
 
 
 def _with_members(answer: dict[str, Any], chosen: str) -> dict[str, Any]:
@@ -105,19 +121,43 @@ def _text_of(brought: dict[str, Any]) -> str:
     return str(brought["text"])
 
 
-def question(target: Target, answer: dict[str, Any]) -> str:
+def ask_owner(
+    target: Target, answer: dict[str, Any], read: Callable[[str], str], *, is_full: bool = False
+) -> str:
+    """Ask with `read`, again with all details if the owner wants them, and return the reply."""
+    reply = read(question(target, answer, is_full=is_full)).strip().lower()
+    while reply in DETAILS:
+        reply = read(question(target, answer, is_full=True)).strip().lower()
+    return reply
+
+
+def question(target: Target, answer: dict[str, Any], *, is_full: bool = False) -> str:
     """The text that asks the owner to approve the job of an answer of `job.show`."""
     if not answer["unapproved"]:
         return f"{pairs(_hidden(printable_answer(answer['sums'])))}\n\n{MEMBERS}"
-    text = consent(printable_answer(answer), call(target, "node.status"))
+    text = _terms(target, answer, is_full=is_full)
     if answer.get("code"):
         _text_of(answer["code"])  # it may not have arrived
         text = f"{printable_lines(code_to_read(answer['code']))}\n\n{text}"
     return f"{text}\n\n{QUESTION}"
 
 
+def _terms(target: Target, answer: dict[str, Any], *, is_full: bool) -> str:
+    shown = printable_answer(answer)
+    if is_full:
+        return f"{in_short(shown)}\n\n{consent(shown, call(target, 'node.status'))}"
+    return in_short(shown)
+
+
+def in_short(answer: dict[str, Any]) -> str:
+    """Format the approval's warnings and summary."""
+    paragraphs = [f"ATTENTION: {warning}" for warning in warnings(answer)]
+    paragraphs += ["Who gets what:", *(f"- {sentence}" for sentence in summary(answer))]
+    return "\n".join(paragraphs)
+
+
 def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
-    """What the owner of the data is asked to approve."""
+    """Format all details of what the owner of the data is asked to approve."""
     parts = terms(answer, len(status["neighbours"])).values()
     return pairs([*(line for part in parts for line in part), *_hidden(answer.get("sums"))])
 

@@ -15,7 +15,7 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from cli.control.approval import LATER, YES, question, what_stays
+from cli.control.approval import LATER, YES, ask_owner, what_stays
 from cli.printable import printable_lines
 from daemon.advice.consent import waits_for_owner, what_was_read
 from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target, call
@@ -92,7 +92,7 @@ def _unseen(answer: dict[str, Any]) -> dict[str, Any]:
 
 
 def _ask(target: Target, answer: dict[str, Any]) -> None:
-    said = _answer(question(target, answer))
+    said = ask_owner(target, answer, _answer)
     if said in (*YES, *LATER):
         _approve(target, answer, what_was_read(answer) | ({"later": True} if said in LATER else {}))
     else:

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from daemon.job.local_job import LocalJob
+from daemon.job.state.contribution import read_tally
+from daemon.job.state.spent import declared
+from daemon.storage.job_store import JobStore
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from gossipd.quantities import counted
 
@@ -14,18 +17,43 @@ def of_new_run(job: LocalJob) -> Message:
     posted, limit = job.posted, job.config.privacy.epsilon
     if posted is None or not posted.job.privacy.active:
         return NO_MESSAGE
-    count = len({one.run for one in job.local.store.private_steps()} - {posted.run})
+    store = job.local.store
+    earlier = {steps.run for steps in store.private_steps()} - {posted.run}
+    besides = {run: spent for run, spent in declared(store).items() if spent and run != posted.run}
+    count = len(earlier | besides.keys())
     own_limit = ""
     if limit:
         own_limit = f"your limit for all jobs is ε = {limit:g}: beyond it, this site takes no steps"
     if not count:
         return Message(own_limit)
+    total: Remedy | str
+    spent = _bound_of_runs(store, earlier)
+    if spent is None:
+        total = Remedy("gossipctl privacy shows the total", page=f"{ASK_OPERATOR} for the total")
+    else:
+        bound = spent + sum(besides.values()) + posted.job.privacy.epsilon
+        total = f"the total is then at most ε = {bound:g}, and the runs' δ add up too"
     return Message(
         f"this is a new budget, which adds to that of {counted(count, 'earlier run')} on your"
         " records",
-        Remedy("gossipctl privacy shows the total", page=f"{ASK_OPERATOR} for the total"),
+        total,
         own_limit,
     )
+
+
+def _bound_of_runs(store: JobStore, runs: set[str]) -> float | None:
+    """Add up the ε of private runs (basic composition); None if that of one is not recorded.
+
+    The accountant's total is lower, but it needs PyTorch and takes seconds."""
+    epsilons = {}
+    continued = set()  # the ε of a run includes that of the run whose model it continues
+    for run in runs:
+        tally = read_tally(store, run)
+        if tally is None or tally.epsilon is None:
+            return None
+        epsilons[run] = tally.epsilon
+        continued.add(tally.continues)
+    return sum(epsilons[run] for run in sorted(runs - continued))
 
 
 def unlimited(job: LocalJob) -> Message | None:

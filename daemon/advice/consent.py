@@ -1,6 +1,7 @@
 """What an owner reads before approving a job, in the same words in a terminal and on the page.
 
-The functions take an answer of `job.show`, which may be that of an earlier release.
+These are the details, which follow `consent_summary`. The functions take an answer of `job.show`,
+which may be that of an earlier release.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ OLD_LIMITS = (
 )
 MOST_CHANGES, MOST_COLUMNS = 12, 30
 BASE_RATE = (
-    "your site's base rate (how frequent or high the outcome is) to the other members and to all"
+    "your site's base rate (how frequent or high the outcome is) to all"
     " who get the model, because each site has its own intercept"
 )
 OPEN = "none: neighbours can learn about single records from the models"
@@ -112,8 +113,12 @@ def terms(answer: dict[str, Any], neighbours: int, *, on_page: bool = False) -> 
     if group_column(job["data"].get("columns") or {}) or job["data"].get("groups"):
         limit += ", not for each patient or group: with n records, one has up to n times that"
     sends = f"the model after each round, to neighbours (now {neighbours})"
+    is_closed = job.get("study", {}).get("closed")
+    if is_closed:
+        sends = "the model after each round, to sites of the study"
     if sums := answer.get("sums"):
-        sends = "your update after each round, masked, in slices to all members"
+        whom = "the study's sites" if is_closed else "all members"
+        sends = f"your update after each round, masked, in slices to {whom}"
     model = "a model for tables" if job["model"]["name"] == "table" else job["model"]["name"]
     trains = f"{model}, {training['rounds']} rounds of {work}"
     if has_no_model := job.get("statistics", {}).get("only"):
@@ -142,7 +147,6 @@ def terms(answer: dict[str, Any], neighbours: int, *, on_page: bool = False) -> 
             ("sends", sends),
             ("tells", None if has_no_model else _told(job)),
             ("shows", BASE_RATE if job["model"].get("site_intercepts") else None),
-            ("never sends", "your records"),
         ],
         "How your records are protected": [
             ("privacy", limit if privacy["mechanism"] != "none" else unlimited),
@@ -180,6 +184,8 @@ def _told(job: dict[str, Any]) -> str | None:
     """What others learn of the number of records (`learner.job.sizes`)."""
     if job["privacy"]["mechanism"] != "none":
         return None
+    if job.get("study", {}).get("closed"):
+        return "the other sites how many records you train on and hold out"
     if job["algorithm"]["weighting"] == "samples" or job.get("study", {}).get("sites"):
         return "the other members how many records you train on and hold out"
     return "the other members about how many records you train on"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Iterable
 from typing import Any
@@ -12,21 +13,22 @@ MOST_NAMES = 12
 CPU_BUILDS = "https://download.pytorch.org/whl/cpu"
 AS_SITE = " The others see you as {}."
 MAIL = """\
-Please join our study. Your data stay on your machine: gossipd sends models and totals only.
+Please join our study. Your files stay on your machine: gossipd sends models and totals.
 These can reveal something about your records; you read what this job does about it in step 3.
 {study}
 1. Install gossipd from the file that came with this mail (Linux, Python 3.11 or newer).
    Type this into a terminal, in that file's folder, or ask your IT department:
        python3 -m venv ~/gossipd-env
        . ~/gossipd-env/bin/activate
-       pip install gossipd-{version}-py3-none-any.whl --extra-index-url {cpu}
+       pip install {wheel} --extra-index-url {cpu}
    That address avoids gigabytes of CUDA; leave the option out to use an NVIDIA GPU.
+{formats}\
    Answers for your IT department and ethics board: gossipd manual it
    gossipd needs an outgoing connection to {addresses}.
 2. Open its page in your browser, and paste this whole mail there:
        gossipd open
    To return later, also after a restart of the computer: ~/gossipd-env/bin/gossipd open
-3. Choose your data, read what is asked, and approve it.{name}
+3. Choose your data, read what is asked, and approve or decline it.{name}
    You need {data}.
 
 Your ticket is like a password. It admits {uses} until {until}:
@@ -46,9 +48,10 @@ def mail(answer: dict[str, Any], job: dict[str, Any] | None) -> str:
     place, data = _wanted(job["data"] if job else {})
     return MAIL.format(
         study=about and "\n" + about.replace("\\n", "\n"),
-        version=VERSION,
+        wheel=_wheel(job or {}),
         addresses=" or ".join(answer["addresses"]),
         cpu=CPU_BUILDS,
+        formats=_on_formats(job["data"] if job else {}),
         place=place,
         data=data,
         ticket=answer["ticket"],
@@ -56,6 +59,28 @@ def mail(answer: dict[str, Any], job: dict[str, Any] | None) -> str:
         name=AS_SITE.format(answer["site"]) if answer.get("site") else "",
         uses="one peer" if count == 1 else f"{count} peers",
     )
+
+
+def _wheel(job: dict[str, Any]) -> str:
+    """Return pip's argument, with the extras that the job needs at every site."""
+    extras = []
+    if job.get("model", {}).get("base"):
+        extras.append("pretrained")
+    if job.get("privacy", {}).get("mechanism", "none") != "none":
+        extras.append("privacy")
+    file = f"gossipd-{VERSION}-py3-none-any.whl"
+    return shlex.quote(f"{file}[{','.join(extras)}]") if extras else file
+
+
+def _on_formats(data: dict[str, Any]) -> str:
+    """Return lines on the extras that depend on the receiver's own files."""
+    columns = data.get("columns") or {}
+    text = ""
+    if columns or data.get("attached"):
+        text += "   SPSS, Stata and SAS files need an extra: 'FILE.whl[statistics]'.\n"
+    if data.get("classes") or any(column.get("kind") == "picture" for column in columns.values()):
+        text += "   DICOM and HEIC files need the extra dicom or heic, as in 'FILE.whl[dicom]'.\n"
+    return text
 
 
 def site_in(text: str, sites: Iterable[str]) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from daemon.advice.finding import Headline, as_sentence, as_sentences
 from daemon.job.local_job import LocalJob
 from daemon.job.state.progress import Progress
+from daemon.study.beyond_totals import beyond_totals
 from daemon.study.extension import study_run
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from learner.job.merging import why_models_differ
@@ -42,7 +43,8 @@ def study_headline(job: LocalJob) -> Headline | None:
         usual = finished(job)
         return Headline(usual.tone, usual.message.with_remedies(ALL_FIGURES))
     remedies = [ALL_FIGURES, SAVE] if trains else [ALL_FIGURES]
-    return Headline(short.tone, study_message(study.answer).with_remedies(*remedies))
+    beyond = str(beyond_totals(job))
+    return Headline(short.tone, study_message(study.answer).with_remedies(beyond, *remedies))
 
 
 def finished(job: LocalJob) -> Headline:

@@ -35,6 +35,7 @@ async def test_the_same_private_job_again_needs_another_approval(peers, private)
         assert "spend another ε = 2" in await arrived(b, await a.job.submit(private))
         for peer in (a, b):
             assert "adds to that of 1 earlier run" in (await peer.call("job.show"))["budget"]
+        assert "total is then at most ε = 4," in str((await b.call("steps.approval"))["summary"])
     async with peers() as start:  # a restart is no approval
         b = await start("b", **ASKS)
         assert b.job.board.unapproved

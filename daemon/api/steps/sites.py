@@ -12,17 +12,22 @@ from typing import Any
 from daemon.address_watch import NAMED, own_addresses
 from daemon.advice.invitation import mail
 from daemon.api import tickets
+from daemon.api.job.posting import post
 from daemon.api.steps.status import state_of, unused_invitations
 from daemon.api.steps.working import errors_at, working, wrong
 from daemon.api.study import study
 from daemon.config.settings import DEFAULT_PORT
 from daemon.control.declaring import method
+from daemon.control.errors import refused
+from daemon.identity.invitations import InvitationRefused
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing
 from daemon.node import Node
 from daemon.page.steps.state import View
 from daemon.page.steps.uploads import page_text
 from gossipd.messages import Message
+from learner.job.sections.study import site_name
+from learner.job.settings import Job
 from learner.schema import as_table
 from overlay.addresses import is_address, is_loopback, joined_address, split_address
 
@@ -39,7 +44,10 @@ async def invite(
     """Make an invitation for each site that is not invited yet, or a new one for a `site`.
 
     `address` is the host, or host:port, at which the others reach this peer; '' for this machine's
-    own addresses. If it changes, the unused invitations are replaced."""
+    own addresses. If it changes, the unused invitations are replaced.
+
+    A closed study that has not begun gets a new version with a `site` that its roster lacks. Later
+    that needs steps.repeat, so that an invitation ends no run."""
     async with working(node, "Writing the invitations", "site"):
         if job.posted is None or node.registrar is None or not node.credentials.may_enrol:
             raise wrong("site", "Only the founder of a study can invite its sites.")
@@ -48,13 +56,34 @@ async def invite(
         wanted = [site] if site else [name for name in _uninvited(job) if name not in made]
         if address != steps.state.address:
             wanted += made
+        is_new_site = bool(site) and _lacks_site(job, site_name(site))
+        amended = study.with_site(job, site_name(site)) if is_new_site else None
         node = await _reachable(node, address)
+        if amended is not None:
+            await _amend(node, job.id, amended)
         for name in dict.fromkeys(wanted):
             answer, warnings = await tickets.make_ticket(node, site=name)
             made[answer["site"]] = _invitation(answer, warnings, table)
             steps.change(invitations=dict(made))
         steps.change(address=address)
     return await state_of(node)
+
+
+def _lacks_site(job: LocalJob, site: str) -> bool:
+    """Whether the job is a closed study without this site, and has not begun."""
+    assert job.posted is not None
+    settings = job.posted.job.study
+    return settings.closed and site not in settings.sites and not job.local.progress.start.has_begun
+
+
+async def _amend(node: Node, job_id: str, amended: Job) -> None:
+    """Post a version whose last site is new, unless that is a misspelling. Raises RpcError."""
+    try:
+        node.site_tickets.check(amended.study.sites[-1])
+    except InvitationRefused as error:
+        raise refused(Message.of(error)) from None
+    # Opening a port has replaced the node and its jobs.
+    await post(next(job for job in node.catalogue.jobs() if job.id == job_id), amended)
 
 
 def _uninvited(job: LocalJob) -> list[str]:
@@ -122,8 +151,10 @@ async def begin(node: Node, job: LocalJob, /, without: list[str] | None = None) 
 
 
 @method("steps.repeat", on_page=True)
-async def repeat(node: Node, job: LocalJob, /, without: list[str] | None = None) -> dict[str, Any]:
+async def repeat(
+    node: Node, job: LocalJob, /, without: list[str] | None = None, add: list[str] | None = None
+) -> dict[str, Any]:
     """As job.repeat from fresh weights, with errors in the page's words."""
     with errors_at("without"):
-        await study.repeat(job, without=without)
+        await study.repeat(job, without=without, add=add)
     return await state_of(node)

@@ -15,6 +15,8 @@ from daemon.advice.finding import Headline
 from daemon.advice.headline import headline
 from daemon.api.job.posting import show
 from daemon.api.steps.approval import view_of
+from daemon.api.study.copies import find_copies
+from daemon.api.study.study import may_post_again
 from daemon.config.settings import DEFAULT_PORT
 from daemon.control.declaring import method
 from daemon.control.errors import refused
@@ -23,12 +25,13 @@ from daemon.job.state.roster import Standing, in_words, missing
 from daemon.node import Node
 from daemon.page.steps import doubts
 from daemon.page.steps.answer import beside_answer
+from daemon.page.steps.site_list import site_list
 from daemon.page.steps.state import Chosen, View
 from daemon.page.steps.uploads import page_text, without_paths
 from daemon.study.extension import study_run
 from gossipd.messages import Message
 from learner.job.choices import KINDS
-from learner.job.data_sources import OWN, path_of
+from learner.job.data_sources import OWN, missing_path, path_of
 from learner.job.settings import Job
 from learner.metadata.answer import has_totals
 from learner.metadata.in_short import study_message
@@ -43,9 +46,13 @@ OWN_TURN = {
     "columns": "Check what the study will use of your data.",
     "study": "Describe the study, and name its sites.",
 }
+OUTSIDE = Message(
+    "Your site is not in the study.",
+    "The founder can add it by repeating the study. You are then asked to approve.",
+)
 # What the form's options mean.
 OPTIONS = {
-    "protection": "Records never leave a site, but what a model learns from them does. With three"
+    "protection": "What a model learns leaves each site, and can reveal records. With three"
     " or more sites, tick secure aggregation; it hides much only from five on. Differential"
     " privacy also protects a published model, but costs accuracy, the joint evaluation and the"
     " statistics."
@@ -73,16 +80,22 @@ OF_ISSUER = {
 async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
     """The owner's `step` on the page, whom the study `waits_for`, and what the owner `may` do.
 
-    The steps are start, data, match, outcome, columns, study, approve, wait, train and answer.
+    The steps are start, data, match, outcome, columns, study, approve, wait, train and answer, or
+    withdrawn, with a `withdrawal`. `sites` also has members and invited sites not `on_roster`.
     `busy` says what a slow step is doing, and `revision` changes with steps.state."""
     state, progress, posted = node.steps.state, job.local.progress, job.posted
     step, me, invited = _step(node, job), node.overlay.my_id, None if posted else state.invited
     is_author = invited is None and not job.authors.own_objection()
     absent = [] if progress.start.has_begun else missing(progress.start.roster)
     names = [site.name for site in absent]
+    # The founder need not give up the sites that are only late together with those that said no.
+    left_out = [site for site in absent if site.peer in progress.withdrawals] or absent
     study = study_run(job)
     of_totals = study.stage().waits_for if study and step == "train" else ()
-    may_post = is_author and posted is not None and not job.board.unapproved
+    may_post = is_author and posted is not None and may_post_again(job)
+    may_begin = may_post and roster.could_begin(job, left_out)
+    may_refuse = bool(posted or invited) and not job.board.withdrawal
+    has_agreed = posted is not None and step != "data" and not job.board.unapproved
     top = _headline(node, job, step)
     message = top.message.for_page()
     return {
@@ -95,16 +108,8 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
         "advice": without_paths(message.advice),
         "study": study_of(posted.job) if posted else invited and invited.study,
         "site": invited.site if invited else job.local.sites.of(me),
-        "sites": [
-            {
-                "name": site.name,
-                "state": str(site.state),
-                "detail": page_text(site.detail),
-                "is_own": site.peer == me,
-                "expected": site.expected,
-            }
-            for site in progress.start.roster
-        ],
+        "sites": site_list(job),
+        "withdrawal": _withdrawal(node, job),
         "waits_for": names or [*of_totals],
         "round": progress.position.round,
         "rounds": posted.job.training.rounds if posted and posted.job.trains else 0,
@@ -113,11 +118,41 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
         "may": {
             "choose_data": takes_data(job) and not is_summing(job),
             "invite": bool(progress.start.roster and node.registrar and node.credentials.may_enrol),
-            "begin_without": names if may_post and roster.could_begin(job, absent) else [],
-            "repeat": may_post and step in ("train", "answer"),
+            "begin_without": [site.name for site in left_out] if may_begin else [],
+            "repeat": may_post and (step in ("train", "answer", "withdrawn") or _has_outsider(job)),
+            "decline": may_refuse and not has_agreed,
+            "withdraw": may_refuse and has_agreed,
             "cancel": bool(state.chosen or invited),
         },
     }
+
+
+def _withdrawal(node: Node, job: LocalJob) -> View | None:
+    """Describe the owner's withdrawal, with the keys of job.withdraw; None if there is none."""
+    if not job.board.withdrawal:
+        return None
+    copies, stays = find_copies(node, job)
+    source = job.config.data.source or (job.posted.job.data.source if job.posted else OWN)
+    return {
+        "kind": job.board.withdrawal,
+        "is_sent": job.withdrawals.is_sent,
+        "copies": [copy.description for copy in copies],
+        "stays": stays,
+        "needs_data": takes_data(job) and (source == OWN or bool(missing_path(source))),
+    }
+
+
+def _has_outsider(job: LocalJob) -> bool:
+    """Whether a site has joined that only a new version lets take part."""
+    return any(site.state is Standing.OUTSIDE for site in job.local.progress.start.others)
+
+
+def _is_outside(job: LocalJob) -> bool:
+    """Whether the job is a closed study that does not name this site."""
+    start = job.local.progress.start
+    is_closed = job.posted is not None and job.posted.job.study.closed and bool(start.roster)
+    sites = job.local.sites.members_of_all(site.name for site in start.roster)
+    return is_closed and job.local.overlay.my_id not in sites
 
 
 def takes_data(job: LocalJob) -> bool:
@@ -137,10 +172,14 @@ def _step(node: Node, job: LocalJob) -> str:
     state, progress, posted = node.steps.state, job.local.progress, job.posted
     if state.chosen is not None and takes_data(job):
         return "match" if posted or state.invited else state.step
+    if job.board.withdrawal:
+        return "withdrawn"
     if posted is None:
         return "data" if state.invited else "wait" if job.authors.own_objection() else "start"
     if takes_data(job) and (job.config.data.source or posted.job.data.source) == OWN:
         return "data"
+    if _is_outside(job):
+        return "wait"
     if job.is_trained and not posted.refused:
         sums = secure_sums.described(job) if job.approval_keeper.departed() else None
         if job.board.unapproved or job.approval_keeper.needed() or (sums and sums["question"]):
@@ -158,6 +197,10 @@ def _headline(node: Node, job: LocalJob, step: str) -> Headline:
     state = job.local.progress.state
     if step in OWN_TURN:
         return Headline("quiet", Message(OWN_TURN[step]))
+    if step == "withdrawn":
+        return headline(node, job)
+    if _is_outside(job) and job.local.progress.author:
+        return Headline("quiet", OUTSIDE)
     if step == "approve":
         return Headline("attention", Message("The study waits for your approval.", _why_again(job)))
     own = [
@@ -211,7 +254,7 @@ def _why_again(job: LocalJob) -> str:
             " confirms among whom its updates are hidden."
         )
     if job.board.approval.run:
-        return "The study is repeated or changed, so you are asked again."
+        return "The study is repeated, or it or your data have changed, so you are asked again."
     return ""
 
 
@@ -233,6 +276,7 @@ def study_of(job: Job) -> View:
             for name, one in [*used.items()][:MOST_COLUMNS]
         ],
         "classes": [*data.classes],
+        "is_closed": study.closed,
         "has_model": job.trains,
         "has_totals": has_totals(job),
     }
@@ -279,7 +323,7 @@ async def unused_invitations(node: Node) -> dict[str, View]:
 
 @method("steps.approval", read_only=True)
 async def approval(node: Node, job: LocalJob, /, again: bool = False) -> dict[str, Any] | None:
-    """What `gossipctl job approve` shows, in titled `parts`, after a `summary` and `warnings`.
+    """What `gossipctl job approve` shows, as `warnings`, a `summary`, and details in `parts`.
 
     Null if nothing is to be approved, unless the owner wants to read it `again`.
     `params` are those of job.approve for an owner who has read the parts and the `code`."""

@@ -66,7 +66,7 @@ async def _end_participation(
     answer = {
         "name": job.name,
         "withdrawal": kind,
-        "is_sent": job.withdrawals.is_announced and bool(job.local.overlay.links),
+        "is_sent": job.withdrawals.is_sent,
         "deleted": await delete_copies(node, job) if delete else [],
     }
     if is_exposed:

@@ -155,6 +155,13 @@ def _format_setting(value: Any) -> str:
     return text if len(text) <= MAX_SHOWN else f"{text[:MAX_SHOWN]}…"
 
 
+def _changed_sites(before: tuple[str, ...], now: tuple[str, ...]) -> str:
+    """Name all new and dropped sites, which a shortened list could hide."""
+    changes = [f"{site} is new" for site in now if site not in before]
+    changes += [f"{site} is dropped" for site in before if site not in now]
+    return f"study.sites: {', '.join(changes) or 'another order'}"
+
+
 class JobRejected(ValueError):
     """A job that is invalid or cannot be posted."""
 
@@ -326,6 +333,8 @@ class JobBoard:
                 continue
             if key in CODE_KEYS:
                 changes[key] = "the code of the model"
+            elif key == "study.sites":
+                changes[key] = _changed_sites(approved.study.sites, self.posted.job.study.sites)
             else:
                 changes[key] = (
                     f"{key}: {_format_setting(before.get(key))} → {_format_setting(now.get(key))}"

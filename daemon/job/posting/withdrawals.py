@@ -89,11 +89,16 @@ class Withdrawals:
         """Announce this owner's decision and follow those of the others, until cancelled."""
         while True:
             self._update()
-            with trio.move_on_after(math.inf if self.is_announced else RETRY_S):
+            with trio.move_on_after(math.inf if self._is_announced else RETRY_S):
                 await self._local.news()
 
     @property
-    def is_announced(self) -> bool:
+    def is_sent(self) -> bool:
+        """Whether a neighbour that is connected now was sent the owner's decision."""
+        return self._is_announced and bool(self._local.overlay.links)
+
+    @property
+    def _is_announced(self) -> bool:
         """Whether this peer's newest notice has its owner's decision."""
         notice = self._notices.own(WITHDRAWAL)
         return self._board.withdrawal == (notice.text if notice else "")
@@ -101,7 +106,7 @@ class Withdrawals:
     def _update(self) -> None:
         # Neighbours take a notice for a forgery if its certificate is not valid, or is from before
         # this peer joined their network. A peer that has a job joins no other network.
-        if not self.is_announced and self._board.posted is not None:
+        if not self._is_announced and self._board.posted is not None:
             overlay = self._first_job.overlay
             me = overlay.members.me  # it has no address while no daemon runs
             if me.addresses and overlay.signer.knows(me):

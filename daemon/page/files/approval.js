@@ -1,16 +1,17 @@
-// The approval: its risks in short, then the terminal's words. It approves the run, code and members that it shows, and
+// The approval: who gets what, then the folded details. It approves the run, code and members that it shows, and
 // no later ones.
 
 import { daemon } from "./daemon.js";
 import { ask } from "./dialogs.js";
-import { facts, h, list, notes } from "./elements.js";
+import { facts, folded, h, list, notes } from "./elements.js";
 import { field } from "./forms.js";
 import { capital } from "./words.js";
 
-const TO_DECLINE = "To decline, do not approve, and tell the site that asks.";
+// Paper has no folds.
+addEventListener("beforeprint", () => document.querySelectorAll(".terms details").forEach((details) => (details.open = true)));
 
 export function risks({ summary, warnings }) {
-  return [summary.length > 0 && h(".note.stack.close", h("h2", "In short"), list(summary)), notes(warnings, "attention")];
+  return [notes(warnings, "attention"), summary.length > 0 && h(".note.stack.close", h("h2", "Who gets what"), list(summary))];
 }
 
 export function terms({ summary, warnings, parts, code }) {
@@ -18,9 +19,9 @@ export function terms({ summary, warnings, parts, code }) {
   return h(
     ".stack.terms",
     risks({ summary, warnings }),
-    h(".row.apart", h("h2", summary.length ? "In full" : "Who takes part"), h("button.plain", { onclick: () => print() }, "Print or save for your data protection officer")),
-    parts.map(part),
     code && h("pre", { tabIndex: 0 }, code),
+    summary.length ? folded("All details", parts.map(part)) : [h("h2", "Who takes part"), parts.map(part)],
+    h(".row", h("button.plain", { onclick: () => print() }, "Print or save for your data protection officer")),
   );
 }
 
@@ -32,7 +33,7 @@ export function approvalForm(approval) {
     const { page_warning: warning } = await daemon.call("job.approve", { ...approval.params, later: later.checked });
     if (warning) ask({ title: "You have approved", content: notes([warning], "attention") });
   };
-  return { content: [terms(approval), h("p", TO_DECLINE), approval.later && field(approval.later, later)], act };
+  return { content: [terms(approval), approval.later && field(approval.later, later)], act };
 }
 
 export async function approve(afterwards) {

@@ -33,6 +33,9 @@ export function askToInvite() {
     await study.act("steps.invite", { site: name, address: address.value.trim() });
     showInvitation((invitationOf(name) ?? study.state.invitations.at(-1)).site);
   };
-  const hint = "For a site of the study, this replaces its invitation or its lost computer. A new site counts when you repeat the study.";
+  const { step, study: asked } = study.status;
+  let ofNewSite = "A new site can train at once, and counts in the totals when you repeat the study.";
+  if (asked.is_closed) ofNewSite = step === "wait" ? "A new site makes a new version of the study, which the others approve." : "A new site takes part when you repeat the study, which the others approve.";
+  const hint = `For a site of the study, this replaces its invitation or its lost computer. ${ofNewSite}`;
   ask({ title: "Make a new invitation", content: [field("Site", site, hint), addressField(address)], confirm: "Make the invitation", act });
 }

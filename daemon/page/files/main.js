@@ -15,10 +15,11 @@ import { outcomeStep } from "./step-outcome.js";
 import { planStep } from "./step-plan.js";
 import { sitesStep } from "./step-sites.js";
 import { startStep } from "./step-start.js";
+import { withdrawnStep } from "./step-withdrawn.js";
 import { study } from "./study.js";
 
 const EDITING = { start: startStep, data: dataStep, match: matchStep, outcome: outcomeStep, columns: columnsStep, study: planStep };
-const STEPS = { ...EDITING, approve: approveStep, wait: sitesStep, train: sitesStep, answer: answerStep };
+const STEPS = { ...EDITING, approve: approveStep, wait: sitesStep, train: sitesStep, answer: answerStep, withdrawn: withdrawnStep };
 // What the owner sees of the way, with the daemon's steps that belong to each stage.
 const STAGES = {
   founder: { Data: ["outcome", "data", "match"], Columns: ["columns"], Plan: ["study"], Sites: ["approve", "wait", "train"], Answer: ["answer"] },

@@ -9,6 +9,7 @@ import { Overlay } from "./overlay.js";
 import { regularly, startView } from "./shell.js";
 import { clock, duration, percent, plural, sentence, size } from "./words.js";
 
+const KEEPS_APPROVAL = "Leaving withdraws nothing: a study that you have approved goes on when you return. To end your approval, choose Withdraw under Study.";
 const CHARTS_MS = 3000;
 const MEMBERS_MS = 300;
 const PRIVACY_MS = 60_000;
@@ -108,7 +109,7 @@ async function showStatus(status) {
   show("sums", sums ? [...sums.sentences, sums.whom].join(" ") : "");
   show("pause", status.paused ? "Resume" : "Pause");
   $("pause").hidden = !status.paused && train.state.startsWith("finished");
-  $("approve").hidden = !status.unapproved && !sums?.question;
+  $("approve").hidden = Boolean(status.withdrawal) || (!status.unapproved && !sums?.question);
   const run = job ? `${job.version} ${job.digest}` : "";
   if (state.run && run !== state.run) await loadRounds();
   state.run = run;
@@ -173,9 +174,9 @@ async function showJobs() {
     button.onclick = () => attempt(async () => {
       if (!job.unapproved) await daemon.call(job.joined ? "job.leave" : "job.join", { name: job.job || job.run });
       if (job.unapproved || !job.joined) location.assign(`./?${new URLSearchParams({ job: job.job || job.name })}`);
-      else await showJobs();
+      else await showJobs().then(() => ask({ title: `You have left ${job.name}`, content: h("p", KEEPS_APPROVAL) }));
     });
-    const here = job.joined ? `${job.state}, round ${job.round} of ${job.rounds}` : "";
+    const here = job.withdrawal || (job.joined ? `${job.state}, round ${job.round} of ${job.rounds}` : "");
     return [job.name, here, job.trainers.join(", ") || "nobody", job.author_name ?? "", !daemon.isReadOnly && button];
   });
   fillTable($("jobs"), ["job", "here", "trained by", "author", "action"], rows);
@@ -243,7 +244,8 @@ $("invite").onclick = () => attempt(async () => {
   await offerCopy({ title: "Invite a peer", hint: text, label: "Ticket", text: ticket });
 });
 $("leave").onclick = () => attempt(async () => {
-  const text = "This peer saves its model, leaves the network, and gossipd ends. The others go on. To come back, start gossipd again.";
+  const text = "This peer saves its model, leaves the network, and gossipd ends. The others go on. To come back, start gossipd again. " +
+    KEEPS_APPROVAL;
   await ask({ title: "Leave the network?", content: h("p", text), confirm: "Leave", act: () => daemon.call("overlay.leave") });
 });
 $("members-details").addEventListener("toggle", fillMembers);

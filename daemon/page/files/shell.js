@@ -57,7 +57,7 @@ export function startView(view, { onStatus, onOpen, onEvent }) {
     const calls = [daemon.call("node.status"), daemon.call("job.list")];
     const [status, { jobs }] = await Promise.all(calls);
     const shown = jobs.findIndex((job) => job.run === status.job?.run);
-    const choices = jobs.map((job) => [job.job || job.name, job.name + (job.unapproved ? " (waits for you)" : "")]);
+    const choices = jobs.map((job) => [job.job || job.name, job.name + (job.withdrawal ? ` (${job.withdrawal})` : job.unapproved ? " (waits for you)" : "")]);
     who.show(status.job ? status.name : "", choices, choices[shown]?.[0]);
     await onStatus(status, jobs[shown]);
     warn("");
@@ -101,6 +101,7 @@ function identity(name, jobs, shown) {
 
 function askToStop() {
   const text = "Nothing is lost, but the other sites may have to wait until you open gossipd again. " +
+    "Stopping withdraws nothing: a study that you have approved then goes on. To end your approval, choose Withdraw under Study. " +
     "You need not stop it to close this page: it works in the background.";
   const act = async () => {
     await daemon.call("node.stop").catch((error) => {

@@ -4,7 +4,7 @@ import { daemon } from "./daemon.js";
 import { card, fill, folded, h, heading, list, live, notes, setText } from "./elements.js";
 import { Activity, field } from "./forms.js";
 import { notationFields } from "./records.js";
-import { laterActions } from "./step-sites.js";
+import { GONE, drawSites, laterActions, listedSites } from "./step-sites.js";
 import { study } from "./study.js";
 import { chooser, download } from "./transfers.js";
 
@@ -13,6 +13,7 @@ export function answerStep() {
   const top = live(".stack.tight", (title, question) => [h("p.above", title), heading(question)]);
   const answer = live(".stack", drawAnswer);
   const needed = h("p.note", { id: "needed" });
+  const sites = live(".stack", drawSites);
   const actions = live(".row.later", (may) => laterActions(activity, may));
   const { has_model: hasModel, needs } = study.status.study;
   const update = () => {
@@ -23,10 +24,13 @@ export function answerStep() {
     const warning = beside.alert;
     answer.show(sentences.length || warning ? sentences : [sentence, advice], figures, warning, beside);
     setText(needed, beside.needed);
+    // The answer counts the roster's sites. The list is needed only if there is more to say.
+    const all = listedSites();
+    sites.show(all.some((site) => !site.on_roster || GONE.includes(site.state)) ? all : []);
     actions.show(study.may);
   };
   const mayAct = !daemon.isReadOnly;
-  return { content: [top, card("", answer, mayAct && downloads(hasModel)), needed, mayAct && hasModel && needs !== "other" && predictions(needs), activity.element, actions], update };
+  return { content: [top, card("", answer, mayAct && downloads(hasModel)), needed, sites, mayAct && hasModel && needs !== "other" && predictions(needs), activity.element, actions], update };
 }
 
 function drawAnswer([first, ...rest], figures, warning, { warnings, meanings }) {

@@ -7,12 +7,13 @@ import { $, card, h, heading, live, setText } from "./elements.js";
 import { Activity } from "./forms.js";
 import { otherDataChooser } from "./records.js";
 import { study } from "./study.js";
+import { refusalButton } from "./withdrawal.js";
 import { asTitle } from "./words.js";
 
 export function approveStep() {
   const [activity, problem] = [new Activity(), h("p.note.attention")];
   const top = live(".stack.tight", (title, sentence, advice) => [h("p.above", title), heading(asTitle(sentence), advice || "Read what would leave this computer before you approve.")]);
-  const footer = (label, act) => activity.footer(activity.button(label, act, { id: "approve", look: "main" }), otherDataChooser(activity));
+  const footer = (label, act) => activity.footer(activity.button(label, act, { id: "approve", look: "main" }), refusalButton(activity, ""), otherDataChooser(activity));
   let members = null; // the question about them that the owner reads
   const readAgain = () => {
     members = null;

@@ -4,6 +4,7 @@ import { card, facts, h, heading, live } from "./elements.js";
 import { Activity } from "./forms.js";
 import { FORMATS, STAYS, dataChooser } from "./records.js";
 import { study } from "./study.js";
+import { refusalButton } from "./withdrawal.js";
 import { listed } from "./words.js";
 
 function studyCard({ title, purpose, contact, asker, sites, outcome }) {
@@ -32,6 +33,7 @@ export function dataStep() {
     activity.footer(
       dataChooser(activity, asked.needs, asked.needs === "pictures" ? "Choose your folder" : "Choose your table", "main"),
       asked.needs === "other" && dataChooser(activity, "pictures", "Choose a folder"),
+      refusalButton(activity, ""),
       mayCancel && activity.button("Back", () => study.act("steps.cancel"), { id: "back" }),
     ),
   ]);

@@ -8,10 +8,12 @@ import { Activity, field, idOf } from "./forms.js";
 import { askToInvite, invitationOf, invitingCard, showInvitation } from "./invitations.js";
 import { otherDataChooser } from "./records.js";
 import { study } from "./study.js";
+import { refusalButton } from "./withdrawal.js";
 import { asTitle, capital, duration, listed } from "./words.js";
 
 const NOT_HERE_YET = ["not invited", "not joined"];
 const ON_THE_WAY = [...NOT_HERE_YET, "has not approved", "not linked", "not ready"];
+export const GONE = ["has withdrawn", "has declined"];
 const ONCE_MORE = "Come back when all sites have joined: with secure aggregation, you then approve who takes part.";
 const UNMASKED = "With only two sites, totals are not masked: the other site learns your counts and sums.";
 const BACKGROUND = "You can close this page: gossipd works in the background. Leave this computer on until all sites have the answer.";
@@ -37,12 +39,12 @@ export function sitesStep() {
     const isEarly = status.sites.some((site) => site.expected && NOT_HERE_YET.includes(site.state));
     setText(reminder, sums && isEarly ? ONCE_MORE : "");
     inviting.show(isDue);
-    sites.show(status.sites.map((site) => ({ ...site, isInvited: Boolean(invitationOf(site.name)) })));
+    sites.show(listedSites());
     remarks.show((!isTraining && study.state?.form.epsilon && study.state.draft?.notes) || []);
     if (daemon.isReadOnly) return;
     const isMisfit = status.sites.some((site) => site.is_own && site.state === "data do not fit");
     // While training goes well, nothing invites the owner to disturb it.
-    const offered = isTraining && status.tone !== "attention" && !paused ? {} : { ...may, invite: may.invite && !isDue };
+    const offered = isTraining && status.tone !== "attention" && !paused ? { withdraw: may.withdraw } : { ...may, invite: may.invite && !isDue };
     actions.show({ ...offered, join, isMisfit, resume: paused, pause: train.state === "training" && !paused });
   };
   const top = h(".stack.tight", above, title, lead);
@@ -59,10 +61,19 @@ function howFar({ round, rounds, tone }, { left_s: left, features, state }, paus
   return [round || !rounds ? "The sites compute the answer …" : "Preparing the first round …"];
 }
 
-function drawSites(sites) {
-  const row = ({ name, state, detail, is_own: isOwn, expected, isInvited }) => h(
+function remarkOn({ state, detail, expected, on_roster: isOnRoster }) {
+  if (expected) return capital(detail);
+  if (isOnRoster || GONE.includes(state)) return "The study does not wait for this site.";
+  if (study.status.study.is_closed) return "It takes part only if the founder repeats the study with it, and the others approve.";
+  return "Not named in the study: it can train and get the model, but is in no total.";
+}
+
+export const listedSites = () => study.status.sites.map((site) => ({ ...site, remark: remarkOn(site), isInvited: Boolean(invitationOf(site.name)) }));
+
+export function drawSites(sites) {
+  const row = ({ name, state, remark, is_own: isOwn, isInvited }) => h(
     "li.row",
-    h("div", h("strong", name), isOwn && h("span.quiet", " (you)"), h("p.quiet", expected ? capital(detail) : "The study does not wait for this site.")),
+    h("div", h("strong", name), isOwn && h("span.quiet", " (you)"), h("p.quiet", remark)),
     isInvited && h("button", { id: idOf("invitation", name), onclick: () => showInvitation(name) }, "Show invitation", h("span.unseen", ` for ${name}`)),
     badge(capital(state), state === "ready" ? "good" : ON_THE_WAY.includes(state) ? "" : "attention"),
   );
@@ -75,9 +86,13 @@ function drawActions(activity, can) {
     can.join && activity.button("Take part", call("job.join", { name: can.join }), { id: "join", look: "main" }),
     can.resume && activity.button("Resume", call("train.resume"), { id: "pause", look: "main" }),
     can.pause && activity.button("Pause", call("train.pause"), { id: "pause" }),
-    can.begin_without?.length > 0 && h("button", { id: "begin", onclick: () => askToBegin(can.begin_without) }, `Begin without ${listed(can.begin_without)}`),
+    beginButton(can),
     laterActions(activity, can),
   ];
+}
+
+export function beginButton({ begin_without: without }) {
+  return without?.length > 0 && h("button", { id: "begin", onclick: () => askToBegin(without) }, `Begin without ${listed(without)}`);
 }
 
 // What an owner can also do when the study has its answer.
@@ -87,6 +102,7 @@ export function laterActions(activity, can) {
     can.choose_data && otherDataChooser(activity, can.isMisfit ? "main" : "plain"),
     can.invite && h("button.plain", { id: "invite-again", onclick: askToInvite }, "New invitation"),
     !daemon.isReadOnly && study.status.study && activity.button("The study's terms", showTerms, { id: "terms", look: "plain" }),
+    refusalButton(activity),
   ];
 }
 
@@ -99,16 +115,17 @@ function askToBegin(without) {
 }
 
 function askToRepeat() {
-  const others = study.status.sites.filter((site) => !site.is_own && site.state !== "has withdrawn");
+  const others = study.status.sites.filter((site) => !site.is_own && site.is_site && !GONE.includes(site.state));
   const boxes = others.map(({ name }) => h("input", { id: idOf("with", name), type: "checkbox", checked: true, value: name }));
   const warning = h("p.note.attention", { role: "status" });
-  const onchange = () => setText(warning, onMasks(1 + boxes.filter((box) => box.checked).length));
+  const onchange = () => setText(warning, onMasks((study.status.withdrawal ? 0 : 1) + boxes.filter((box) => box.checked).length));
   onchange();
   const content = [
     h("p", "The sites approve again, and train a new model on the data that they have chosen by then. This page will show the new answer, so download what you need first."),
     boxes.length > 0 && h("fieldset.stack.close", { onchange }, h("legend", "With these sites"), boxes.map((box) => field(box.value, box))),
     warning,
   ];
-  const act = () => study.act("steps.repeat", { without: boxes.filter((box) => !box.checked).map((box) => box.value) });
+  const add = others.filter((site) => !site.on_roster).map((site) => site.name);
+  const act = () => study.act("steps.repeat", { add, without: boxes.filter((box) => !box.checked).map((box) => box.value) });
   ask({ title: "Repeat the study?", content, confirm: "Repeat", act });
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from daemon.job.local_job import LocalJob
 from daemon.page.steps.state import View
+from daemon.study.beyond_totals import beyond_totals
 from daemon.study.extension import study_run
 from learner.metadata.in_short import cautions, of_study, on_within, regression_failure
 from learner.metadata.study_evaluation import ALONE, NEW_SITE
@@ -36,6 +37,8 @@ def beside_answer(job: LocalJob) -> View:
     failure = regression_failure(answer)
     if evaluation and failure:  # without an evaluation, the sentences have it
         warnings.append(failure)
+    if answer and (beyond := beyond_totals(job)):
+        warnings.append(beyond)
 
     main = (evaluation or job.local.progress.results.last or {}).get("main", "")
     meanings = [MEANINGS.get(main), on_within(evaluation)]
@@ -46,7 +49,8 @@ def beside_answer(job: LocalJob) -> View:
 
     needed = "Leave this computer on until the other sites tell you that they have their answer."
     if study and answer:
-        others = ", ".join(site for site in study.stage().waits_for if site != study.group.own)
+        excused = {study.group.own, *map(study.group.site_of, job.local.progress.withdrawals)}
+        others = ", ".join(site for site in study.stage().waits_for if site not in excused)
         needed = f"Leave this computer on: {others} may still need it." if others else ALL_DONE
     return {
         "sentences": of_study(answer, on_page=True).sentences,

@@ -1,0 +1,243 @@
+"""The short approval, which an owner reads first: its warnings, and who gets what.
+
+The terminal and the page show these same sentences, and fold the details of `consent.terms`. The
+functions take an answer of `job.show`, which may be that of an earlier release.
+
+Rules kept here:
+- no sentence says that records stay secret, because models and totals can reveal them;
+- each kind of disclosure has a sentence here. The details only explain it;
+- every recipient is named, whereas long lists of columns and changes are cut.
+"""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Sequence
+from typing import Any
+
+from daemon.advice.consent import TRUST, lacking
+from gossipd.bases.pin import megabytes
+from gossipd.inputs.columns import UNSEEN
+from learner.job.columns import group_column
+
+Answer = dict[str, Any]
+
+MAX_LISTED = 5  # columns or changes: about one line of a terminal
+MAX_PURPOSE = 200  # characters: a sentence or two, so that an author cannot bury the rest
+SITE_KEYS = {"study.sites", "study.without", "model.site_intercepts"}
+REPEAT_KEYS = {"seed", "training.start"}
+# Changes in these sections decide what leaves, so they are listed first.
+DECISIVE_SECTIONS = ("privacy.", "study.closed", "statistics.", "data.")
+
+UNMASKED = "With only two sites, totals are not masked: the other site learns your counts and sums."
+WITHDRAWING = "You can withdraw at any time, but you cannot take back what was sent."
+
+
+def warnings(answer: Answer) -> list[str]:
+    """Return what the owner must read before all else, a change of the data first."""
+    job = answer["job"]
+    sentences = [(answer.get("data_change") or {}).get("text")]
+    if kind := answer.get("withdrawal"):
+        sentences.append(f"Your site has {kind}. If you approve, it takes part.")
+    if answer.get("code"):
+        sentences.append(f"The study brings its own program, which can reveal your data. {TRUST}")
+    if answer.get("totals") and len(_expected_sites(job)) <= 2:
+        sentences.append(UNMASKED)
+    sentences.append(_free_text(job))
+    sentences.append(lacking(answer))
+    sentences.append((answer.get("base") or {}).get("lacks"))
+    return [sentence for sentence in sentences if sentence]
+
+
+def summary(answer: Answer) -> list[str]:
+    """Return who gets what, then what has changed and what the data are used for."""
+    sentences = [
+        _recipients(answer),
+        _weights(answer),
+        *_of_sums(answer.get("sums")),
+        _totals(answer),
+        _figures_of_site(answer["job"]),
+        _budget(answer),
+        *_changes(answer),
+        _use(answer),
+        _request(answer),
+        WITHDRAWING,
+    ]
+    return [sentence for sentence in sentences if sentence]
+
+
+def _trains(job: Answer) -> bool:
+    return not job.get("statistics", {}).get("only")
+
+
+def _expected_sites(job: Answer) -> list[str]:
+    study = job.get("study", {})
+    return [site for site in study.get("sites", ()) if site not in study.get("without", ())]
+
+
+def _recipients(answer: Answer) -> str:
+    job = answer["job"]
+    study = job.get("study", {})
+    sites = ", ".join(study.get("sites", ()))
+    if study.get("closed"):
+        return (
+            f"Only these sites get models, totals or figures from you: {sites}. They can pass them"
+            " on. The whole network sees the plan, with the founder's typical values."
+        )
+    what = "can get the model's weights" if _trains(job) else "sees its plan and your site's state"
+    anyone = f"any member of the network {what}, also one that joins later."
+    if sites:
+        return f"The sites are {sites}. The study is open: {anyone}"
+    return f"The job is open: {anyone}"
+
+
+def _weights(answer: Answer) -> str:
+    job = answer["job"]
+    if not _trains(job):
+        return ""
+    text = "The recipients get what the model learns from your records"
+    if sums := answer.get("sums"):
+        group = f"at least {sums['smallest']}" if "smallest" in sums else "several"
+        text += f" only in a sum of {group} members, unless the others in it collude"
+        if job["model"]["name"] == "script":
+            text += ". One member's first weights are not masked"
+    privacy = job["privacy"]
+    if privacy["mechanism"] == "none":
+        return f"{text}. {'Even the sum' if sums else 'That'} can reveal single records."
+    text += (
+        f". Noise limits what it reveals about one record (ε = {privacy['epsilon']:g}; smaller"
+        " protects more)."
+    )
+    if group_column(job["data"].get("columns") or {}) or job["data"].get("groups"):
+        text += " A person with several records is protected less."
+    return text
+
+
+def _of_sums(sums: Answer | None) -> list[str]:
+    """Say when a sum does not hide an update, and which members the approval would name."""
+    if not sums:
+        return []
+    return ["A sum hides little if its members are few, unequal or changing.", sums["question"]]
+
+
+def _totals(answer: Answer) -> str:
+    """Give the gist of the answer's `totals`."""
+    if not answer.get("totals"):
+        return ""
+    job = answer["job"]
+    statistics = job.get("statistics", {})
+    risks = ["Small counts"]
+    if statistics.get("table_one"):
+        risks.append("quartiles")
+    if statistics.get("curves"):
+        risks.append("event times")
+    if job["study"].get("evaluation", "none") != "none":
+        risks.append("histograms of predictions")
+    if statistics.get("script"):
+        risks.append("your script's totals")
+    return (
+        f"The sites get counts and sums over all their records. {', '.join(risks)} and differences"
+        " between runs can reveal one person's values."
+    )
+
+
+def _figures_of_site(job: Answer) -> str:
+    statistics = job.get("statistics", {})
+    figures = []
+    if _trains(job) and job["privacy"]["mechanism"] == "none":
+        is_exact = job["algorithm"]["weighting"] == "samples" or _expected_sites(job)
+        figures.append(
+            "how many records you have" if is_exact else "about how many records you have"
+        )
+    has_intercept = statistics.get("regression", "none") not in ("none", "cox")
+    if job["model"].get("site_intercepts") or (has_intercept and statistics.get("site_effects")):
+        figures.append("how frequent or high the outcome is at your site")
+    return f"The recipients can see {', and '.join(figures)}." if figures else ""
+
+
+def _budget(answer: Answer) -> str:
+    budget = answer.get("budget")
+    return f"Privacy: {budget}." if budget else ""
+
+
+def _free_text(job: Answer) -> str:
+    """Warn of words as inputs, also where the job does not show what its inputs are."""
+    if not _trains(job):
+        return ""
+    columns = job["data"].get("columns") or {}
+    if texts := [name for name, column in columns.items() if column["kind"] == "text"]:
+        return (
+            f"The model reads free text ({_listed(texts)}) and can reveal it, such as a name with"
+            " its outcome."
+        )
+    name = job["model"]["name"]
+    is_own_model = name == "script" or ":" in name
+    if job["data"].get("attached") or (is_own_model and not columns):
+        return "If the model reads free text, it can reveal that text, names included."
+    return ""
+
+
+def _changes(answer: Answer) -> list[str]:
+    """Say what differs from the job that the owner approved last."""
+    changes = answer.get("changes")
+    if changes is None:
+        return []
+    by_key = dict(zip(answer.get("changed_keys") or changes, changes, strict=True))
+    keys = [key for key in by_key if key not in SITE_KEYS | REPEAT_KEYS]
+    if "model.site_intercepts" in by_key and "study.sites" not in by_key:
+        keys.append("model.site_intercepts")
+    keys.sort(key=_rank_of_change)
+
+    sentences = []
+    if "study.sites" in by_key:
+        sites = by_key["study.sites"].removeprefix("study.sites: ")
+        sentences.append(f"The list of sites has changed: {sites}.")
+    if "study.without" in by_key:
+        sentences.append(f"The study now waits for {', '.join(_expected_sites(answer['job']))}.")
+    if keys:
+        listed = _listed([by_key[key] for key in keys], separator="; ")
+        sentences.append(f"Changed since your last approval: {listed}.")
+    elif sentences:
+        sentences[-1] += " The question, columns and settings for privacy are the same."
+    else:
+        sentences.append(
+            "The study is run again, with the same question, columns and settings for privacy."
+        )
+    return sentences
+
+
+def _rank_of_change(key: str) -> list[bool]:
+    return [not key.startswith(section) for section in DECISIVE_SECTIONS]
+
+
+def _use(answer: Answer) -> str:
+    data = answer["job"]["data"]
+    columns = data.get("columns") or {}
+    used = [name for name, column in columns.items() if column["kind"] not in UNSEEN]
+    outcomes = [name for name in used if columns[name].get("predict")]
+    inputs = [name for name in used if name not in (*outcomes, *answer.get("unmeasured", ()))]
+    text = f"It uses {answer['private_data'] or 'your data'}"
+    if outcomes and inputs:
+        text += f" to predict {_listed(outcomes)} from {_listed(inputs)}"
+    if base := answer.get("base"):
+        text += f", with the pretrained model {base['name']} ({megabytes(base['size_bytes'])})"
+    return f"{text}."
+
+
+def _request(answer: Answer) -> str:
+    """Name the author, and quote its texts so that they cannot pass for gossipd's."""
+    job = answer["job"]
+    study = job.get("study", {})
+    text = f"The job is “{study.get('title') or job['name']}”"
+    if author := answer.get("author_name"):
+        text += f", by {author}"
+    if purpose := study.get("purpose", "").replace("\\n", " ").strip():
+        text += f": “{textwrap.shorten(purpose, MAX_PURPOSE, placeholder=' …')}”"
+    return f"{text}."
+
+
+def _listed(names: Sequence[str], *, separator: str = ", ") -> str:
+    text = separator.join(names[:MAX_LISTED])
+    if len(names) > MAX_LISTED:
+        text += f" and {len(names) - MAX_LISTED} more"
+    return text

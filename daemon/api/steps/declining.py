@@ -1,0 +1,45 @@
+"""The control API's method with which an owner declines on the page, also before choosing data."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import trio
+
+from daemon.api.steps.data import _join, settle
+from daemon.api.steps.status import state_of
+from daemon.api.steps.working import errors_at, renewed, working
+from daemon.api.study import withdrawal
+from daemon.control.declaring import method
+from daemon.control.errors import RpcError
+from daemon.job.local_job import LocalJob
+from daemon.node import FIRST_LINK_S, Node
+from learner.job.reasons import DECLINED
+
+
+@method("steps.decline", on_page=True)
+async def decline(node: Node, job: LocalJob, /, delete: bool = False) -> dict[str, Any]:
+    """As job.decline, also for an invitation whose ticket is not used yet.
+
+    The others believe only a member, so this peer then joins with the ticket, without data."""
+    invited = node.steps.state.invited
+    if invited is None or not node.catalogue.may_change_network():
+        with errors_at(""):
+            await withdrawal.decline(node, job, delete)
+        return await state_of(node)
+
+    async with working(node, "Telling the other sites"):
+        config = node.config
+        job.withdrawals.begin(DECLINED)  # before the job arrives, which may need no approval
+        try:
+            await _join(node, invited.ticket)
+        except RpcError:
+            node.config = config
+            job.withdrawals.end()
+            raise
+        node = await renewed(node)
+        await settle(node, chosen=None, invited=None)
+        with trio.move_on_after(FIRST_LINK_S):
+            while node.catalogue.first.posted is None:
+                await node.catalogue.news()
+    return await state_of(node)

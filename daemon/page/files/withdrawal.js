@@ -1,0 +1,56 @@
+// Declining a study, withdrawing from it, and deleting gossipd's copies of the data.
+
+import { daemon } from "./daemon.js";
+import { ask } from "./dialogs.js";
+import { h, list, notes } from "./elements.js";
+import { field } from "./forms.js";
+import { study } from "./study.js";
+import { listed } from "./words.js";
+
+const LASTS = "Your data are not used for this study or its repeats, unless you approve it later.";
+const JOINS = "To tell them, this computer connects with your invitation, without any data. It then belongs to their network, and cannot accept another founder's invitation.";
+
+const whatStays = (stays) => h("section.stack.close", h("h3", "What stays"), list(stays));
+
+// A checkbox, and its `content` if there is anything to delete.
+function deletionChoice(copies) {
+  const box = h("input", { id: "delete-copies", type: "checkbox" });
+  return { box, content: copies.length > 0 && field(`Also delete ${listed(copies)}`, box, "Your own file is not touched.") };
+}
+
+async function askToDecline() {
+  const hasJoined = Boolean((await daemon.call("job.show")).job);
+  const { copies } = await daemon.call("job.copies");
+  const { box, content } = deletionChoice(hasJoined ? copies : []);
+  ask({
+    title: "Decline this study?",
+    content: [h("p", `${LASTS} The other sites read that you have declined.`), !hasJoined && h("p", JOINS), content],
+    confirm: "Decline",
+    act: () => study.act("steps.decline", { delete: box.checked }),
+  });
+}
+
+async function askToWithdraw() {
+  const { copies, stays } = await daemon.call("job.copies");
+  const { box, content } = deletionChoice(copies);
+  const act = async () => {
+    const { page_warning: warning } = await daemon.callSlow("job.withdraw", { delete: box.checked });
+    await study.refresh();
+    if (warning) ask({ title: "You have withdrawn", content: notes([warning], "attention") });
+  };
+  const text = `This ends your approval at once. ${LASTS} The other sites read that you have withdrawn.`;
+  const reminder = study.status.step === "answer" && h("p.note", "This page will no longer show the answer, so download what you need first.");
+  ask({ title: "Withdraw from this study?", content: [h("p", text), reminder, content, whatStays(stays)], confirm: "Withdraw", act });
+}
+
+export function askToDelete({ copies, stays }) {
+  const method = study.status.withdrawal.kind === "declined" ? "job.decline" : "job.withdraw";
+  const act = () => daemon.callSlow(method, { delete: true }).then(() => study.refresh());
+  ask({ title: "Delete the copies of your data?", content: [list(copies), whatStays(stays)], confirm: "Delete", act });
+}
+
+// The button with which the owner says no at this step, if there is one.
+export function refusalButton(activity, look = "plain") {
+  if (study.may.withdraw) return activity.button("Withdraw", askToWithdraw, { id: "withdraw", look });
+  return study.may.decline && activity.button("Decline", askToDecline, { id: "decline", look });
+}

@@ -1,0 +1,35 @@
+"""The page's list of sites: the roster, and all others that take part or are invited."""
+
+from __future__ import annotations
+
+import time
+
+from daemon.job.local_job import LocalJob
+from daemon.job.state.roster import Site, Standing
+from daemon.page.steps.state import View
+from daemon.page.steps.uploads import page_text
+
+
+def site_list(job: LocalJob) -> list[View]:
+    """Return the `sites` of steps.status."""
+    local = job.local
+    roster = local.progress.start.roster
+    if not roster:
+        return []
+    sites = [*roster, *local.progress.start.others]
+    named = {site.name for site in sites}
+    for name, expires_at in sorted(local.sites.invited.items()):
+        if name not in named and expires_at > time.time() and not local.sites.members_of(name):
+            sites.append(Site(name, Standing.NOT_JOINED, expected=False))
+    return [
+        {
+            "name": site.name,
+            "state": str(site.state),
+            "detail": page_text(site.detail),
+            "is_own": site.peer == local.overlay.my_id,
+            "expected": site.expected,
+            "on_roster": site in roster,
+            "is_site": site in roster or site.peer is None or bool(local.sites.of(site.peer)),
+        }
+        for site in sites
+    ]
