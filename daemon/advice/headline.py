@@ -23,6 +23,7 @@ from daemon.advice.result_headlines import after_collapse, finished, other_model
 from daemon.advice.roster import awaited_sites
 from daemon.advice.withdrawals import own_withdrawal, withdrawn_sites
 from daemon.job.local_job import LocalJob
+from daemon.job.state.closed_group import OUTSIDE
 from daemon.node import Node
 from daemon.study.extension import study_run
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
@@ -94,6 +95,8 @@ def _apart_from_collapse(node: Node, job: LocalJob) -> Headline:
     if problem := _problem(node, job):
         return Headline("attention", as_sentences(problem))
     usual = _of_job(job)
+    if (study := study_run(job)) is not None and study.records.warning:
+        usual = Headline(usual.tone, usual.message.with_remedies(study.records.warning))
     # A site that is not in a finished model comes first. What else needs attention follows.
     message = left_out_of_model(job)
     if message is None:
@@ -131,6 +134,8 @@ def _of_job(job: LocalJob) -> Headline:
     if job.config.learner.enabled and not (job.id or job.local.overlay.members.me.learner):
         join = Remedy(f"To take part again: gossipctl job join {shlex.quote(job.name)}.", page="")
         return Headline("quiet", Message("This site has left the job.", join))
+    if job.local.is_outside:
+        return Headline("quiet", as_sentences(OUTSIDE))
     if withdrawn := _held_up_by_withdrawal(job):
         return Headline("attention", withdrawn)
     if lack := unapproved_members(job):

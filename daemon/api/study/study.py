@@ -105,7 +105,8 @@ async def repeat(
     is_fresh = settings.training.start == "fresh" or posted.version == 1
     if continues and roster and not local.progress.start.has_begun and is_fresh:
         raise refused(NO_MODEL)
-    learners = [record.peer_id for record in local.overlay.members.live() if record.learner]
+    live = local.closed_group.whole.members.live()
+    learners = [record.peer_id for record in live if record.learner]
     learners = [peer for peer in learners if peer not in local.progress.withdrawals]
     named = {*map(site_name, add or ())}
     joined = {*map(local.sites.of, learners)} - {""}

@@ -26,7 +26,7 @@ from daemon.job.training.checkpoint_folders import (
     SavedRun,
     checkpoint_dir,
     earlier_runs,
-    would_expose,
+    why_exposed,
 )
 from daemon.job.training.data_part import claim_part, configured_part
 from daemon.job.training.loop import Start
@@ -34,7 +34,7 @@ from daemon.job.training.preparation import Choice
 from daemon.storage.store import StoreFailed
 from gossipd.messages import NO_MESSAGE
 from learner.job.settings import Job
-from learner.protocol.messages import Configure, Configured
+from learner.protocol.messages import Configure, Configured, ReadRows
 from learner.protocol.shared_memory import Payload
 from learner.schema import SchemaError
 
@@ -127,6 +127,16 @@ class Configuration:
             site=self._site,
         )
 
+    async def table_command(self, posted: PostedJob) -> ReadRows:
+        """Return the command that reads a job's table. It changes no state of the run. Raises
+        LearnerFailed."""
+        try:
+            job = await self._attachments.whole(posted.job, lambda reason: None)
+        except SchemaError as error:
+            raise LearnerFailed("job", str(error)) from None
+        text = await trio.to_thread.run_sync(job.to_json)
+        return ReadRows(text, self._config.data.source, self._config.own_table(job.name))
+
     async def _remember_private_data(self, posted: PostedJob) -> list[str]:
         """The runs that trained on private data, this one included: later, this peer's data source
         may be another one."""
@@ -140,9 +150,9 @@ class Configuration:
     def _may_go_on(self, posted: PostedJob, saved: SavedRun, on_private: list[str]) -> bool:
         """Whether a job may start from the model of a saved run, and so send it to other peers. A
         differentially private job continues only such jobs. A job that the owner did not approve
-        continues no run that was trained on private data. Secure aggregation has its own rule."""
+        continues no run that was trained on private data. `why_exposed` has further rules."""
         board = self._board
-        if saved.run != posted.run and would_expose(posted.job, saved.job):
+        if saved.run != posted.run and why_exposed(posted.job, saved.job, saved.run):
             return False
         is_trusted = board.approve == "never" or board.is_approved(posted)
         if saved.run == posted.run or (is_trusted and not posted.job.privacy.active):
