@@ -15,6 +15,7 @@ from daemon.advice.consent import (
     ASKS_MEMBERS,
     LATER_VERSIONS,
     code_to_read,
+    shown_data,
     shown_members,
     terms,
     waits_for_owner,
@@ -28,6 +29,9 @@ DETAILS = ("d", "details")
 QUESTION = (
     f"{ASKS_JOB} y: yes; l: yes, and {LATER_VERSIONS}; n: not now. For all details: d."
     " Type the letter here [y/l/N]:\n"
+)
+CHANGED_MEANWHILE = (
+    "your data have changed meanwhile, so the job still waits: gossipctl job approve"
 )
 TO_DECLINE = "to tell the others no: gossipctl job decline"
 MEMBERS = f"{ASKS_MEMBERS} Type the letter here [y/N]:\n"
@@ -43,12 +47,15 @@ def approve(target: Target, arguments: Arguments) -> None:
         if is_full and answer["job"] and not arguments.json:
             print(_terms(target, answer | {"changes": None}, is_full=True), end="\n\n")
         waits = "there is no job yet" if answer["job"] is None else "the job needs no approval"
+        if answer.get("outside"):
+            waits = "this peer is not a site of this closed study; ask its founder to add it"
         present(lambda: answer, lambda _: waits, arguments)
         return
     is_unasked = getattr(arguments, "yes", False) or getattr(arguments, "code", None)
     if is_unasked and answer.get("data_change"):
         print(f"ATTENTION: {printable(answer['data_change']['text'])}", file=sys.stderr)
-    later, ask = getattr(arguments, "later", False), {"run": answer["run"], **shown_members(answer)}
+    later = getattr(arguments, "later", False)
+    ask = {"run": answer["run"], **shown_members(answer), **shown_data(answer)}
     if code := getattr(arguments, "code", None):
         ask["code"] = code
     elif not getattr(arguments, "yes", False):
@@ -72,6 +79,18 @@ def approve(target: Target, arguments: Arguments) -> None:
         lambda found: done + (f"\nATTENTION: {found['warning']}" if "warning" in found else ""),
         arguments,
     )
+    if with_further_change(target, answer):
+        if is_unasked:
+            raise ControlError(REFUSED, CHANGED_MEANWHILE)
+        approve(target, arguments)
+
+
+def with_further_change(target: Target, approved: dict[str, Any]) -> dict[str, Any] | None:
+    """Return a new answer of `job.show` if a change of the data still waits after an approval."""
+    if "data_change" not in approved:
+        return None
+    answer: dict[str, Any] = call(target, "job.show")
+    return answer if answer.get("data_change") else None
 
 
 def what_stays(answer: dict[str, Any]) -> str:

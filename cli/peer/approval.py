@@ -15,9 +15,9 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from cli.control.approval import LATER, YES, ask_owner, what_stays
+from cli.control.approval import LATER, YES, ask_owner, what_stays, with_further_change
 from cli.printable import printable_lines
-from daemon.advice.consent import waits_for_owner, what_was_read
+from daemon.advice.consent import shown_data, waits_for_owner, what_was_read
 from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target, call
 from gossipd.events import follow
 
@@ -59,7 +59,9 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
                 print("the job brings code, so it waits for you: gossipctl job approve", flush=True)
                 approves = False
             if approves:
-                _approve(target, answer, _unseen(answer))
+                _approve_unasked(target, answer)
+                if asks and (changed := with_further_change(target, answer)):
+                    _ask(target, changed)
             elif asks:
                 _ask(target, answer)
         approves = False
@@ -81,9 +83,20 @@ def _watch_members(target: Target, approves: bool, asks: bool) -> None:
             are_few = sum(member["counts"] for member in sums["members"]) < sums["smallest"]
             is_first = answer["run"] == runs[0] and not call(target, "train.status")["round"]
             if approves and is_first and are_few:
-                _approve(target, answer, _unseen(answer))
+                _approve_unasked(target, answer)
             elif asks:
                 _ask(target, answer)
+
+
+def _approve_unasked(target: Target, answer: dict[str, Any]) -> None:
+    """Approve for `--approve`, which covers a change of the data as a standing approval does."""
+    arguments = _unseen(answer) | shown_data(answer)
+    if change := answer.get("data_change"):
+        print(f"ATTENTION: {printable_lines(change['text'])}", flush=True)
+        if change["needs_owner"]:
+            arguments["data_digest"] = ""
+            print("this change waits for you: gossipctl job approve", flush=True)
+    _approve(target, answer, arguments)
 
 
 def _unseen(answer: dict[str, Any]) -> dict[str, Any]:
@@ -95,6 +108,8 @@ def _ask(target: Target, answer: dict[str, Any]) -> None:
     said = ask_owner(target, answer, _answer)
     if said in (*YES, *LATER):
         _approve(target, answer, what_was_read(answer) | ({"later": True} if said in LATER else {}))
+        if changed := with_further_change(target, answer):
+            _ask(target, changed)
     else:
         print(f"not approved: {what_stays(answer)}. Later: gossipctl job approve")
 

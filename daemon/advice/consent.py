@@ -58,7 +58,16 @@ def waits_for_owner(answer: dict[str, Any]) -> bool:
 
 def what_was_read(answer: dict[str, Any]) -> dict[str, Any]:
     """The arguments of `job.approve` for an owner who has read all of this."""
-    return shown_members(answer) | ({"code": answer["code"]["hash"]} if answer.get("code") else {})
+    code = {"code": answer["code"]["hash"]} if answer.get("code") else {}
+    return shown_members(answer) | shown_data(answer) | code
+
+
+def shown_data(answer: dict[str, Any]) -> dict[str, Any]:
+    """Name the change of the data that was shown, so that a later one is not approved with it."""
+    if "data_change" not in answer:
+        return {}
+    change = answer["data_change"]
+    return {"data_digest": change["digest"] if change else ""}
 
 
 def shown_members(answer: dict[str, Any]) -> dict[str, Any]:

@@ -197,7 +197,7 @@ def _changes(answer: Answer) -> list[str]:
     if keys:
         listed = _listed([by_key[key] for key in keys], separator="; ")
         sentences.append(f"Changed since your last approval: {listed}.")
-    elif sentences:
+    elif sentences and "seed" not in by_key:
         sentences[-1] += " The question, columns and settings for privacy are the same."
     else:
         sentences.append(

@@ -73,12 +73,37 @@ def test_the_owner_reads_which_columns_are_used(daemon, waiting, typed, capsys):
         "outcome": {"kind": "category", "predict": True}, "patient": {"kind": "left out"},
         **{f"gene {number}": {"kind": "number"} for number in range(32)},
     }  # fmt: skip
-    typed(b"n\n")
+    typed(b"d\n")
     _watch_job(waiting, approves=False, asks=True)
     shown = " ".join(capsys.readouterr().out.split())
     assert "predicts outcome from gene 0, gene 1," in shown
     assert "gene 29, and 2 more (gossipctl job show)" in shown
     assert "patient" not in shown
+
+
+def test_the_flag_does_not_end_a_withdrawal(daemon, waiting, capsys):
+    daemon.results["job.show"]["withdrawal"] = "withdrawn"
+    _watch_job(waiting, approves=True, asks=True)
+    assert "job.approve" not in dict(daemon.calls)
+    assert "to take part after all" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(("needs_owner", "digest"), [(True, ""), (False, "abc")])
+def test_the_flag_covers_changed_data_like_a_standing_approval(
+    daemon, waiting, capsys, needs_owner, digest
+):
+    change = {"text": "Records differ.", "digest": "abc", "needs_owner": needs_owner}
+    daemon.results["job.show"]["data_change"] = change
+    _watch_job(waiting, approves=True, asks=False)
+    assert dict(daemon.calls)["job.approve"]["data_digest"] == digest
+    assert "Records differ." in capsys.readouterr().out
+
+
+def test_a_change_that_still_waits_after_an_approval_is_shown(daemon, waiting, typed, capsys):
+    daemon.results["job.show"]["data_change"] = {"text": "Records differ.", "digest": "abc"}
+    typed(b"y\n")
+    _watch_job(waiting, approves=False, asks=True)
+    assert capsys.readouterr().out.count("ATTENTION: Records differ.") == 2
 
 
 def test_a_script_approves_the_first_job_only(daemon, waiting, capsys):

@@ -62,7 +62,7 @@ def approvals(daemon):
 @pytest.mark.parametrize("unapproved", ["it would train on your data", ""])
 def test_the_approval_shows_the_members_and_names_only_these(waiting, ctl, data_dir, unapproved):
     waiting.results["job.show"]["unapproved"] = unapproved
-    code, shown, _ = ctl("--data-dir", data_dir, "job", "approve")
+    code, shown, _ = ctl("--data-dir", data_dir, "job", "approve", "--full")
     assert (code, approvals(waiting)) == (USAGE, [])
     assert has_sentences(shown)
     assert "These members will count: you, bob\\x1b[2J, cem, dora." in shown

@@ -46,10 +46,6 @@ OWN_TURN = {
     "columns": "Check what the study will use of your data.",
     "study": "Describe the study, and name its sites.",
 }
-OUTSIDE = Message(
-    "Your site is not in the study.",
-    "The founder can add it by repeating the study. You are then asked to approve.",
-)
 # What the form's options mean.
 OPTIONS = {
     "protection": "What a model learns leaves each site, and can reveal records. With three"
@@ -95,7 +91,8 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
     may_post = is_author and posted is not None and may_post_again(job)
     may_begin = may_post and roster.could_begin(job, left_out)
     may_refuse = bool(posted or invited) and not job.board.withdrawal
-    has_agreed = posted is not None and step != "data" and not job.board.unapproved
+    is_undecided = posted is None or step == "data" or job.local.is_outside
+    has_agreed = not (is_undecided or job.board.unapproved)
     top = _headline(node, job, step)
     message = top.message.for_page()
     return {
@@ -147,14 +144,6 @@ def _has_outsider(job: LocalJob) -> bool:
     return any(site.state is Standing.OUTSIDE for site in job.local.progress.start.others)
 
 
-def _is_outside(job: LocalJob) -> bool:
-    """Whether the job is a closed study that does not name this site."""
-    start = job.local.progress.start
-    is_closed = job.posted is not None and job.posted.job.study.closed and bool(start.roster)
-    sites = job.local.sites.members_of_all(site.name for site in start.roster)
-    return is_closed and job.local.overlay.my_id not in sites
-
-
 def takes_data(job: LocalJob) -> bool:
     """Whether the page can choose this job's data. An added job has them from `job.join`."""
     is_script = job.posted is not None and job.posted.job.trains_script
@@ -178,7 +167,7 @@ def _step(node: Node, job: LocalJob) -> str:
         return "data" if state.invited else "wait" if job.authors.own_objection() else "start"
     if takes_data(job) and (job.config.data.source or posted.job.data.source) == OWN:
         return "data"
-    if _is_outside(job):
+    if job.local.is_outside:
         return "wait"
     if job.is_trained and not posted.refused:
         sums = secure_sums.described(job) if job.approval_keeper.departed() else None
@@ -197,10 +186,8 @@ def _headline(node: Node, job: LocalJob, step: str) -> Headline:
     state = job.local.progress.state
     if step in OWN_TURN:
         return Headline("quiet", Message(OWN_TURN[step]))
-    if step == "withdrawn":
+    if step == "withdrawn" or job.local.is_outside:
         return headline(node, job)
-    if _is_outside(job) and job.local.progress.author:
-        return Headline("quiet", OUTSIDE)
     if step == "approve":
         return Headline("attention", Message("The study waits for your approval.", _why_again(job)))
     own = [
@@ -227,7 +214,9 @@ def _alert(job: LocalJob, top: Headline) -> str:
     """Return the warning that stands above a study's answer, which must not hide it; or ''."""
     study = study_run(job)
     is_answer = study is not None and top.sentence == study_message(study.answer).text
-    return page_text(top.message) if top.tone == "attention" and not is_answer else ""
+    if top.tone == "attention" and not is_answer:
+        return page_text(top.message)
+    return page_text(Message.of(study.records.warning)) if study is not None else ""
 
 
 def _awaited(node: Node, job: LocalJob) -> Message:

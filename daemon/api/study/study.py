@@ -134,15 +134,14 @@ async def repeat(
 
 def with_site(job: LocalJob, site: str) -> Job:
     """Return a study that has not begun with a further site, and without those that have declined
-    or withdrawn. Raises RpcError."""
-    posted = _posted(job)
-    settings = posted.job
+    or withdrawn. It starts fresh, because an earlier model was not meant for that site.
+
+    Raises RpcError."""
+    settings = _posted(job).job
     gone = {entry.name for entry in job.local.progress.start.roster if entry.state in GONE}
     sites = (*(name for name in settings.study.sites if name not in gone), site)
     without = tuple(name for name in settings.study.without if name not in gone)
     settings = _for_sites(settings, replace(settings.study, sites=sites, without=without))
-    if settings.training.start != "fresh" and posted.version > 1:
-        return settings  # a continued model keeps its shape
     if settings.model.site_intercepts:
         settings = replace(settings, model=replace(settings.model, site_intercepts=sites))
     return replace(settings, training=replace(settings.training, start="fresh"))

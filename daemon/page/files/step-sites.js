@@ -12,7 +12,7 @@ import { refusalButton } from "./withdrawal.js";
 import { asTitle, capital, duration, listed } from "./words.js";
 
 const NOT_HERE_YET = ["not invited", "not joined"];
-const ON_THE_WAY = [...NOT_HERE_YET, "has not approved", "not linked", "not ready"];
+const ON_THE_WAY = [...NOT_HERE_YET, "has not approved", "not linked", "not ready", "not shown", "not in the study"];
 export const GONE = ["has withdrawn", "has declined"];
 const ONCE_MORE = "Come back when all sites have joined: with secure aggregation, you then approve who takes part.";
 const UNMASKED = "With only two sites, totals are not masked: the other site learns your counts and sums.";
