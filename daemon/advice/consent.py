@@ -21,7 +21,7 @@ Lines = list[tuple[str, str | None]]  # labels and texts; one without a text is 
 
 SHORT = 8  # characters of an id
 ASKS_JOB, ASKS_MEMBERS = "Train this job on your data?", "Let these members count?"
-LATER_VERSIONS = "later versions with the same model, data and privacy"
+LATER_VERSIONS = "later versions with the same model, columns and privacy, even with new records"
 CODE = (
     "This code of the job would run on your machine, with your data before it. It could hide them"
     " in the model, which others get."

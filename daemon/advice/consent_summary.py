@@ -38,7 +38,8 @@ def warnings(answer: Answer) -> list[str]:
     job = answer["job"]
     sentences = [(answer.get("data_change") or {}).get("text")]
     if kind := answer.get("withdrawal"):
-        sentences.append(f"Your site has {kind}. If you approve, it takes part.")
+        effect = "the founder can add it again" if answer.get("outside") else "it takes part"
+        sentences.append(f"Your site has {kind}. If you approve, {effect}.")
     if answer.get("code"):
         sentences.append(f"The study brings its own program, which can reveal your data. {TRUST}")
     if answer.get("totals") and len(_expected_sites(job)) <= 2:
@@ -228,11 +229,13 @@ def _request(answer: Answer) -> str:
     """Name the author, and quote its texts so that they cannot pass for gossipd's."""
     job = answer["job"]
     study = job.get("study", {})
-    text = f"The job is “{study.get('title') or job['name']}”"
+    text = f"“{study.get('title') or job['name']}”"
     if author := answer.get("author_name"):
-        text += f", by {author}"
+        text += f" comes from {author}"
+    else:
+        text = f"Its title is {text}"
     if purpose := study.get("purpose", "").replace("\\n", " ").strip():
-        text += f": “{textwrap.shorten(purpose, MAX_PURPOSE, placeholder=' …')}”"
+        text += f" (purpose: “{textwrap.shorten(purpose, MAX_PURPOSE, placeholder=' …')}”)"
     return f"{text}."
 
 

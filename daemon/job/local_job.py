@@ -235,7 +235,7 @@ class LocalJob:
             self.withdrawals.begin(kind)
         finally:
             self.spreader.end_approval()
-            self.local.report(f"job.{kind}", {"run": self.run})
+            self.local.report("job.withdrawn", {"run": self.run, "withdrawal": kind})
             await self._supervisor.end_learner(f"this peer's owner has {kind}")
 
     async def load_again(self) -> None:

@@ -155,7 +155,7 @@ def test_json_may_stand_before_or_after_the_command(
 
 
 def test_a_job_is_approved_after_its_owner_has_seen_it(ctl, answers, data_dir):
-    code, out, err = ctl("--data-dir", data_dir, "job", "approve")
+    code, out, err = ctl("--data-dir", data_dir, "job", "approve", "--full")
     assert (code, answers.calls[-1][0]) == (2, "node.status")
     assert "folder:/scans" in out
     assert "neighbours can learn about single records" in out

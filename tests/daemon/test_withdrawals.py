@@ -15,6 +15,7 @@ from daemon.control.errors import RpcError
 from daemon.job.posting import withdrawals
 from daemon.migration import VERSION
 from daemon.reader import open_reader
+from daemon.study.beyond_totals import beyond_totals
 from learner.job.settings import Partition, Privacy, Study
 from learner.statistics.study import StudyCommands
 from overlay.transfer.data_link import FetchFailed
@@ -223,4 +224,10 @@ async def test_the_status_lists_a_member_outside_the_roster(peers, job):
         await until_site(north, "Company", "ready")
         roster = (await north.call("train.status"))["roster"]
         assert ("not on the roster", "Company: trains too") in study.roster(roster)
+        for name in SITES[1:]:
+            await start(name, site=name)
+        await north.until_state("finished")
+        assert str(beyond_totals(north.job)) == (
+            "4 sites have trained the model; the figures leave out Company."
+        )
         assert (await north.call("job.repeat", add=["East"]))["sites"] == [*SITES, "East"]

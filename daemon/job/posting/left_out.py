@@ -41,6 +41,8 @@ class LeftOut:
         """Return the live members that do not train, with the reason, by id.
 
         Members that have declined or withdrawn are included also while they are offline."""
+        if self._board.posted is None:
+            return {}
         sentences = self._reasons_by_member(REASON)
         for peer, kind in self._local.progress.withdrawals.items():
             sentences[peer] = reasons.TEXTS[kind]

@@ -174,7 +174,7 @@ async function showJobs() {
     button.onclick = () => attempt(async () => {
       if (!job.unapproved) await daemon.call(job.joined ? "job.leave" : "job.join", { name: job.job || job.run });
       if (job.unapproved || !job.joined) location.assign(`./?${new URLSearchParams({ job: job.job || job.name })}`);
-      else await showJobs().then(() => ask({ title: `You have left ${job.name}`, content: h("p", KEEPS_APPROVAL) }));
+      else await showJobs();
     });
     const here = job.withdrawal || (job.joined ? `${job.state}, round ${job.round} of ${job.rounds}` : "");
     return [job.name, here, job.trainers.join(", ") || "nobody", job.author_name ?? "", !daemon.isReadOnly && button];
@@ -248,6 +248,7 @@ $("leave").onclick = () => attempt(async () => {
     KEEPS_APPROVAL;
   await ask({ title: "Leave the network?", content: h("p", text), confirm: "Leave", act: () => daemon.call("overlay.leave") });
 });
+$("jobs-details").append(h("p.quiet", KEEPS_APPROVAL));
 $("members-details").addEventListener("toggle", fillMembers);
 $("jobs-details").addEventListener("toggle", () => attempt(showJobs));
 $("sites-details").addEventListener("toggle", () => attempt(showSites));
