@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from cli.report import study
+from cli.report import provenance, study
 from cli.report.codebook import with_codebook
 from cli.report.comparison import plots
 from cli.report.contributions import took_part
@@ -68,7 +68,7 @@ def _sites_and_records(facts: Facts) -> list[Block]:
     # Beside Table 1, this site's exact counts could reveal a cell that the table withholds.
     if not facts.answer.get("table_one"):
         blocks += records(facts)
-    return blocks
+    return blocks + provenance.recodings(facts.answer)
 
 
 def _methods(facts: Facts) -> list[Block]:
@@ -78,7 +78,11 @@ def _methods(facts: Facts) -> list[Block]:
         blocks.append(Paragraph(summary(facts)))
     if facts.is_evaluated_locally:
         blocks += evaluation(facts)
-    return blocks + study.methods(facts.answer)
+    blocks += study.methods(facts.answer)
+    blocks += provenance.inputs(facts.settings)
+    if facts.settings.get("study", {}).get("sites"):
+        blocks += provenance.earlier_runs(facts.record, facts.job.get("version", 1))
+    return blocks
 
 
 def _appendix(facts: Facts) -> list[Details]:

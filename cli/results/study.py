@@ -30,6 +30,7 @@ def add_commands(commands: Commands) -> None:
 def shown(answer: dict[str, Any]) -> str:
     """`gossipctl results`. Plots are only in the report."""
     # Imported here: few commands need it.
+    from cli.report.provenance import recodings
     from cli.report.study import findings, methods, no_results, whose_records
 
     texts = [" ".join(answer.get("in_short", {}).get("sentences", ()))]
@@ -39,6 +40,7 @@ def shown(answer: dict[str, Any]) -> str:
     for one in (
         Section("The study", about),
         *findings(answer),
+        Section("Recodings", recodings(answer)),
         Section("Methods", methods(answer)),
     ):
         if one.blocks:

@@ -9,6 +9,7 @@ from daemon.advice.doctor import examine
 from daemon.advice.finding import Headline, as_sentence, as_sentences
 from daemon.advice.job_checks import (
     collapsed,
+    data_cautions,
     failing_learner,
     training,
     unapproved_members,
@@ -95,8 +96,8 @@ def _apart_from_collapse(node: Node, job: LocalJob) -> Headline:
     if problem := _problem(node, job):
         return Headline("attention", as_sentences(problem))
     usual = _of_job(job)
-    if (study := study_run(job)) is not None and study.records.warning:
-        usual = Headline(usual.tone, usual.message.with_remedies(study.records.warning))
+    for caution in data_cautions(job):
+        usual = Headline(usual.tone, usual.message.with_remedies(as_sentence(caution.message)))
     # A site that is not in a finished model comes first. What else needs attention follows.
     message = left_out_of_model(job)
     if message is None:

@@ -22,6 +22,7 @@ from daemon.job.training.preparation import difference
 from daemon.node import Node
 from daemon.study.extension import study_run
 from gossipd.messages import Message, Remedy
+from learner.job.proposal import unconfirmed
 from learner.job.reasons import NO_BASE, UNMASKED
 
 AT_REST = ("off", "idle", "stopped", "finished", "finished alone")  # no learner has work
@@ -39,14 +40,26 @@ def examine_job(node: Node, job: LocalJob) -> Iterator[Finding]:
     yield from _sums(job)
     if (budget := unlimited(job)) is not None:
         yield Finding("privacy", "note", budget)
-    if (study := study_run(job)) is not None and study.records.warning:
-        yield Finding("privacy", "note", Message(study.records.warning))
+    yield from data_cautions(job)
     yield from _base(job)
     yield from collapsed(job)
     if outlier := job.local.progress.health.outlier:
         yield Finding("updates", "note", outlier)
     yield from no_better(job)
     yield from _other_jobs(node, job)
+
+
+def data_cautions(job: LocalJob) -> Iterator[Finding]:
+    """Yield what the owner should know about the data, although the job runs on them."""
+    if (study := study_run(job)) is not None and study.records.warning:
+        yield Finding("privacy", "note", Message(study.records.warning))
+    if columns := unconfirmed(job.config.data.matchings.get(job.name, {})):
+        remedy = Remedy(
+            "Check and confirm it: gossipd data check FILE --job JOB --accept.",
+            page="To check and confirm it, choose your data again.",
+        )
+        text = f"Your matching of {', '.join(columns)} may be a guess of an earlier gossipd."
+        yield Finding("matching", "note", Message(text, remedy))
 
 
 def examine_partners(node: Node, job: LocalJob) -> Iterator[Finding]:

@@ -22,6 +22,7 @@ PAGE_WORDING = "page_wording"
 MASKED = "Your part of each total is masked. All other sites together could work it out."
 PLAIN = "With two sites, totals are NOT MASKED: the other site learns your part of each."
 DIFFERENCES = "Two studies that differ by a site or a few records reveal that difference."
+SITE_NOTES = "The answer names your recodings and the warnings about your table, without counts."
 OF_SCRIPT = (
     "All sites get the totals of what your script passes to gossipd.total. Nothing checks how many"
     " records they rest on, so they can show a single one."
@@ -50,6 +51,8 @@ def revealed(job: Job) -> list[str]:
     sentences = [PLAIN if has_plain_totals(job) else MASKED]
     sentences += statistics.revealed(job)
     sentences += study_evaluation.revealed(job)
+    if has_answer(job) and (job.data.columns or job.data.attached):
+        sentences.append(SITE_NOTES)
     if job.statistics.script:
         sentences.append(OF_SCRIPT)
     sentences.append(DIFFERENCES)

@@ -27,6 +27,7 @@ class CompareRecords:
     Answered by RecordsCompared."""
 
     sizes_bytes: tuple[int, ...]
+    least_records: int  # behind a cell that the site's notes quote
 
 
 @dataclass(frozen=True, slots=True)

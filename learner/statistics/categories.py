@@ -20,7 +20,7 @@ from dataclasses import replace
 import numpy as np
 
 from gossipd.inputs.columns import folded
-from learner.statistics.computation import Computation, Group
+from learner.statistics.computation import Computation, Group, gather_texts
 from learner.statistics.rows import OTHER, Rows, Variable
 
 MAX_PROPOSED = 50  # levels of one column by one site; a longer table would be unreadable
@@ -41,7 +41,7 @@ def with_common_levels(rows: Rows, group: Group, min_records: int) -> Computatio
         values = _frequent_unlisted_values(rows, name, min_records)
         if values:
             own_proposal[name] = values
-    texts = yield from _gather_texts(json.dumps(own_proposal) if own_proposal else "", group)
+    texts = yield from gather_texts(json.dumps(own_proposal) if own_proposal else "", group)
     proposals = [json.loads(text) for text in texts if text]
 
     variables = dict(rows.variables)
@@ -71,24 +71,6 @@ def _frequent_unlisted_values(rows: Rows, name: str, min_records: int) -> list[s
 
 def _is_valid_name(value: str) -> bool:
     return value.isprintable() and len(value) <= MAX_NAME_LENGTH and value != OTHER
-
-
-def _gather_texts(text: str, group: Group) -> Computation[list[str]]:
-    """Exchange one ASCII text per site, using only sums.
-
-    Each site writes into its own part of a vector of zeros: first its text's length, then its
-    bytes."""
-    own_lengths = np.zeros(len(group.sites), np.int64)
-    own_lengths[group.own] = len(text)
-    lengths = yield own_lengths
-    if not lengths.sum():
-        return []
-    ends = np.cumsum(lengths)
-    own_end = ends[group.own]
-    own_bytes = np.zeros(lengths.sum(), np.int64)
-    own_bytes[own_end - len(text) : own_end] = list(text.encode())
-    all_bytes = yield own_bytes
-    return [bytes(part.tolist()).decode() for part in np.split(all_bytes, ends[:-1])]
 
 
 def _recode(variable: Variable, proposed: list[str]) -> Variable:

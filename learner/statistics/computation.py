@@ -68,6 +68,24 @@ def total_of_counts(array: Integers) -> Computation[Integers]:
     return total.reshape(array.shape)
 
 
+def gather_texts(text: str, group: Group) -> Computation[list[str]]:
+    """Exchange one ASCII text per site, using only sums.
+
+    Each site writes into its own part of a vector of zeros: first its text's length, then its
+    bytes."""
+    own_lengths = np.zeros(len(group.sites), np.int64)
+    own_lengths[group.own] = len(text)
+    lengths = yield own_lengths
+    if not lengths.sum():
+        return []
+    ends = np.cumsum(lengths)
+    own_end = ends[group.own]
+    own_bytes = np.zeros(lengths.sum(), np.int64)
+    own_bytes[own_end - len(text) : own_end] = list(text.encode())
+    all_bytes = yield own_bytes
+    return [bytes(part.tolist()).decode() for part in np.split(all_bytes, ends[:-1])]
+
+
 def run_together(sites: Sequence[Computation[Result]]) -> list[Result]:
     """Run all sites' generators in one process, for tests and benchmarks. Raises ValueError if they
     do not keep in step."""

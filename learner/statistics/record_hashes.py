@@ -20,18 +20,16 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from gossipd.inputs.columns import UNSEEN, matched
 from learner.data.held_out import digests
 from learner.data.held_out.digests import Digests, Mask, Numbers
 from learner.data.held_out.records import Records
 from learner.data.tables import events
 from learner.data.tables.files.cells import Cells
-from learner.data.tables.matching import Fit, fit
-from learner.data.tables.source import does_not_fit, opened
+from learner.data.tables.matching import Fit
 from learner.job.analysis import Analysis
-from learner.job.columns import Column, OwnTable
 from learner.job.settings import Job
 from learner.protocol.records import Difference
+from learner.statistics.site_table import SiteTable
 
 FORMAT = 1
 
@@ -85,17 +83,14 @@ class SiteRecords:
         self._used_rows = used_rows
 
     @classmethod
-    def of_table(cls, job: Job, path: str, own: OwnTable) -> SiteRecords:
-        """Read the table of a job with columns. Raises LearnerError (data)."""
+    def of_table(cls, job: Job, table: SiteTable) -> SiteRecords:
+        """Hash the table of a job with columns."""
         analysis = Analysis.of(job)
-        table = opened(path, own, preparation=job.data.preparation)
-        headings = _used_headings(analysis.columns, list(table.columns), own)
-        cells = {heading.casefold(): column for heading, column in table.columns.items()}
-        fitted = fit(table, analysis.columns, own)
-        if fitted.problems:
-            raise does_not_fit(path, fitted.problems, own)
+        fitted = table.fitted
+        headings = tuple(sorted({heading.casefold() for heading in table.headings.values()}))
+        cells = {heading.casefold(): column for heading, column in table.written.columns.items()}
         predicted = [analysis.outcome, analysis.time] if job.has_statistics else analysis.predicted
-        used_rows = np.ones(len(fitted.values[predicted[0]]), np.bool_)
+        used_rows = np.ones(len(table.written), np.bool_)
         for name in filter(None, predicted):
             used_rows &= ~np.isnan(fitted.values[name])
         outcomes = np.zeros(len(used_rows))
@@ -103,7 +98,7 @@ class SiteRecords:
             outcomes = _outcome_classes(fitted, analysis.outcome)
         hashes = RecordHashes(
             _hash_rows(cells, headings)[used_rows],
-            _patient_numbers(fitted, len(used_rows))[used_rows],
+            table.patients[used_rows],
             outcomes[used_rows].astype(np.int64),
             headings,
         )
@@ -159,19 +154,6 @@ class SiteRecords:
         )
 
 
-def _used_headings(
-    columns: Mapping[str, Column], headings: list[str], own: OwnTable
-) -> tuple[str, ...]:
-    """Return the table's headings of the columns from which the job takes any value."""
-    used = set()
-    for name, column in columns.items():
-        if column.kind not in UNSEEN:
-            used |= {name, column.since, column.censored_at, column.listed_in} - {""}
-    own_headings = matched(sorted(used), headings) | dict(own.for_table(headings).names)
-    present = {own_headings[name] for name in used if own_headings.get(name) in headings}
-    return tuple(sorted(heading.casefold() for heading in present))
-
-
 def _hash_rows(cells: Mapping[str, Cells], headings: Sequence[str]) -> Digests:
     """Hash each row over these columns. A number has one hash, however it is written."""
     rows = np.zeros(len(cells[headings[0]]), np.uint64)
@@ -195,12 +177,3 @@ def _outcome_classes(fitted: Fit, name: str) -> np.ndarray:
     if column.events:
         return events.happened(column, values)
     return values if column.classes else np.zeros(len(values))
-
-
-def _patient_numbers(fitted: Fit, row_count: int) -> Numbers:
-    """Number the patients by the table's ids. A row without an id is a patient of its own."""
-    numbers = np.arange(row_count)
-    if fitted.group is not None:
-        _, ids, has_id = fitted.group
-        numbers[has_id] = row_count + np.unique(ids[has_id], return_inverse=True)[1]
-    return numbers

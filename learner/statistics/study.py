@@ -5,7 +5,8 @@ this site's terms, and need their total over all sites to go on (see `computatio
 the data and the daemon has the network, so they take turns:
 
 - `ReadRows` loads the site's table;
-- `CompareRecords` counts how the site's records differ from those that its owner has approved;
+- `CompareRecords` counts how the site's records differ from those that its owner has approved,
+  and notes how they are read;
 - `Compute` starts the generator. The reply's payload is its first terms, as little-endian int64;
 - each further command brings the total of the last terms, and is answered with the next terms;
 - when the generator ends, the reply has the answer as JSON.
@@ -38,6 +39,8 @@ from learner.protocol.records import CompareRecords, RecordsCompared
 from learner.statistics.computation import Computation, Group
 from learner.statistics.record_hashes import RecordHashes, SiteRecords
 from learner.statistics.rows import Rows, read_rows
+from learner.statistics.site_notes import SiteNote, add_site_notes, notes_on
+from learner.statistics.site_table import SiteTable
 
 Evaluate = Callable[[Group], Computation[StudyEvaluation]]
 
@@ -58,6 +61,7 @@ class StudyCommands:
         self._records = records
         self._computation: Computation[dict[str, Any]] | None = None
         self._rows: Rows | None = None
+        self._site_notes: list[SiteNote] = []
 
     def answer(
         self, command: Message, payload: Received
@@ -101,7 +105,9 @@ class StudyCommands:
         job = _job_of(self._table)
         kind, _, path = (self._table.source or job.data.source).partition(":")
         if kind == "csv" and job.data.columns:
-            site = SiteRecords.of_table(job, path, OwnTable(**self._table.own))
+            table = SiteTable.read(job, path, OwnTable(**self._table.own))
+            site = SiteRecords.of_table(job, table)
+            self._site_notes = notes_on(table, command.least_records)
         elif (records := self._records()) is not None:
             site = SiteRecords.of_dataset(records)
         else:
@@ -130,6 +136,8 @@ class StudyCommands:
             answer["evaluation"] = evaluation.to_json()
             if evaluation.main in evaluation.figures:
                 answer["standing"] = standing(evaluation)  # whether it beats a constant prediction
+        if job.data.columns:
+            yield from add_site_notes(answer, self._site_notes, group)
         return answer
 
 

@@ -15,6 +15,7 @@ from daemon.job.privacy.ledger import uncounted
 from daemon.job.state.spent import declared
 from daemon.job.training.failed_epsilon import failed_runs, notice
 from daemon.results.contributions import contributions
+from daemon.results.earlier_runs import earlier_runs
 from daemon.results.run_record import read_record
 from daemon.results.stored_runs import StoredRuns
 from daemon.storage.sent import TICKET
@@ -33,6 +34,8 @@ async def show(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     - `sites`, `total`: as in model.sites
     - `comparison`: what `gossipctl compare` has found last, unless the data have changed since
     - `events`: equal ones once, with their `count`, the first (`at`) and the last time
+    - `earlier_runs`: each with its `sites`, the `records` of its answer (null without one), and the
+      settings that have `changed` since (null if its job is not stored)
     - `best`: the round and the figures of the best model on this peer's held-out data
     - `sent`: what other peers were given, by peer and kind
     - `meter`, `taken`, `declared`, `uncounted` and `failed_epsilon`: as in privacy.show, of this
@@ -47,11 +50,14 @@ async def show(job: LocalJob, /, run: str = "") -> dict[str, Any]:
         await StoredRuns(job).check(run)
     await job.local.sent.write()
 
+    runs_before = await earlier_runs(job, run)
+
     def read() -> dict[str, Any]:
         meter, earlier = json.loads(store.get(RESULT, "{}")), ancestors(store, run)
         return {
             **read_record(store, run),
             "run": run,
+            "earlier_runs": runs_before,
             "failed_epsilon": notice(
                 sorted({run, *earlier} & {*failed_runs(store, job.config.data_dir)})
             ),

@@ -39,6 +39,7 @@ async def results(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     - `sites`, the number of their `totals`, and whether these were `masked`
     - `records`, `evaluation` (docs/metrics.md), `regression` and the other statistics
       (docs/statistics.md); null or empty until it is done
+    - `site_notes`: each `site`'s recodings of a `column`, and its warnings (`is_doubt`), as `text`
     - `signatures`: the sites that have signed the `same` answer or a `different` one, those whose
       signature is `missing`, and the `proof` for `gossipctl verify`; null until it is done
     - `in_short`: the `question`, and the answer in up to three `sentences`, with `figures` and a

@@ -113,7 +113,7 @@ class ApprovedRecords:
         if self._posted.job.brings_code:  # it must not see the hashes of other jobs' records
             states = [state for state in states if state.is_own]
         earlier = [await trio.Path(state.path).read_bytes() for state in states]
-        command = CompareRecords(tuple(map(len, earlier)))
+        command = CompareRecords(tuple(map(len, earlier)), self._local.least_records)
         reply, payload = await learner.call(command, RecordsCompared, earlier)
         hashes = bytes(payload)
         changes = []

@@ -47,14 +47,14 @@ def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:
     found, codes = dict(columns), by_column(own.missing, columns, own)
     for name, cells in columns.items() if own.missing else ():
         chosen = {folded(str(c)) for c in (*own.missing.get(ALL_COLUMNS, ()), *codes.get(name, ()))}
-        if chosen and (rows := _rows_with(cells, chosen)).any():
+        if chosen and (rows := rows_with_codes(cells, chosen)).any():
             found[name] = _emptied(cells, rows)
     for name, count in by_column(own.date_numbers, columns, own).items():
         found[name] = _dated(found[name], count)
     return found
 
 
-def _rows_with(cells: Cells, codes: set[str]) -> Mask:
+def rows_with_codes(cells: Cells, codes: set[str]) -> Mask:
     """Which rows have one of the codes, as a number, a date or a label."""
     if cells.numbers is None:
         rows = cells.rows_with(text for text in cells.texts if folded(text) in codes)
@@ -65,9 +65,9 @@ def _rows_with(cells: Cells, codes: set[str]) -> Mask:
     else:
         rows = numpy.isin(cells.numbers, [n for code in codes if (n := number(code)) is not None])
         if codes & NO_FINDING and numpy.isnan(cells.numbers).any():
-            rows |= _rows_with(cells.written, codes & NO_FINDING)
+            rows |= rows_with_codes(cells.written, codes & NO_FINDING)
     other = cells.coded if cells.labelled is None else cells.labelled
-    return rows if other is None else rows | _rows_with(other, codes)
+    return rows if other is None else rows | rows_with_codes(other, codes)
 
 
 def _emptied(cells: Cells, rows: Mask) -> Cells:

@@ -5,6 +5,7 @@ import pytest
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_table
 from learner.statistics.record_hashes import RecordHashes, SiteRecords
+from learner.statistics.site_table import SiteTable
 
 COLUMNS = {
     "patient": {"kind": "group"},
@@ -38,7 +39,9 @@ def test_only_what_reaches_a_total_counts(tmp_path, rows, new, gone):
         table = tmp_path / "ward.csv"
         table.write_text("\n".join(["patient,exported,Alter,died", *rows]))
         job = job_from_table(JOB, source="the test")
-        return SiteRecords.of_table(job, str(table), OwnTable(names={"age": "Alter"}))
+        return SiteRecords.of_table(
+            job, SiteTable.read(job, str(table), OwnTable(names={"age": "Alter"}))
+        )
 
     before = RecordHashes.from_bytes(read(ROWS).hashes.to_bytes())
     [difference] = read(rows).differences([before])

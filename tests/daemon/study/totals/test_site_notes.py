@@ -1,0 +1,57 @@
+"""Each site's recodings and doubts reach the other sites' results; peers in memory."""
+
+import random
+
+import pytest
+
+from cli.report.provenance import earlier_runs
+from cli.results.study import shown
+from tests.daemon.study.totals.test_approved_records import (
+    answered,
+    first_run,
+    study_job,
+    write_ward,
+)
+
+pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
+
+
+@pytest.mark.parametrize("count", [3, 30])
+async def test_cells_are_quoted_only_if_enough_patients_have_them(peers, tmp_path, count):
+    draw = random.Random(0)
+    lines = ["patient_id,v1,weight,died"]
+    for row in range(120):
+        age = 999 if row < count else round(draw.gauss(60, 10))
+        weight = ">90" if row < count else round(draw.gauss(80, 10), 1)
+        lines.append(f"p{row // 2},{age},{weight},{'K' if row % 2 or row >= 2 * count else 'G'}")
+    (tmp_path / "south.csv").write_text("\n".join(lines))
+    job = study_job()
+    matching = {"names": {"age": "v1"}, "values": {"died": {"yes": "K", "no": "G"}}}
+    data = {"source": f"csv:{tmp_path / 'south.csv'}", "matchings": {job.name: matching}}
+    async with peers() as start:
+        north = await start("North", job=job, data=write_ward(tmp_path / "north.csv", 60))
+        south = await start("South", data=data, learner={"approve": "never"})
+        await answered(north, south)
+        results = await north.call("job.results")
+        advice = (await south.call("node.status"))["headline"]["advice"]
+    text = " ".join(shown(results).split())
+    assert "Your matching of age, died may be a guess" in advice
+    assert "In age (at South), died (at South), the matching may be a guess" in text
+    assert "In patient_id (at South), patients have several rows" in text
+    assert "In weight (at South), bounds" in text
+    assert "In age (at South), possible codes" in text
+    assert "South age read from “v1”" in text
+    for cell in ("(999)", "(>90)", "“K” is yes"):
+        assert (cell in text) == (count == 30)
+    assert {note["site"] for note in results["site_notes"]} == {"South"}
+
+
+async def test_the_report_lists_earlier_runs_and_what_has_changed(peers, tmp_path):
+    async with peers() as start:
+        north, _ = await first_run(start, tmp_path, study_job(), later=True)
+        await north.until_state("finished")
+        first = north.job.run
+        statistics = {"only": True, "regression": "logistic", "terms": ["age"]}
+        await north.job.submit(study_job(statistics=statistics))
+        _, table = earlier_runs(await north.call("job.record"), 2)
+    assert table.rows == [[first, "North, South", "on 120 records", "statistics.terms"]]
