@@ -27,6 +27,7 @@ from cli.report.opening import limits, opening
 from cli.report.privacy import privacy, sent
 from cli.report.records import evaluation, records
 from cli.report.results import charts, results, sites
+from cli.report.signatures import who_signed
 from cli.tables import moment
 
 
@@ -62,6 +63,8 @@ def _sites_and_records(facts: Facts) -> list[Block]:
     blocks: list[Block] = []
     if facts.answer.get("records") is not None:
         blocks.append(Paragraph(study.whose_records(facts.answer)))
+        if signers := who_signed(facts.answer):
+            blocks.append(Paragraph(signers))
     if facts.trains:
         members = list(facts.record.get("members", {}).values())
         blocks += took_part(facts.contributions, members)

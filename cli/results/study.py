@@ -30,10 +30,12 @@ def add_commands(commands: Commands) -> None:
 def shown(answer: dict[str, Any]) -> str:
     """`gossipctl results`. Plots are only in the report."""
     # Imported here: few commands need it.
+    from cli.report.signatures import who_signed
     from cli.report.study import findings, methods, no_results, whose_records
 
     texts = [" ".join(answer.get("in_short", {}).get("sentences", ()))]
     texts.append(no_results(answer) if answer["records"] is None else whose_records(answer))
+    texts.append(who_signed(answer))
     about = [Paragraph(text) for text in (*texts, *answer.get("notes", ())) if text]
     parts = []
     for one in (
