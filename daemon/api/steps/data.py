@@ -288,7 +288,7 @@ async def use(node: Node, /) -> dict[str, Any]:
         node.config = replace(before, data=settings_of(node, chosen, study.name))
         if invited is not None and node.catalogue.may_change_network():
             try:
-                await _join(node, invited.ticket)
+                await join_as_partner(node, invited.ticket)
             except RpcError:
                 node.config = before
                 raise
@@ -305,7 +305,7 @@ def check_answered(state: State) -> None:
         raise wrong("doubts", f"First answer the question about “{found[0]['heading']}”.")
 
 
-async def _join(node: Node, ticket: str) -> None:
+async def join_as_partner(node: Node, ticket: str) -> None:
     """A partner opens no port, unless its owner has given it an address."""
     settings = node.config.overlay
     hosts = [split_address(one)[0] for one in read_ticket(ticket).addresses]

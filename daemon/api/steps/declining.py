@@ -6,7 +6,7 @@ from typing import Any
 
 import trio
 
-from daemon.api.steps.data import _join, settle
+from daemon.api.steps.data import join_as_partner, settle
 from daemon.api.steps.status import state_of
 from daemon.api.steps.working import errors_at, renewed, working
 from daemon.api.study import withdrawal
@@ -32,7 +32,7 @@ async def decline(node: Node, job: LocalJob, /, delete: bool = False) -> dict[st
         config = node.config
         job.withdrawals.begin(DECLINED)  # before the job arrives, which may need no approval
         try:
-            await _join(node, invited.ticket)
+            await join_as_partner(node, invited.ticket)
         except RpcError:
             node.config = config
             job.withdrawals.end()

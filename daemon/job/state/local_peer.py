@@ -268,12 +268,21 @@ class LocalPeer:
                 kind = note.topic if isinstance(note, Notice) else type(note).__name__
                 log.warning("a message of the kind %s is not sent: the current job has none", kind)
             return
+        if self.overlay.my_id in self.progress.withdrawals and self._has_own_figures(note):
+            return
         version = self.overlay.version_of(peer)
         if isinstance(note, TrainState):
             note = note.for_version(version)
         body = NOTES.encode(note, version)
         self._record(peer, note, len(body))
         self.overlay.send_note(peer, body)
+
+    def _has_own_figures(self, note: Note) -> bool:
+        """Whether a message has figures of this peer's model or records."""
+        if isinstance(note, Notice):
+            is_own = note.peer == self.overlay.my_id
+            return is_own and bool(note.text) and topic_named(note.topic).reveals_figures
+        return isinstance(note, (Shared, MergeStep))
 
     def record_blob(self, peer: str, run: str, stream: str, blob: Blob) -> None:
         """Enter what a member has fetched into the record of what was sent. A model is the weights
