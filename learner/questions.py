@@ -68,10 +68,11 @@ class ProposeMatching(Question[Proposal]):
 
 @dataclass(frozen=True)
 class Drafted:
-    """The TOML text of a drafted job, and the warnings about its columns, by their names."""
+    """The TOML text of a drafted job, the warnings by their columns, and its open questions."""
 
     text: str
     warnings: dict[str, Message]
+    questions: list[Message]
 
 
 @dataclass(frozen=True)
@@ -99,6 +100,7 @@ class DraftJob(Question[Drafted]):
     statistics: bool = False
     trains: bool = True
     closed: bool = False
+    plan: Table = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

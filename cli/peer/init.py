@@ -12,6 +12,7 @@ from typing import Any
 from cli.arguments import described
 from cli.peer.data import look, own_table
 from cli.peer.init_flags import add_flags, settle
+from cli.peer.plan_flags import plan_of
 from gossipd.printable import printable
 from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.job.choices import Choices
@@ -26,7 +27,7 @@ def add_command(commands: Any) -> None:
         "gossipd init --data cohort.csv --predict died --time days",
         "gossipd init --data ward.csv --predict outcome --sites Cleveland,Budapest,Zurich --closed",
         "gossipd init --data ward.csv --predict died --sites Cleveland,Zurich --closed"
-        " --statistics",
+        " --statistics --compare arm --reference arm=placebo",
         "gossipd init --data ward.csv --predict outcome --epsilon 3 --owners 4 --rows 5000",
         "gossipd init", "gossipd init /etc/gossipd",
     ))  # fmt: skip
@@ -91,6 +92,7 @@ def _question(arguments: argparse.Namespace) -> DraftJob:
         epsilon=arguments.epsilon,
         statistics=arguments.statistics,
         closed=arguments.closed,
+        plan=asdict(plan_of(arguments)),
     )
 
 
@@ -100,13 +102,21 @@ def _print_warnings(drafted: Drafted) -> None:
     for name, warning in drafted.warnings.items():
         text = " ".join(str(warning).split())
         print(printable(f"gossipd: warning: {toml_value(name)}: {text}"), file=sys.stderr)
+    if drafted.questions:
+        print(
+            "gossipd: open questions; to answer, delete both files and draft again:",
+            file=sys.stderr,
+        )
+    for position, question in enumerate(drafted.questions, 1):
+        print(printable(f"  {position}. {question}"), file=sys.stderr)
 
 
 def _print_who_gets_weights(arguments: argparse.Namespace) -> None:
     """Tell the founder of an open job for several owners that it is open."""
     if arguments.closed or arguments.owners < 2:
         return
-    shared = "what the sites announce about it" if arguments.no_model else "the weights"
+    trains = not arguments.no_model and plan_of(arguments).allows_model
+    shared = "the weights" if trains else "what the sites announce about it"
     if arguments.sites:
         remedy = "To keep it to its sites, give --closed, or set study.closed in job.toml"
     else:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from cli.peer.data import add_codebook, add_notation
+from cli.peer.plan_flags import add_plan, check_plan
 from gossipd.bases.pin import is_folder
 from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.job.choices import KINDS, LEAST_EPSILON, MOST_EPSILON, sites_needed
@@ -21,11 +22,13 @@ def add_flags(init: argparse.ArgumentParser) -> None:
     """Declare them."""
     for add in (_add_data, _add_time, _add_study, _add_privacy, add_codebook, add_notation):
         add(init)
+    add_plan(init)
 
 
 def settle(arguments: argparse.Namespace) -> None:
     """Fill in what follows from other flags. Exits if they do not go together."""
     _check_flags(arguments)
+    check_plan(arguments)
     if arguments.sites:
         _settle_sites(arguments)
     if arguments.secure_aggregation:
@@ -68,7 +71,8 @@ def _add_data(init: argparse.ArgumentParser) -> None:
         type=_column,
         metavar="NAME=KIND",
         help=f"the kind of a column: {', '.join(KINDS)}. Codes are a category in which capitals and"
-        " zeros count. A date is an input only with this flag or --date-numbers; repeatable",
+        " zeros count. In a checkbox, an empty cell is no. A date is an input only with this flag"
+        " or --date-numbers; repeatable",
     )
 
 
@@ -85,7 +89,8 @@ def _add_time(init: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         metavar="VALUE",
-        help="with --time, the value that means the event, if its word does not say so; repeatable",
+        help="the outcome's value that means the event, if its word does not say so; with --time,"
+        " repeatable",
     )
     init.add_argument(
         "--censored-at",
@@ -230,8 +235,8 @@ def _base(text: str) -> str:
 
 def _check_flags(arguments: argparse.Namespace) -> None:
     """Exits if a flag lacks another."""
-    if arguments.event and not arguments.time:
-        sys.exit("gossipd: --event needs --time; for two classes, set data.event in job.toml")
+    if arguments.event and not (arguments.time or (arguments.data and arguments.predict)):
+        sys.exit("gossipd: --event needs --data and --predict; or set data.event in job.toml")
     if (arguments.censored_at or arguments.since or arguments.no_censoring) and not arguments.time:
         sys.exit("gossipd: --censored-at, --since and --no-censoring need --time")
     if arguments.column and arguments.data is None:

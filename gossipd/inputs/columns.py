@@ -47,6 +47,7 @@ YES = frozenset(
     {"yes", "true", "y", "t", "ja", "j", "wahr", "oui", "vrai", "si", "sí", "sim", "checked"}
 )
 NO = frozenset({"no", "false", "n", "f", "nein", "falsch", "non", "faux", "não", "unchecked"})
+TICKS = frozenset({"x", "✓", "✔"})  # yes, in a checkbox
 # What people and programs write into a cell without a value.
 MISSING = frozenset({
     "", "na", "n/a", "n.a.", "nan", "<na>", "null", "nil", "nat", ".", "-", "--", "–", "—", "?",
@@ -109,6 +110,13 @@ def yes_or_no(text: str) -> float | None:
         return {1.0: 1.0, 0.0: -1.0}.get(float(text))
     word = text.lower()
     return 1.0 if word in YES else -1.0 if word in NO else None
+
+
+def checkbox_answer(text: str) -> str:
+    """Return 'no' for an empty cell of a checkbox, 'yes' for a tick, and else the text."""
+    if not text.strip():
+        return "no"
+    return "yes" if text.strip().lower() in TICKS else text
 
 
 def folded(value: str, *, exact: bool = False) -> str:
@@ -344,6 +352,9 @@ def _cell_text(cell: Any, column: Mapping[str, Any]) -> str:
             cell = cell.astype("timedelta64[us]").item()
         if isinstance(cell, datetime.timedelta):
             return str(cell / datetime.timedelta(days=1))
+    if column.get("checkbox") and cell is not None:
+        is_empty = isinstance(cell, float) and math.isnan(cell)  # as pandas reads an empty cell
+        return checkbox_answer("" if is_empty else str(cell).strip())
     return "" if cell is None else str(cell).strip()
 
 

@@ -17,7 +17,7 @@ from learner.drafts.drafted_job import DraftedJob, draft_from_options
 from learner.drafts.options import DraftOptions, Notify
 from learner.drafts.rare_values import figures
 from learner.job import columns
-from learner.job.choices import Choices
+from learner.job.choices import Choices, Plan
 from learner.job.columns import OwnTable
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
@@ -40,15 +40,16 @@ def answer_draft(question: DraftJob) -> Drafted:
     warnings = {
         name: drafted.remarks for name, drafted in job.columns.items() if drafted.is_warning
     }
-    return Drafted(job.text, warnings)
+    return Drafted(job.text, warnings, job.questions)
 
 
 def draft_for(question: DraftJob, *, notify: Notify) -> DraftedJob:
     """Draft the job that a question asks for. Raises LearnerError if the data cannot be used."""
-    # The question has the same fields as the options, but two of them as dictionaries.
+    # The question has the same fields as the options, but three of them as dictionaries.
     fields = asdict(question)
     fields["own"] = OwnTable(**question.own)
     fields["choices"] = Choices(**question.choices)
+    fields["plan"] = Plan(**question.plan)
     with _escaped_output():
         job = draft_from_options(DraftOptions(**fields), notify)
     text = job.text.encode(errors="backslashreplace").decode()  # a file's name may not be UTF-8

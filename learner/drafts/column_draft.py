@@ -16,8 +16,27 @@ from gossipd.inputs.columns import UNSEEN
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.data.messages import chained, suffixed
 from learner.data.tables.files.cells import number_text
+from learner.data.tables.losses import column_flag
 from learner.job.columns import Column
 from learner.schema import toml_value
+
+
+@dataclass(frozen=True, slots=True)
+class KindQuestion:
+    """An open question about a column, with the kind that each answer gives it."""
+
+    text: str
+    if_yes: str
+    if_no: str
+
+    def about(self, heading: str) -> Message:
+        """Return the question with the ways to answer it."""
+        remedy = Remedy(
+            f"If so, give {column_flag(heading, self.if_yes)}; if not,"
+            f" {column_flag(heading, self.if_no)}",
+            page="Go back to the columns to answer",
+        )
+        return Message(f"{heading}: {self.text}", remedy)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +58,8 @@ class Draft:
     """Why this input seems to give the outcome away, if it does."""
     fallback_kind: str = ""
     """The kind that it gets if it is left out and the table has no other input; '' for none."""
+    question: KindQuestion | None = None
+    """What only the founder can tell. Until then, the column is read in the cautious way."""
 
     @property
     def is_input(self) -> bool:

@@ -10,6 +10,7 @@ Rules kept here:
 - a calendar date is an input only if the founder asks, or if there is no other: new records lie
   beyond all known dates;
 - identifiers, and in a study free text beside other inputs, are used only if the founder asks;
+- so is a column that gives the outcome away, unless there is no other input;
 - comments quote no cell, because the job's file may be handed to others.
 
 The *founder* is the data owner who drafts the job, and `own` is the founder's settings for reading
@@ -38,15 +39,17 @@ from learner.data.tables.losses import ONLY_IN_DROPPED_ROWS, column_flag
 from learner.data.tables.matching import Fit, fit
 from learner.data.tables.own_codes import as_meant, by_column, in_jobs_words, unknown_columns
 from learner.drafts.amounts import with_amounts
+from learner.drafts.checkboxes import mark_checkboxes, with_answers
 from learner.drafts.codebook import codebook_of, coded_categories, event_values, with_descriptions
 from learner.drafts.column_draft import Draft, job_columns, kind_remedy, left_out
 from learner.drafts.drafting import draft
-from learner.drafts.giveaways import with_giveaway_warnings
+from learner.drafts.giveaways import without_giveaways
 from learner.drafts.headings import find_heading, list_headings, with_exact_headings
 from learner.drafts.personal_columns import leave_out_identifiers, without_free_text
+from learner.drafts.plan import apply_roles, kinds_for
 from learner.drafts.redcap import bookkeeping_columns
 from learner.drafts.survival import draft_with_time
-from learner.job.choices import CODES, Choices
+from learner.job.choices import CHECKBOX, CODES, Choices, Plan
 from learner.job.columns import Column, OwnTable, tasks_for
 
 MAX_SHOWN_STOPS = 30
@@ -74,27 +77,34 @@ def drafted_columns(
     account: Account | None = None,
     why_no_pictures: Message = NO_MESSAGE,
     is_study: bool = False,
+    plan: Plan | None = None,
 ) -> dict[str, Draft]:
     """Draft a job's columns, by their names.
 
     `predict` names the outcomes, and `kind` their kind ('' to infer it). A figure in the job must
     rest on at least `least` records. For survival data, `time` names the column of times, and
     `events` the outcome's values that mean the event. `classes` are further classes that other
-    owners may have. `choices` has the kinds that the founder has set for single columns.
+    owners may have. `choices` has the kinds that the founder has set for single columns, and
+    `plan` their roles in the statistics, by heading.
 
     What the job loses of the table is added to `account`. With `why_no_pictures`, columns of
     pictures are left out for that reason. Raises Unclear or ValueError."""
     account = account or Account()
+    plan = plan or Plan()
     _check_request(table, predict, kind, own, time=time, classes=classes)
     predict = [find_heading(table, typed) for typed in predict]
     choices = with_exact_headings(table, choices or Choices())
     _check_outcome_kinds(predict, choices, has_time=bool(time))
 
-    cleaned = _apply_own_settings(table, own)
+    checkboxes = [heading for heading, kind in choices.kinds.items() if kind == CHECKBOX]
+    cleaned = _apply_own_settings(with_answers(table, checkboxes), own)
     codebook = codebook_of(table, own)
     # Numbers that the codebook explains as codes (1 = ward, 2 = ICU) are categories.
     kinds = dict.fromkeys(coded_categories(codebook, cleaned, predict), "category")
+    kinds.update(kinds_for(plan, cleaned))
     kinds.update(choices.kinds)
+    for heading in checkboxes:  # their cells are yes and no by now
+        del kinds[heading]
     if time:
         events = event_values(codebook, cleaned, predict, events)
         drafts = draft_with_time(
@@ -111,10 +121,12 @@ def drafted_columns(
     else:
         drafts = draft(cleaned, predict, kind, least=least, classes=classes, chosen=kinds)
     tasks_for(job_columns(drafts))  # raises ValueError if no task predicts such columns
+    mark_checkboxes(drafts, cleaned, checkboxes=checkboxes, settled=choices.kinds)
+    apply_roles(drafts, cleaned, plan)
 
     # The founder asks for a date by choosing its kind, or by saying that its numbers are dates.
     numbered_dates = by_column(own.date_numbers, table.columns, own)
-    _leave_out_dates(drafts, wanted={*kinds, *numbered_dates})
+    _leave_out_dates(drafts, wanted={*kinds, *numbered_dates, *plan.columns})
     _leave_out_bookkeeping(drafts, bookkeeping_columns(cleaned, codebook) - kinds.keys())
     if why_no_pictures:
         _leave_out_pictures(drafts, why_no_pictures)
@@ -130,10 +142,16 @@ def drafted_columns(
     if not _has_input(drafts, fitted, len(table)):
         raise Unclear(_why_no_input(drafts))
 
+    drafts = without_giveaways(
+        cleaned,
+        drafts,
+        fitted.values,
+        wanted={*choices.kinds, *numbered_dates, *plan.columns},
+        exempt=plan.at_risk.values(),
+    )
     account.losses += _explained_losses(fitted, drafts).losses
     drafts = with_amounts(drafts, fitted.values)  # may mark the outcomes as `never_negative`
-    drafts = with_descriptions(drafts, codebook, cleaned)
-    return with_giveaway_warnings(cleaned, drafts, fitted.values)
+    return with_descriptions(drafts, codebook, cleaned)
 
 
 def account_of(table: Table, drafts: Mapping[str, Draft]) -> Account:
@@ -181,7 +199,7 @@ def _check_request(
 
 def _check_outcome_kinds(predict: Sequence[str], choices: Choices, *, has_time: bool) -> None:
     """Raise Unclear if the founder has given an outcome a kind that cannot be predicted."""
-    allowed = ["category", CODES]  # CODES: a category in which 01 and 1 differ
+    allowed = ["category", CODES, CHECKBOX]  # CODES: a category in which 01 and 1 differ
     if not has_time:
         allowed.append("number")
     for heading, kind in choices.kinds.items():

@@ -48,6 +48,9 @@ SMALLEST_GROUP_COMMENT = """\
 # The smallest group. Name all owners if a round covers all rows of one: else the sums with and
 # without that owner would reveal its update.
 """
+ONLY_REGRESSION = Message(
+    "only the regression can use an exposure or a late entry, so there is no model and no curve"
+)
 NO_PRIVATE_SURVIVAL = Message(
     "cannot protect a time to an event, whose loss compares records with each other",
     Remedy(
@@ -72,6 +75,7 @@ class DraftedJob:
     columns: Mapping[str, Draft]  # of a table
     classes: Sequence[str]  # of a folder of pictures
     account: Account  # the tally of the data that the model will not see
+    questions: list[Message]  # that the draft has answered in the cautious way
 
 
 def draft_job(
@@ -86,11 +90,13 @@ def draft_job(
 ) -> str:
     """Draft a job and return only its text. The arguments are the fields of `DraftOptions`.
 
-    `say` gets the notes as lines, and last the account of what is left out. Raises LearnerError."""
+    `say` gets the notes as lines, then what is left out and what is open. Raises LearnerError."""
     options = DraftOptions(source, predict, kind, own, owners, **other_options)
     job = draft_from_options(options, notify=lambda note: say(str(note)))
     for line in job.account.lines():
         say(line)
+    for question in job.questions:
+        say(f"open question: {question}")
     return job.text
 
 
@@ -98,6 +104,11 @@ def draft_from_options(options: DraftOptions, notify: Notify) -> DraftedJob:
     """Draft a job. `notify` gets the notes for the founder. Raises LearnerError."""
     if options.epsilon and options.time:
         raise LearnerError("job", NO_PRIVATE_SURVIVAL)
+    if options.trains and not options.plan.allows_model:
+        notify(ONLY_REGRESSION)
+        options = replace(options, trains=False)
+    if options.plan.regression or "exposure" in options.plan.at_risk:
+        options = replace(options, kind="number")  # a few small counts look like classes
     if not options.trains:  # a study with statistics only
         options = replace(options, base=NO_BASE)
     model = _draft_model(options, notify)
@@ -109,8 +120,14 @@ def draft_from_options(options: DraftOptions, notify: Notify) -> DraftedJob:
             notify(note)
         if options.sites:
             notify(study.NOT_FOR_PRIVATE_JOBS)
+    questions = [
+        drafted.question.about(drafted.heading)
+        for drafted in model.columns.values()
+        if drafted.question
+    ]
+    questions += model.questions
     return DraftedJob(
-        _job_text(model, private, options), model.columns, model.classes, model.account
+        _job_text(model, private, options), model.columns, model.classes, model.account, questions
     )
 
 

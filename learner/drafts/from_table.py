@@ -9,7 +9,7 @@ cells to numbers as training does, and empties the table that it is given.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict
+from dataclasses import asdict, replace
 
 import numpy
 
@@ -19,8 +19,7 @@ from learner.data.tables.files.notation import Unclear
 from learner.data.tables.files.reading import Table
 from learner.data.tables.matching import fit
 from learner.data.tables.source import opened
-from learner.drafts import study
-from learner.drafts.codebook import event_setting
+from learner.drafts import plan
 from learner.drafts.column_draft import as_toml, job_columns
 from learner.drafts.columns import drafted_columns
 from learner.drafts.design_effect import design_effect
@@ -28,6 +27,7 @@ from learner.drafts.exchange import weights_for_table
 from learner.drafts.model_draft import HEAD_ON_BASE, PREPARATION_LINE, TABLE_NETWORK, ModelDraft
 from learner.drafts.options import NO_BASE, DraftOptions, Notify
 from learner.drafts.personal_columns import warning_about_words
+from learner.drafts.statistics import StatisticsDraft
 from learner.drafts.table_bases import TableInputs, with_picture_base, with_text_base
 from learner.drafts.wide import Adjustment, adjust_for_width
 from learner.errors import LearnerError
@@ -49,7 +49,10 @@ def draft_from_table(options: DraftOptions, notify: Notify) -> ModelDraft:
     """Read the table, and choose columns, base and network. Raises LearnerError."""
     table = opened(options.path, options.own)
     try:
+        options = replace(options, plan=plan.with_headings(options.plan, table))
         inputs = _choose_inputs(table, options, notify)
+        event_line = _event_line(inputs, options)
+        statistics, questions = _draft_statistics(table, inputs, options, notify)
     except ValueError as error:  # also Unclear
         raise LearnerError("data", Message.of(error).prefixed(f"{options.path}: ")) from error
 
@@ -72,10 +75,7 @@ def draft_from_table(options: DraftOptions, notify: Notify) -> ModelDraft:
         weight_count = weights_for_table(network.name, column_dicts, output_count)
         adjustment = Adjustment(penalty_factor=_design_effect(table, columns, options))
 
-    statistics = ""
-    if options.statistics and not options.epsilon:  # differential privacy would not cover them
-        statistics = study.statistics_section(table, inputs.drafts, trains=options.trains)
-    settings = PREPARATION_LINE + event_setting(outcomes) + inputs.picture_settings
+    settings = PREPARATION_LINE + event_line + inputs.picture_settings
     return ModelDraft(
         network=network,
         base=inputs.base,
@@ -90,7 +90,32 @@ def draft_from_table(options: DraftOptions, notify: Notify) -> ModelDraft:
         outcome_count=1 if task.has_events else len(outcomes),  # time and status count as one
         adjustment=adjustment,
         statistics_section=statistics,
+        questions=questions,
     )
+
+
+def _event_line(inputs: TableInputs, options: DraftOptions) -> str:
+    if options.time:  # the status column lists its events
+        return ""
+    columns = job_columns(inputs.drafts)
+    outcomes = {name: column for name, column in columns.items() if column.predict}
+    return plan.event_line(outcomes, options.events, is_needed=options.has_statistics)
+
+
+def _draft_statistics(
+    table: Table, inputs: TableInputs, options: DraftOptions, notify: Notify
+) -> tuple[str, list[Message]]:
+    """Return the section [statistics] or '', and the open questions. Raises Unclear."""
+    if not options.has_statistics and not options.time:
+        return "", []
+    statistics = StatisticsDraft(table, inputs.drafts, options)
+    if not options.has_statistics:  # late entry misleads a trained model too
+        question = statistics.entry_question()
+        return "", [question] if question else []
+    section = statistics.section()
+    for note in statistics.notes:
+        notify(note)
+    return section, statistics.questions
 
 
 def _choose_inputs(table: Table, options: DraftOptions, notify: Notify) -> TableInputs:
@@ -129,6 +154,7 @@ def _draft_columns(
         account=account,
         why_no_pictures=why_no_pictures,
         is_study=options.is_study,
+        plan=options.plan,
     )
     return TableInputs(drafts, account)
 

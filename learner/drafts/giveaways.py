@@ -2,7 +2,8 @@
 
 They are not known when a prediction is needed, so a model that reads them looks perfect on held-out
 records and is useless on new ones (leakage: Kaufman et al., 2012). Only the owner can tell that for
-sure, so these are warnings. They quote no figures, because all members read them in the job.
+sure, so they are left out with a question. The reasons quote no figures, because all members read
+them in the job.
 
 Rules kept here:
 - the thresholds are beyond what strong inputs without leakage reach, such as a tumour's size;
@@ -18,7 +19,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -31,7 +32,7 @@ from learner.data.tables.files.cells import Cells, Numbers, Places
 from learner.data.tables.files.reading import Table
 from learner.data.tables.groups import ids_in
 from learner.drafts import meanings
-from learner.drafts.column_draft import Draft, kind_remedy
+from learner.drafts.column_draft import Draft, KindQuestion, kind_remedy, left_out
 from learner.job.columns import Column
 
 MAX_ROWS = 20_000  # a larger table is sampled
@@ -51,7 +52,7 @@ FOLLOW_UP = re.compile(
     rf"follow ?up|\bfu ?{UNITS}|{UNITS} ?fu\b|\blenfol\b|\btte\b|surv(ival)? ?{UNITS}"
     rf"|{UNITS} (of )?surviv|^(overall )?survival$|\b(os|pfs|dfs|rfs|efs|dss) ?{UNITS}"
     rf"|{UNITS} ?(to|until|till) ?(last|event|death|relapse|recurrence|progression|failure|censor)"
-    r"|last (contact|seen)"
+    r"|last (contact|seen)|\b(person|patient) ?(years|time)|\bpyears|(time|days|years) at risk"
 )
 ANY_TIME = re.compile(rf"(t|time|days|weeks|months|years|duration)( (in )?{UNITS})?")
 AN_EVENT = re.compile(
@@ -62,11 +63,46 @@ LEAVE_IT_OUT = kind_remedy(
 )
 
 
-def with_giveaway_warnings(
-    table: Table, drafts: Mapping[str, Draft], values: Mapping[str, Numbers]
+def without_giveaways(
+    table: Table,
+    drafts: Mapping[str, Draft],
+    values: Mapping[str, Numbers],
+    *,
+    wanted: Collection[str],
+    exempt: Collection[str],
 ) -> dict[str, Draft]:
-    """Mark the inputs that seem to give an outcome away. `values` has the outcomes as numbers, by
-    name."""
+    """Leave out the inputs that seem to give an outcome away. `values` has the outcomes' numbers.
+
+    They stay, with a warning, if their headings are `wanted` or if there is no other input.
+    `exempt` are the headings of exposure and entry, which belong to the outcome."""
+    judged = {name: drafted for name, drafted in drafts.items() if drafted.heading not in exempt}
+    warnings = _warnings(table, judged, values)
+    unwanted = {name for name in warnings if drafts[name].heading not in wanted}
+    has_other_input = any(
+        drafted.is_input and drafted.column.spread and name not in unwanted
+        for name, drafted in judged.items()
+    )
+    remaining = dict(drafts)
+    for name, warning in warnings.items():
+        drafted = drafts[name]
+        if name in unwanted and has_other_input:
+            question = KindQuestion(
+                "it is left out, because it seems to give the outcome away. Is it known before the"
+                " outcome?",
+                if_yes="category" if drafted.column.kind == "yes/no" else drafted.column.kind,
+                if_no="left out",
+            )
+            remaining[name] = replace(left_out(warning, drafted.heading), question=question)
+        else:
+            giveaway = warning.with_remedies(LEAVE_IT_OUT)
+            remaining[name] = replace(drafted, giveaway=giveaway, is_warning=True)
+    return remaining
+
+
+def _warnings(
+    table: Table, drafts: Mapping[str, Draft], values: Mapping[str, Numbers]
+) -> dict[str, Message]:
+    """Say of each input that seems to give an outcome away why it does."""
     rows = _sample_rows(table, drafts)
     outcomes = {name: drafted for name, drafted in drafts.items() if drafted.column.predict}
     outcome_columns = {outcome.heading: outcome.column for outcome in outcomes.values()}
@@ -77,7 +113,7 @@ def with_giveaway_warnings(
         if outcome.column.events:
             targets.append((outcome, happened(outcome.column, values[name][rows])))
 
-    marked = dict(drafts)
+    warnings = {}
     for name, drafted in drafts.items():
         if not drafted.is_input or drafted.column.kind == "picture":
             continue
@@ -87,8 +123,8 @@ def with_giveaway_warnings(
             if not warning:
                 warning = _dependence_warning(inputs, target, outcome)
         if warning:
-            marked[name] = replace(drafted, giveaway=warning, is_warning=True)
-    return marked
+            warnings[name] = warning
+    return warnings
 
 
 def _sample_rows(table: Table, drafts: Mapping[str, Draft]) -> Places:
@@ -140,11 +176,11 @@ def _dependence_warning(inputs: Numbers, target: Numbers, outcome: Draft) -> Mes
         is_empty = numpy.isnan(inputs)
         for rows in (is_empty, ~is_empty):
             if _singles_out_a_class(classes[rows], class_sizes):
-                return Message(f"whether it is empty nearly tells {outcome.heading}", LEAVE_IT_OUT)
+                return Message(f"whether it is empty nearly tells {outcome.heading}")
     is_copy = not is_amount and _is_recoded_copy(inputs, classes, class_sizes)
     sorted_by_input = classes[inputs.argsort(kind="stable")]
     if is_copy or _chatterjee_xi(sorted_by_input, class_sizes, is_amount=is_amount) >= MIN_XI:
-        return Message(f"it alone nearly tells {outcome.heading}", LEAVE_IT_OUT)
+        return Message(f"it alone nearly tells {outcome.heading}")
     return NO_MESSAGE
 
 
@@ -213,7 +249,7 @@ def _follow_up_warning(drafted: Draft, inputs: Numbers, outcomes: Mapping[str, C
     heading_words = meanings.words_of(drafted.heading)
     names_follow_up = FOLLOW_UP.search(heading_words) is not None
     if names_follow_up and time_and_event(outcomes):  # the job predicts a time already
-        return Message("it looks like another time of follow-up", LEAVE_IT_OUT)
+        return Message("it looks like another time of follow-up")
 
     outcome_heading, outcome = next(iter(outcomes.items()))
     # Such as alive and dead, and perhaps a third class for a competing event.
@@ -222,7 +258,7 @@ def _follow_up_warning(drafted: Draft, inputs: Numbers, outcomes: Mapping[str, C
         return NO_MESSAGE
     if drafted.column.kind == "date":
         if names_follow_up:
-            return Message("it looks like the end of follow-up", LEAVE_IT_OUT)
+            return Message("it looks like the end of follow-up")
         return NO_MESSAGE
 
     times = inputs[~numpy.isnan(inputs)]
@@ -241,5 +277,4 @@ def _follow_up_warning(drafted: Draft, inputs: Numbers, outcomes: Mapping[str, C
             f"{purpose}, draft again with --time {shlex.quote(drafted.heading)}",
             page=f"{purpose}, go back and choose it as the time",
         ),
-        Remedy('or set kind = "left out"', page="or set its kind to “left out”"),
     )

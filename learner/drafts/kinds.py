@@ -36,7 +36,7 @@ from learner.data.tables.forms import as_codes
 from learner.data.tables.groups import WHO
 from learner.data.tables.losses import column_flag, has_fractions
 from learner.drafts import meanings
-from learner.drafts.column_draft import Draft, kind_remedy, left_out
+from learner.drafts.column_draft import Draft, KindQuestion, kind_remedy, left_out
 from learner.drafts.measurements import (
     FEW_VALUES,
     are_mostly_read,
@@ -73,6 +73,12 @@ EMPTY_COLUMN = Message(
     page="empty here, so the model cannot use it",
 )
 DATE_AS_DAYS = Message("days from 2000", page="the model reads a date as a number of days")
+DAYS_OR_CODES = KindQuestion(
+    "its name suggests codes, but it is read as a number. Does it count days?",
+    if_yes="number",
+    if_no="category",
+)
+MAX_DAY_SPAN = 36_525  # a century
 
 
 def draft_input(heading: str, cells: Cells, chosen_kind: str = "") -> Draft:
@@ -84,6 +90,8 @@ def draft_input(heading: str, cells: Cells, chosen_kind: str = "") -> Draft:
     drafted = _draft_from_cells(heading, cells)
     if not _are_codes(heading, cells, drafted.column):
         return drafted
+    if _are_day_numbers(heading, cells):
+        return replace(drafted, question=DAYS_OR_CODES)
     codes_draft = _draft_texts(heading, meanings.without_missing(cells.counts), len(cells))
     if codes_draft.column.kind == "category" and has_fractions(cells.converted(number)):
         codes_draft = Draft(Column("category", exact=True))  # 345.1 is not 345.10
@@ -138,6 +146,8 @@ def _draft_from_cells(heading: str, cells: Cells) -> Draft:
 
     missing_words = meanings.words_among_numbers(counts)
     filled = meanings.without_texts(counts, missing_words)
+    if meanings.are_bands(filled):
+        return Draft(Column("category"))
     are_compact_dates = all(
         COMPACT_DATE.fullmatch(text) and days(text) is not None for text in filled
     )
@@ -150,7 +160,8 @@ def _draft_from_cells(heading: str, cells: Cells) -> Draft:
     has_codes = any(
         LONG_CODE.fullmatch(text) or meanings.DOTTED_CODE.fullmatch(text) for text in counts
     )
-    if measurement is not None and not has_codes:
+    counts_days = not {"day", "days"}.isdisjoint(meanings.words_of(heading).split())  # day 007
+    if measurement is not None and (counts_days or not has_codes):
         return measurement
     text_draft = _draft_texts(heading, counts, len(cells))
     if measurement is not None:
@@ -206,6 +217,20 @@ def _are_codes(heading: str, cells: Cells, column: Column) -> bool:
     if column.kind == "date" and numpy.isnan(cells.converted(number)).all():
         return False
     return meanings.is_name_of_codes(heading) or _are_diagnoses(cells)
+
+
+def _are_day_numbers(heading: str, cells: Cells) -> bool:
+    """Detect days under a name such as 'diag'. Unlike among codes, no few values are frequent."""
+    if not meanings.DAY_NAME.search(meanings.words_of(heading)):
+        return False
+    values = suspicions.known_sample(read_numbers(cells, Column("number")))
+    different, counts = numpy.unique(values, return_counts=True)
+    if len(different) <= FEW_VALUES or has_fractions(values) or numpy.ptp(values) > MAX_DAY_SPAN:
+        return False
+    most_frequent_tenth = numpy.sort(counts)[-(len(counts) // 10) :]
+    seldom_repeat = len(different) > len(values) / 2
+    lie_close = numpy.median(numpy.diff(different)) == 1  # in a large table, most days occur
+    return bool(most_frequent_tenth.sum() < len(values) / 3 and (seldom_repeat or lie_close))
 
 
 def _are_diagnoses(cells: Cells) -> bool:

@@ -37,6 +37,12 @@ CODE_NAME = re.compile(
 )
 AMOUNT_NAME = re.compile(r"(n|num|number of|count|age at|time to|days|months|years) ")  # n_icd10
 AMOUNT = re.compile(r"[<>≤≥= ]*[+-]?\d*\.?\d+\s*(.*)")  # a number; the group is its unit
+BOUND = r"-?\d+(?:[.,]\d+)?"
+BAND = re.compile(  # <65, 18-64 years, 65+, >=18 to <65
+    rf"(?:[<>≤≥= ]*{BOUND} ?(?:[-–]|to|and)[<≤= ]*{BOUND}|=?[<>≤≥][= ]*{BOUND}|{BOUND} ?\+).*"
+)
+# Names of codes that may also say when something was diagnosed or done.
+DAY_NAME = re.compile(r"^(diagnosis|diag|dx)$|\b(days?|date)\b")
 
 
 def words_of(name: str) -> str:
@@ -49,6 +55,17 @@ def is_name_of_codes(heading: str) -> bool:
     """Return whether a heading says that the column's numbers are codes, and not amounts."""
     words = words_of(heading)
     return bool(CODE_NAME.search(words)) and not AMOUNT_NAME.match(words)
+
+
+def are_bands(texts: Collection[str]) -> bool:
+    """Return whether texts are ranges such as <65 and >=65, and no measurements with a limit.
+
+    A plain number may stand among them only if it is one of their bounds, as in <5, 5 and >5."""
+    if not 2 <= len(texts) <= 2 * MEASURED:
+        return False
+    bands = [text for text in texts if BAND.fullmatch(text) and days(text) is None]
+    bounds = {number(text) for text in bands} - {None}
+    return bool(bounds) and all(text in bands or number(text) in bounds for text in texts)
 
 
 def without_texts(counts: Mapping[str, int], texts: Collection[str]) -> dict[str, int]:

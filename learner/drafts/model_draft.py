@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 
 from gossipd.bases.pin import Base
 from gossipd.inputs.preparation import NEWEST
+from gossipd.messages import Message
 from gossipd.tasks import Task
 from learner.data.account import Account
 from learner.drafts import bases
@@ -71,6 +72,8 @@ class ModelDraft:
     """The loss is the mean over so many columns, so each weighs less against the penalty."""
     adjustment: Adjustment = field(default_factory=Adjustment)
     """Changes for a table with very many columns, or with several rows for each patient."""
+    questions: Sequence[Message] = ()
+    """The open questions about the statistics."""
     statistics_section: str = ""
     """The TOML of [statistics], or ''."""
 

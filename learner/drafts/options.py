@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from gossipd.messages import Message
 from gossipd.tasks.withholding import LEAST_RECORDS
-from learner.job.choices import Choices
+from learner.job.choices import Choices, Plan
 from learner.job.columns import OwnTable
 
 # Special values of --base.
@@ -61,6 +61,8 @@ class DraftOptions:
     """False for a study with statistics and no model."""
     closed: bool = False
     """Whether only the `sites` train and get models and totals (`study.closed`)."""
+    plan: Plan = field(default_factory=Plan)
+    """What the `statistics` are to answer."""
 
     @property
     def path(self) -> str:
@@ -71,6 +73,11 @@ class DraftOptions:
     def is_study(self) -> bool:
         """Whether the job is a study. The page drafts its columns before it knows the sites."""
         return bool(self.sites) or self.closed
+
+    @property
+    def has_statistics(self) -> bool:
+        """Whether statistics are drafted. Differential privacy would not cover them."""
+        return self.statistics and not self.epsilon
 
     @property
     def all_owners(self) -> int:

@@ -24,11 +24,11 @@ from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.data.tables.files.cells import Cells, Numbers, number_text
 from learner.data.tables.files.notation import MOSTLY, Unclear, named
 from learner.data.tables.forms import as_codes
-from learner.data.tables.losses import has_fractions
+from learner.data.tables.losses import column_flag, has_fractions
 from learner.drafts import meanings
 from learner.drafts.column_draft import Draft
 from learner.drafts.measurements import FEW_VALUES, are_mostly_read, scaled_column, unit_of_cells
-from learner.job.choices import CODES
+from learner.job.choices import CHECKBOX, CODES
 from learner.job.columns import Column
 
 MAX_CLASSES = 1000
@@ -86,6 +86,8 @@ def _guess_is_amount(heading: str, cells: Cells, counts: Mapping[str, int]) -> t
     if any(map(meanings.DOTTED_CODE.fullmatch, counts)):  # a diagnosis such as 038.9
         return False, NO_MESSAGE
     filled = meanings.without_texts(counts, meanings.words_among_numbers(counts))
+    if meanings.are_bands(filled):
+        return False, NO_MESSAGE
     values = cells.converted(partial(number, unit=unit_of_cells(heading, filled)))
     are_numbers = are_mostly_read(values, filled)
     class_counts = meanings.without_texts(counts, meanings.words_for_unknown(counts))
@@ -193,7 +195,13 @@ def _check_classes(heading: str, classes: Sequence[str], *, rows: int, is_chosen
             page=f"name the others under further classes, {also}",
             field="classes",
         )
-        raise Unclear(Message(f"{heading} has only one value ({named(classes)})", remedy))
+        as_checkbox = Remedy(
+            f"if an empty cell means no, give {column_flag(heading, CHECKBOX)}",
+            page="if an empty cell means no, write that into it",
+        )
+        raise Unclear(
+            Message(f"{heading} has only one value ({named(classes)})", remedy, as_checkbox)
+        )
     too_many = f"{heading} has {len(classes)} different texts: too many for classes"
     if len(classes) > MAX_CLASSES:
         raise Unclear(too_many)

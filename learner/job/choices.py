@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 LEAST_EPSILON, MOST_EPSILON = 0.1, 100.0  # a smaller ε affords only a few steps
 CODES = "codes"  # a category with `exact`
-KINDS = ("number", "date", "category", CODES, "text", "left out")
+CHECKBOX = "checkbox"  # a yes/no in which an empty cell is no
+KINDS = ("number", "date", "category", CODES, CHECKBOX, "text", "left out")
+NO_COLUMN = "none"  # the answer that no column has a role; '' leaves the question open
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,6 +20,37 @@ class Choices:
     censored_at: str = ""
     since: str = ""
     no_censoring: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What a study's statistics are to answer. Most fields are settings of [statistics]."""
+
+    compare: str = ""
+    arms: Sequence[str] = ()  # values of `compare` that only other sites may have
+    references: Mapping[str, str] = field(default_factory=dict)
+    adjust: Sequence[str] = ()  # the other terms; without any, the draft chooses
+    exposure: str = ""
+    entry: str = ""
+    regression: str = ""  # of a number: linear or poisson
+    least_records: int = 0
+
+    @property
+    def columns(self) -> list[str]:
+        """All columns that it names."""
+        names = (self.compare, self.exposure, self.entry, *self.adjust, *self.references)
+        return [name for name in names if name not in ("", NO_COLUMN)]
+
+    @property
+    def at_risk(self) -> dict[str, str]:
+        """The settings `exposure` and `entry`, as far as they name a column."""
+        settings = {"exposure": self.exposure, "entry": self.entry}
+        return {key: name for key, name in settings.items() if name not in ("", NO_COLUMN)}
+
+    @property
+    def allows_model(self) -> bool:
+        """Whether a trained model and curves are possible: they know no exposure or entry."""
+        return not self.at_risk
 
 
 def sites_needed(count: int, *, is_secure: bool) -> int:

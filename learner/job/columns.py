@@ -145,6 +145,9 @@ class Column:
     uncensored: bool = setting(
         False, "with `events`: in a table without this column, every row has the event", since=19
     )
+    checkbox: bool = setting(
+        False, "for a yes/no that is ticked or empty: an empty cell is no, and x is yes", since=20
+    )
 
     @property
     def classes(self) -> tuple[str, ...]:
@@ -263,6 +266,8 @@ def _wrong(name: str, column: Column) -> str:
         return "two of its values are the same, apart from capital letters; or set exact = true"
     if column.exact and column.kind not in ("category", *UNSEEN):
         return "only a category has exact: leave it out"
+    if column.checkbox and column.kind not in ("yes/no", *UNSEEN):
+        return "only a yes/no has checkbox: leave it out"
     if column.uncensored and not column.events:
         return "only a column with events has uncensored: leave it out"
     if column.predict and column.kind in (*UNSEEN, "date", "text", "picture"):

@@ -1,0 +1,50 @@
+"""Read flags that are ticked or empty, as CDISC files and hand-made sheets have them.
+
+Only the job says that an empty cell means no (a column's key `checkbox`). A table that writes its
+noes out leaves a cell empty for another reason, so there it stays a missing value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from gossipd.inputs.columns import checkbox_answer, yes_or_no
+from gossipd.messages import Message
+from learner.data.tables.files.cells import Cells
+from learner.data.tables.files.reading import Table
+from learner.job.columns import Column
+
+WRITES_NO = Message("you write no, so your empty cells are missing values")
+NEVER_TICKED = Message(
+    "is empty in every row, which is read as no", "if you never recorded it, remove the column"
+)
+
+
+def as_answers(cells: Cells) -> Cells:
+    """Return a checkbox's cells with yes for a tick, and no for an empty cell."""
+    if _writes_no(cells):
+        return cells
+    return cells.written.with_texts(checkbox_answer)
+
+
+def fill_checkboxes(
+    table: Table, columns: Mapping[str, Column], headings: Mapping[str, str]
+) -> dict[str, Message]:
+    """Write the answers into the table's checkboxes, and return notes by the job's names.
+
+    Call it before the owner's codes for missing values become empty cells."""
+    notes = {}
+    for name, heading in headings.items():
+        if not columns[name].checkbox or heading not in table.columns:
+            continue
+        cells = table.columns[heading]
+        if set(cells.written.counts) == {""}:
+            notes[name] = NEVER_TICKED
+        elif "" in cells.written.counts and _writes_no(cells):
+            notes[name] = WRITES_NO
+        table.columns[heading] = as_answers(cells)
+    return notes
+
+
+def _writes_no(cells: Cells) -> bool:
+    return any(yes_or_no(text) == -1 for text in cells.counts)
