@@ -32,6 +32,7 @@ from benchmarks.helpers.processes import tree_cpu_s
 from cli.local.daemons import LocalPeer, PeerFailed, interrupt_on_sigterm, local_peer, wait_until
 from cli.tables import table
 from learner.drafts.drafted_job import draft_job
+from learner.job.choices import Plan
 from learner.job.columns import OwnTable
 from learner.statistics.regression import INFINITE, INTERCEPT
 
@@ -52,6 +53,7 @@ class Study:
     unmeasured: str = ""
     trains: bool = False
     has_table_one: bool = True
+    regression: str = ""
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -109,7 +111,9 @@ def _study(name: str, data: Path, folder: Path, count: int) -> Study:
         rows["outcome"] = (random.logistic(rows.sum(axis=1) / 4) > 0).astype(int)
     for site in range(3):
         rows[site::3].to_csv(folder / f"site{site}.csv", index=False)
-    return Study(_tables(folder), "outcome", has_table_one=name == "counts")
+    if name == "counts":
+        return Study(_tables(folder), "outcome", regression="poisson")
+    return Study(_tables(folder), "outcome", has_table_one=False)
 
 
 def _tables(folder: Path) -> list[Path]:
@@ -131,6 +135,7 @@ def through_daemons(study: Study, folder: Path) -> tuple[list[Json], list[float]
         sites=sites,
         statistics=True,
         trains=study.trains,
+        plan=Plan(regression=study.regression),
     )
     job.write_text(text if study.has_table_one else text.replace("table_one = true\n", ""))
     config.write_text(f"[data.missing]\n{study.unmeasured} = [0]\n" if study.unmeasured else "")

@@ -256,6 +256,9 @@ def _follow_up_warning(drafted: Draft, inputs: Numbers, outcomes: Mapping[str, C
     may_be_status = len(outcomes) == 1 and 2 <= len(outcome.classes) <= 3
     if not may_be_status:
         return NO_MESSAGE
+    outcome_words = re.escape(meanings.words_of(outcome_heading))
+    if re.fullmatch(rf"{UNITS} (to|until) {outcome_words}|{outcome_words} ?time", heading_words):
+        names_follow_up = True
     if drafted.column.kind == "date":
         if names_follow_up:
             return Message("it looks like the end of follow-up")

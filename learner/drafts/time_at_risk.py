@@ -20,7 +20,7 @@ from learner.data.tables.files.reading import Table
 from learner.data.tables.groups import ids_in
 from learner.data.tables.losses import has_fractions
 from learner.drafts.column_draft import Draft
-from learner.drafts.giveaways import ANY_TIME, FOLLOW_UP, UNITS
+from learner.drafts.giveaways import FOLLOW_UP, UNITS
 from learner.drafts.meanings import words_of
 from learner.drafts.measurements import read_numbers
 
@@ -38,7 +38,7 @@ EXPOSURE = re.compile(
 )
 # These name an exposure only beside an outcome that is called a count.
 SIZE = re.compile(
-    r"\b(time|days|weeks|months|years|hours|duration|service|patients)\b|^(n|e|exp|fu|size|total)$"
+    r"\b(time|days|weeks|months|years|hours|duration|service|patients)\b|^(n|t|e|exp|fu|size|total)$"
 )
 AGE = re.compile(r"\bage|age\b")
 ENTRY = re.compile(r"start|entry|enter|begin|trunc|eintritt|debut|^(t|time) ?(0|1|in)$|\bfrom$")
@@ -73,9 +73,8 @@ def exposure_question(
             continue
         if EXPOSURE.search(words) or FOLLOW_UP.search(words):
             likely.append(heading)
-        elif is_called_count and (SIZE.search(words) or ANY_TIME.fullmatch(words)):
-            if not AGE.search(words):
-                possible.append(heading)
+        elif is_called_count and SIZE.search(words) and not AGE.search(words):
+            possible.append(heading)
     if not (headings := likely + possible):
         return NO_MESSAGE
     return Message(

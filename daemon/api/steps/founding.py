@@ -32,7 +32,7 @@ from daemon.job.bases.job_base import described
 from daemon.node import Node
 from daemon.page.steps.state import Form, View
 from gossipd.inputs.columns import one_line
-from learner.job.choices import KINDS, LEAST_EPSILON, MOST_EPSILON, Choices, sites_needed
+from learner.job.choices import KINDS, LEAST_EPSILON, MOST_EPSILON, Choices, Plan, sites_needed
 from learner.job.sections.study import MAX_TEXTS, Study, check_study, site_name
 from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
 from learner.job.settings import Job
@@ -103,7 +103,7 @@ def _question(node: Node, form: Form) -> DraftJob:
 async def review(node: Node, /) -> dict[str, Any]:
     """As steps.approval, for the study that steps.submit would create. Nothing is sent."""
     async with working(node, "Drafting the study from your data"):
-        job, _ = await _planned(node)
+        job, view = await _planned(node)
         sums = {"sentences": promises(job, {}, ""), "question": "", "whom": ""}
         answer = {
             "job": as_table(job),
@@ -115,7 +115,19 @@ async def review(node: Node, /) -> dict[str, Any]:
         }
     result = view_of(answer, len(node.overlay.links))
     result["summary"].insert(1, CODEBOOK)
+    result["warnings"] = [*result["warnings"], *_open_points(view)]
+    result["notes"] = view["notes"]
     return result
+
+
+def _open_points(draft: View) -> list[str]:
+    """Return the draft's warnings and open questions: a created study cannot be changed."""
+    warnings = [
+        f"“{column['heading']}”: {column['why']}"
+        for column in draft["columns"]
+        if column["is_warning"]
+    ]
+    return warnings + [f"Still open: {question}" for question in draft.get("questions", ())]
 
 
 @method("steps.submit", on_page=True)
@@ -146,6 +158,10 @@ async def _planned(node: Node) -> tuple[Job, View]:
         epsilon=form.epsilon,
         statistics=form.statistics,
     )
+    if form.statistics:
+        question = replace(question, plan=asdict(_plan(form, steps.state.draft or {})))
+        if not form.time:
+            question = replace(question, events=form.events)
     if steps.drafted is None or steps.drafted[0] != question:
         text, view = await look(ShowDraft(question))
         steps.drafted = question, text, view
@@ -159,6 +175,24 @@ async def _planned(node: Node) -> tuple[Job, View]:
     for column in view["columns"]:
         table["data"]["columns"][column["name"]] |= _described(column, form)
     return await checked_job(node.config, table, None), view
+
+
+def _plan(form: Form, draft: View) -> Plan:
+    """Return the form's answers that apply to its outcome. Raises RpcError."""
+    if form.compare and not form.reference:
+        raise wrong("reference", "Choose the group to which the others are compared.")
+    plan = Plan(adjust=form.adjust, least_records=form.least_records)
+    if form.compare:
+        references = {form.compare: form.reference}
+        plan = replace(plan, compare=form.compare, references=references, arms=form.arms)
+    kinds = [column["kind"] for column in draft.get("columns", ()) if column["is_outcome"]]
+    if form.time:
+        plan = replace(plan, entry=form.entry)
+    elif kinds == ["number"]:
+        plan = replace(plan, exposure=form.exposure, regression=form.regression)
+    if plan.at_risk and plan.regression == "linear":
+        raise wrong("exposure", "Only a count has a time at risk. Change one of the two answers.")
+    return plan
 
 
 def _study(form: Form) -> Study:

@@ -18,6 +18,7 @@ export function columnsStep() {
   const top = study.state.draft.columns.length ? heading("Check and describe the columns", LEAD) : heading("Check what the study will use");
   const doubts = doubtsCard(activity, (answers) => study.act("steps.match", { answers }).then(() => study.act("steps.draft")));
   const content = live(".stack", ({ columns, classes, notes: remarks, account: lines }) => [
+    columns.length > 0 && openQuestions(inOrder(columns), activity),
     account(lines) || h("p.note.good", "Nothing is left out."),
     notes(remarks),
     columns.length ? card("Columns", h("div", inOrder(columns).map((column) => drawColumn(column, activity)))) : card("Classes", h("p", listed(classes))),
@@ -31,6 +32,27 @@ export function columnsStep() {
     content.show(study.state.draft);
   };
   return { content: [top, doubts, content, footer], update };
+}
+
+// The draft has taken the cautious side of each, so they block nothing. The review repeats those that stay open.
+function openQuestions(columns, activity) {
+  const row = ({ heading: name, question }) => {
+    const button = (label, kind) => {
+      const answer = () => {
+        study.editEntry("kinds", name, kind);
+        return study.act("steps.draft");
+      };
+      return activity.button(label, answer, { id: idOf("open", label, name), doing: DRAFTING });
+    };
+    return h(
+      ".row.apart",
+      { role: "group", "aria-label": `${name}: ${question.text}` },
+      h("div", h("strong", name), h("p", capital(question.text))),
+      h(".row", button("Yes", question.if_yes), button("No", question.if_no)),
+    );
+  };
+  const open = columns.filter((column) => column.question);
+  return open.length > 0 && card("Open questions", open.map(row));
 }
 
 // As in the owner's file.

@@ -37,6 +37,7 @@ function tableChoices(headings) {
   const [outcome, time, events] = [column("outcome", "Choose a column …"), column("time"), live(".stack", eventFields)];
   outcome.onchange = time.onchange = ({ target }) => {
     if (target === outcome || !time.value) study.edit({ events: [] });
+    study.edit({ regression: "", exposure: "", entry: "" });
     events.show(time.value && outcome.value);
   };
   events.show(time.value && outcome.value);

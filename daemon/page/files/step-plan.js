@@ -3,8 +3,9 @@
 import { terms } from "./approval.js";
 import { daemon } from "./daemon.js";
 import { ask } from "./dialogs.js";
-import { card, h, heading } from "./elements.js";
+import { card, h, heading, live, notes } from "./elements.js";
 import { Activity, field, fieldError } from "./forms.js";
+import { questionCard } from "./plan-question.js";
 import { bound, boundBox, study } from "./study.js";
 import { numberOf } from "./words.js";
 
@@ -20,13 +21,18 @@ export function planStep() {
   const epsilon = h("input.short", { id: "epsilon", inputMode: "decimal", placeholder: "None", value: study.form.epsilon || "" });
   const isEpsilon = () => Number.isFinite(numberOf(epsilon.value)) && numberOf(epsilon.value) > 0;
   epsilon.oninput = () => study.edit({ epsilon: isEpsilon() ? numberOf(epsilon.value) : 0 });
+  const statistics = boundBox("statistics");
+  const question = live(".stack", (isWanted) => isWanted && file.kind === "table" && questionCard());
+  statistics.onchange = () => question.show(statistics.checked);
+  question.show(statistics.checked);
 
   const review = async () => {
     if (!study.form.title.trim()) throw fieldError("title", "Give the study a title.");
     if (!own.value.trim()) throw fieldError("own-site", "Name your own site.");
     if (epsilon.value.trim() && !isEpsilon()) throw fieldError("epsilon", "Type a number above 0, or leave this empty.");
     await study.save();
-    const content = terms(await daemon.callSlow("steps.review", {}));
+    const approval = await daemon.callSlow("steps.review", {});
+    const content = [notes(approval.notes), terms(approval)];
     ask({ title: "Run this study on your data?", content, confirm: "Approve and create", act: () => study.act("steps.submit") });
   };
   const content = [
@@ -42,9 +48,10 @@ export function planStep() {
       "Protection and statistics",
       h("p.note", options.protection),
       field("Secure aggregation", boundBox("secure_aggregation"), options.secure_aggregation),
-      file.kind === "table" && field("Statistics", boundBox("statistics"), options.statistics),
+      file.kind === "table" && field("Statistics", statistics, options.statistics),
       field("Differential privacy (ε)", epsilon, options.epsilon),
     ),
+    question,
     activity.footer(
       activity.button("Review the study", review, { id: "next", look: "main", doing: "Drafting the study …" }),
       activity.button("Back", () => study.act("steps.save", { step: "columns" }), { id: "back" }),

@@ -57,6 +57,14 @@ class Form:
     secure_aggregation: bool = False
     epsilon: float = 0.0
     statistics: bool = False
+    compare: str = ""
+    reference: str = ""  # a value of `compare`
+    arms: list[str] = field(default_factory=list)
+    adjust: list[str] = field(default_factory=list)
+    regression: Literal["", "linear", "poisson"] = ""
+    exposure: str = ""
+    entry: str = ""
+    least_records: int = 0
 
 
 @dataclass(frozen=True, slots=True)

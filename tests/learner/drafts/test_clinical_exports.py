@@ -25,6 +25,7 @@ from learner.job.settings import Data
 
 ROWS = 120
 DAYS = [10 + n * 37 % 900 for n in range(ROWS)]
+UNRELATED = [n // 7 % 2 for n in range(ROWS)]  # an outcome that no short cycle gives away
 AMOUNTS = [f"{20 + n * 13 % 97 / 10:.1f}" for n in range(ROWS)]
 
 
@@ -95,6 +96,7 @@ def site(tmp_path):
 def test_different_values_stay_apart_as_classes_and_as_inputs(site, values):
     job = site.write(diagnosis=cycle(*values)).draft(["DIAGNOSIS"])
     assert [job["diagnosis"].values[y] for y in samples(site.fit()).y] == cycle(*values)
+    site.write(diagnosis=cycle(*values), y=UNRELATED)
     assert set(site.draft()["diagnosis"].values) == set(values)
     assert site.reads_single_rows_alike()
 
@@ -160,7 +162,9 @@ def test_numbers_with_one_unit_are_numbers(site, units):
 
 @pytest.mark.parametrize("different", [4, 100])
 def test_numbers_with_several_units_are_named(site, different):
-    site.write(x=[f"{60 + n % different} {('kg', 'lb')[n % 2]}" for n in range(ROWS)]).draft()
+    site.write(
+        x=[f"{60 + n % different} {('kg', 'lb')[n % 2]}" for n in range(ROWS)], y=UNRELATED
+    ).draft()
     assert "several units" in site.said
 
 
@@ -325,7 +329,7 @@ def test_counts_of_immune_cells_are_no_codes(site, name, kind):
 
 
 def test_nil_is_a_value_whatever_the_other_rows_have(site):
-    values = site.write(x=cycle("Nil", 1, 2, "many")).draft()["x"].values
+    values = site.write(x=cycle("Nil", 1, 2, "many"), y=UNRELATED).draft()["x"].values
     assert site.write(x=cycle("Nil", 1)).fit().values["x"][0] == values.index("Nil")
 
 

@@ -26,7 +26,7 @@ def drafted(folder, outcome="ill", **flags):
         ("ill", "", "logistic"),
         ("ill", "days", "cox"),
         ("age", "", "linear"),
-        ("days", "", "poisson"),
+        ("days", "", "linear"),
         ("ward", "", "none"),
     ],
 )

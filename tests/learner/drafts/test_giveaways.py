@@ -29,7 +29,11 @@ def warnings(tmp_path):
         found = drafted_columns(
             table, [predict], "", OwnTable(), least=10, time=time, choices=Choices(dates)
         )
-        return {name: str(drafted.remarks) for name, drafted in found.items() if drafted.is_warning}
+        return {
+            name: str(drafted.remarks)
+            for name, drafted in found.items()
+            if drafted.is_warning or drafted.question
+        }
 
     return of
 

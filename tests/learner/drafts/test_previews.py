@@ -89,7 +89,8 @@ def test_a_draft_quotes_the_outcome(tmp_path, name):
         write_table(tmp_path / "a.csv", columns), name, epsilon=1.0, sites=["A", "B"]
     )
     warnings = {column["name"]: column["why"] for column in view["columns"] if column["is_warning"]}
-    assert warnings.keys() == {"age", "copy"}
-    assert warnings["copy"].startswith(f"it alone nearly tells {name}; ")
+    assert warnings.keys() == {"age"}
+    (copy,) = [column for column in view["columns"] if column["name"] == "copy"]
+    assert (copy["kind"], copy["why"]) == ("left out", f"it alone nearly tells {name}")
     assert f"rows not used: 30 – no value in “{name}”" in view["account"]
     assert not terminal_words(view, name)
