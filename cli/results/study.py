@@ -37,6 +37,7 @@ def shown(answer: dict[str, Any]) -> str:
     texts = [" ".join(answer.get("in_short", {}).get("sentences", ()))]
     texts.append(no_results(answer) if answer["records"] is None else whose_records(answer))
     texts.append(who_signed(answer))
+    texts.append(answer.get("other_trainers", ""))
     about = [Paragraph(text) for text in (*texts, *answer.get("notes", ())) if text]
     parts = []
     for one in (

@@ -13,6 +13,7 @@ from daemon.advice import consent, roster, secure_sums
 from daemon.advice.budgets import of_new_run
 from daemon.advice.finding import Headline
 from daemon.advice.headline import headline
+from daemon.advice.job_checks import data_cautions
 from daemon.api.job.posting import show
 from daemon.api.steps.approval import view_of
 from daemon.api.study.copies import find_copies
@@ -216,7 +217,7 @@ def _alert(job: LocalJob, top: Headline) -> str:
     is_answer = study is not None and top.sentence == study_message(study.answer).text
     if top.tone == "attention" and not is_answer:
         return page_text(top.message)
-    return page_text(Message.of(study.records.warning)) if study is not None else ""
+    return " ".join(page_text(caution.message) for caution in data_cautions(job))
 
 
 def _awaited(node: Node, job: LocalJob) -> Message:

@@ -14,6 +14,7 @@ from daemon.job.local_job import LocalJob
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.training.data_use import record_change, record_use
 from daemon.results.stored_runs import StoredRuns
+from daemon.study.beyond_totals import beyond_totals
 from daemon.study.extension import study_run
 from daemon.study.totals.integers import WORD, TotalFailed
 from daemon.study.totals.signatures import signatures_of
@@ -39,6 +40,7 @@ async def results(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     - `sites`, the number of their `totals`, and whether these were `masked`
     - `records`, `evaluation` (docs/metrics.md), `regression` and the other statistics
       (docs/statistics.md); null or empty until it is done
+    - `other_trainers`: names those that have trained the current model and are in no total, or ''
     - `site_notes`: each `site`'s recodings of a `column`, and its warnings (`is_doubt`), as `text`
     - `signatures`: the sites that have signed the `same` answer or a `different` one, those whose
       signature is `missing`, and the `proof` for `gossipctl verify`; null until it is done
@@ -64,6 +66,7 @@ async def results(job: LocalJob, /, run: str = "") -> dict[str, Any]:
         "reason": str(stage.reason),
         "waits_for": list(stage.waits_for),
         "run": run,
+        "other_trainers": str(beyond_totals(job)) if answer and run == study.run else "",
     }
     short = await _in_short(job, study, run, answer)
     figures = {key: value for key, value in answer.items() if key != PAGE_WORDING}

@@ -33,7 +33,16 @@ SMALL = 1e-6
 # With 10,000 figures that differ by 1e-12, one grid in a hundred separates two equal answers.
 GRIDS = 8
 # The keys of job.results and of a stored answer that are no part of the answer.
-UNSIGNED_KEYS = ("state", "reason", "waits_for", "run", "in_short", "signatures", PAGE_WORDING)
+UNSIGNED_KEYS = (
+    "state",
+    "reason",
+    "waits_for",
+    "run",
+    "in_short",
+    "other_trainers",
+    "signatures",
+    PAGE_WORDING,
+)
 # Releases word these differently, so only the exact hash covers them.
 WORDED_KEYS = ("notes",)
 
