@@ -71,8 +71,32 @@ class Analysis:
 
     @property
     def terms(self) -> list[str]:
-        """The columns of the regression."""
-        return list(dict.fromkeys(self.settings.terms)) or self.inputs
+        """The columns of the regression that get estimates. The compared one is the first."""
+        names = [self.settings.compare, *(self.settings.terms or self.inputs)]
+        return [name for name in dict.fromkeys(names) if name and name != self.follow_up]
+
+    @property
+    def follow_up(self) -> str:
+        """The column with each row's exposure or time of entry, or ''. A job has only one."""
+        return self.settings.exposure or self.settings.entry
+
+    @property
+    def curves_by(self) -> str:
+        """The column with a curve for each value, or ''."""
+        return (self.settings.curves_by or self.settings.compare) if self.settings.curves else ""
+
+    @property
+    def comparable(self) -> list[str]:
+        """The inputs whose values can be arms."""
+        dividing = self.dividing
+        return [n for n in self.inputs if n in dividing or self.columns[n].kind == "category"]
+
+    def listed_values(self, name: str) -> tuple[str, ...]:
+        """Return the values that the job lists for a column. Compared numbers are values too."""
+        column = self.columns[name]
+        if name == self.settings.compare and not column.classes:
+            return tuple(f"{number:.15g}" for number in column.levels)
+        return column.classes
 
     @property
     def dividing(self) -> list[str]:
@@ -124,6 +148,22 @@ def _of_job(job: Job) -> Iterator[Mistake]:
         yield "study.evaluation", "needs a model that gossipd trains itself", "leave it out"
     if settings.curves_by and not settings.curves:
         yield "statistics.curves_by", "is for curves", "set statistics.curves = true"
+    if settings.compare and not job.has_statistics:
+        yield "statistics.compare", "has nothing to compare", "set table_one, regression or curves"
+    if settings.exposure:
+        yield from _of_follow_up(settings, "statistics.exposure", "poisson")
+    if settings.entry:
+        yield from _of_follow_up(settings, "statistics.entry", "cox")
+
+
+def _of_follow_up(settings: Statistics, key: str, regression: str) -> Iterator[Mistake]:
+    """Check that only the regression which can use an exposure or an entry is asked for."""
+    if settings.regression != regression:
+        yield key, f"is for {regression} regression", f'set statistics.regression = "{regression}"'
+    if not settings.only:
+        yield key, "a trained model would take it for an input", "set statistics.only = true"
+    if settings.curves:
+        yield key, "curves would ignore it", "set statistics.curves = false"
 
 
 def _of_columns(analysis: Analysis) -> Iterator[Mistake]:
@@ -136,13 +176,22 @@ def _of_columns(analysis: Analysis) -> Iterator[Mistake]:
     for name in sorted(set(settings.terms) - set(analysis.inputs)):
         wrong = f"{name!r:.80} is no input of kind {', '.join(KINDS)}"
         yield "terms", wrong, suggestion(name, analysis.inputs)
+    if (name := settings.compare) and name not in analysis.comparable:
+        wrong = f"{name!r:.80} is no input with a few values"
+        yield "compare", wrong, suggestion(name, analysis.comparable)
+    numbers = [name for name in analysis.inputs if analysis.columns[name].kind == "number"]
+    for key, name in (("exposure", settings.exposure), ("entry", settings.entry)):
+        if name and name not in numbers:
+            yield key, f"{name!r:.80} is no numeric input", suggestion(name, numbers)
+        elif name and name == settings.compare:
+            yield key, f"{name!r:.80} is compared", "name another column"
     for name, value in settings.references.items():
-        column = analysis.columns.get(name)
-        if column is None or not column.classes:
+        values = analysis.listed_values(name) if name in analysis.columns else ()
+        if not values:
             yield "references", f"{name!r:.80} is no category", "leave it out"
-        elif value not in column.classes:
+        elif value not in values:
             wrong = f"{value!r:.80} is no value of {name}"
-            yield "references", wrong, suggestion(str(value), column.classes)
+            yield "references", wrong, suggestion(str(value), values)
     if settings.curves and not analysis.time:
         yield "curves", "need a time to an event", "draft the job with --time"
     if (name := settings.curves_by) and name not in analysis.dividing:

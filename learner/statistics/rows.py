@@ -135,12 +135,17 @@ def read_rows(job: Job, path: str, own: OwnTable) -> Rows:
     if matched.problems:
         raise does_not_fit(path, matched.problems, own)
 
-    names = {analysis.time, settings.curves_by} - {""}
+    names = {analysis.time, settings.curves_by, settings.compare, analysis.follow_up} - {""}
     if settings.table_one:
         names.update(analysis.inputs)
     if settings.regression != "none":
         names.update(analysis.terms)
     variables = {name: _read_variable(matched, name) for name in sorted(names)}
+    if settings.compare and not variables[settings.compare].levels:  # arms such as 1, 2 and 3
+        arms = (*analysis.listed_values(settings.compare), OTHER)
+        variables[settings.compare] = replace(
+            variables[settings.compare].as_category(), levels=arms
+        )
     variables[analysis.outcome] = _read_outcome(matched, analysis.outcome, job.data.event)
 
     lacks_outcome = np.isnan(variables[analysis.outcome].values)
