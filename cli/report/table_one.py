@@ -1,6 +1,6 @@
 """Lays out "Table 1" of a study, which describes the patients, for the terminal and the report.
 
-The input is the JSON form of `learner.metadata.statistics.TableOne`. The table has a column for
+The input is the JSON form of `learner.metadata.descriptions.TableOne`. The table has a column for
 each *group*: all records, and then each value of the outcome. Every column of the data becomes a
 heading row with indented rows below it:
 
@@ -26,7 +26,7 @@ from cli.report.number_formats import (
     format_p,
     withheld_note,
 )
-from learner.metadata.statistics import MAX_EXACT_DIGITS, ROUNDED_DIGITS
+from learner.metadata.descriptions import MAX_EXACT_DIGITS, ROUNDED_DIGITS
 
 Json = dict[str, Any]
 

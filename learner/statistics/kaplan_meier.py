@@ -26,7 +26,7 @@ import numpy as np
 
 from gossipd.messages import Message
 from learner.job.analysis import Analysis
-from learner.metadata.statistics import Curve, Curves, Point
+from learner.metadata.descriptions import Curve, Curves, Point
 from learner.statistics.computation import (
     Computation,
     Group,

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import numpy as np
 from scipy import special
 
-from learner.metadata.statistics import LogRank
+from learner.metadata.descriptions import LogRank
 from learner.statistics.computation import Integers
 from learner.statistics.elimination import solve
 from learner.statistics.figures import NORMAL_95, rounded

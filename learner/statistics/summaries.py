@@ -13,7 +13,7 @@ from decimal import Decimal
 
 import numpy as np
 
-from learner.metadata.statistics import MAX_EXACT_DIGITS, ROUNDED_DIGITS
+from learner.metadata.descriptions import MAX_EXACT_DIGITS, ROUNDED_DIGITS
 from learner.statistics.computation import Computation, total_of_counts
 from learner.statistics.figures import rounded
 from learner.statistics.fixed_point import Floats, total_of_floats

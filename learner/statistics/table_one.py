@@ -24,7 +24,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from gossipd.messages import Message
-from learner.metadata.statistics import Count, Described, Summary, TableOne
+from learner.metadata.descriptions import Count, Described, Summary, TableOne
 from learner.statistics.computation import Computation, Group, Integers, total_of_counts
 from learner.statistics.disclosure import must_withhold, patients_behind, too_few
 from learner.statistics.figures import is_small, rounded, withheld_lines

@@ -1,0 +1,103 @@
+"""Table 1 and the survival curves of a study's answer, as plain data.
+
+All sites have the same. None stands for a figure that is withheld or does not exist.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+# Measurements seldom have more significant digits; phone, case and insurance numbers do.
+MAX_EXACT_DIGITS = 5
+ROUNDED_DIGITS = 4  # of a quartile of longer numbers, which so loses at least two digits
+
+
+@dataclass(frozen=True, slots=True)
+class Summary:
+    """Of the numbers in a column. Dates count in days from 2000."""
+
+    mean: float
+    deviation: float
+    lower_quartile: float
+    median: float
+    upper_quartile: float
+
+
+@dataclass(frozen=True, slots=True)
+class Count:
+    """The rows that have a `value`, in each of the table's groups."""
+
+    value: str
+    rows: list[int | None]
+
+
+@dataclass(frozen=True, slots=True)
+class Described:
+    """A column in Table 1: `counts` of its values, or `summaries` of its numbers."""
+
+    column: str
+    unit: str
+    missing: list[int | None]
+    counts: list[Count] = field(default_factory=list)
+    summaries: list[Summary | None] = field(default_factory=list)
+    test: str = ""
+    p: float | None = None
+    has_rounded_quartiles: bool = False  # to ROUNDED_DIGITS
+
+
+@dataclass(frozen=True, slots=True)
+class TableOne:
+    """The first of the `groups` is all rows; the others are the values of the `outcome`."""
+
+    outcome: str
+    groups: list[str]
+    records: list[int]
+    columns: list[Described]
+
+
+@dataclass(frozen=True, slots=True)
+class Point:
+    """The share without the event after `time`, with its 95 % interval."""
+
+    time: float
+    at_risk: int | None
+    survival: float | None = None
+    low: float | None = None
+    high: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Curve:
+    """The Kaplan-Meier curve of the rows that have a `value`."""
+
+    value: str
+    records: int | None
+    events: int | None
+    median: float | None
+    points: list[Point]
+    is_median_withheld: bool = False  # else a median of None is not reached
+    median_low: float | None = None  # of its 95 % interval; None as for the median
+    median_high: float | None = None
+    between: list[Point] = field(default_factory=list)  # further points, for drawing
+
+
+@dataclass(frozen=True, slots=True)
+class LogRank:
+    """A log-rank test."""
+
+    chi_square: float
+    degrees_of_freedom: int
+    p: float
+
+
+@dataclass(frozen=True, slots=True)
+class Curves:
+    """Of the column `time`, `by` the values of another; rows without one are `left_out`."""
+
+    time: str
+    time_step: float
+    by: str
+    left_out: int | None
+    curves: list[Curve]
+    log_rank: LogRank | None = None
+    log_rank_within_sites: LogRank | None = None
