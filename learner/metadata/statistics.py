@@ -9,6 +9,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from learner.metadata.descriptions import Curves, TableOne
+
 if TYPE_CHECKING:
     from learner.job.settings import Job
 
@@ -19,52 +21,6 @@ KINDS = {
     "poisson": ("Poisson", "rate ratio"),
     "cox": ("Cox", "hazard ratio"),
 }
-# Measurements seldom have more significant digits; phone, case and insurance numbers do.
-MAX_EXACT_DIGITS = 5
-ROUNDED_DIGITS = 4  # of a quartile of longer numbers, which so loses at least two digits
-
-
-@dataclass(frozen=True, slots=True)
-class Summary:
-    """Of the numbers in a column. Dates count in days from 2000."""
-
-    mean: float
-    deviation: float
-    lower_quartile: float
-    median: float
-    upper_quartile: float
-
-
-@dataclass(frozen=True, slots=True)
-class Count:
-    """The rows that have a `value`, in each of the table's groups."""
-
-    value: str
-    rows: list[int | None]
-
-
-@dataclass(frozen=True, slots=True)
-class Described:
-    """A column in Table 1: `counts` of its values, or `summaries` of its numbers."""
-
-    column: str
-    unit: str
-    missing: list[int | None]
-    counts: list[Count] = field(default_factory=list)
-    summaries: list[Summary | None] = field(default_factory=list)
-    test: str = ""
-    p: float | None = None
-    has_rounded_quartiles: bool = False  # to ROUNDED_DIGITS
-
-
-@dataclass(frozen=True, slots=True)
-class TableOne:
-    """The first of the `groups` is all rows; the others are the values of the `outcome`."""
-
-    outcome: str
-    groups: list[str]
-    records: list[int]
-    columns: list[Described]
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,54 +59,6 @@ class RegressionFit:
 
 
 @dataclass(frozen=True, slots=True)
-class Point:
-    """The share without the event after `time`, with its 95 % interval."""
-
-    time: float
-    at_risk: int | None
-    survival: float | None = None
-    low: float | None = None
-    high: float | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class Curve:
-    """The Kaplan-Meier curve of the rows that have a `value`."""
-
-    value: str
-    records: int | None
-    events: int | None
-    median: float | None
-    points: list[Point]
-    is_median_withheld: bool = False  # else a median of None is not reached
-    median_low: float | None = None  # of its 95 % interval; None as for the median
-    median_high: float | None = None
-    between: list[Point] = field(default_factory=list)  # further points, for drawing
-
-
-@dataclass(frozen=True, slots=True)
-class LogRank:
-    """A log-rank test."""
-
-    chi_square: float
-    degrees_of_freedom: int
-    p: float
-
-
-@dataclass(frozen=True, slots=True)
-class Curves:
-    """Of the column `time`, `by` the values of another; rows without one are `left_out`."""
-
-    time: str
-    time_step: float
-    by: str
-    left_out: int | None
-    curves: list[Curve]
-    log_rank: LogRank | None = None
-    log_rank_within_sites: LogRank | None = None
-
-
-@dataclass(frozen=True, slots=True)
 class StudyStatistics:
     """Of the `records` that have an outcome. `least_records` is the highest of all sites."""
 
@@ -164,6 +72,7 @@ class StudyStatistics:
     notes: list[str] = field(default_factory=list)
     page_wording: dict[str, str] = field(default_factory=dict)  # see `learner.metadata.answer`
     are_parts_checked: bool = False  # see `learner.statistics.disclosure`; not beside 0.3.0
+    asked_least_records: int = 0  # the job's statistics.least_records
 
 
 def is_of_column(term: str, fit: Mapping[str, Any], sites: Sequence[str]) -> bool:
@@ -180,7 +89,7 @@ IN_GENERAL = (
 )
 BESIDE_OLD_SITES = "If a site runs gossipd 0.3.0, they cannot get coarser: {consequence}."
 OF_TABLE_ONE = (
-    "Table 1 reveals counts, sums and sums of squares by outcome. The search for quartiles reveals"
+    "Table 1 reveals counts, sums and sums of squares by {by}. The search for quartiles reveals"
     " a histogram, and single patients' exact numbers near each quartile."
 )
 OF_REGRESSION = (
@@ -210,7 +119,7 @@ def revealed(job: Job) -> list[str]:
         consequence = "only the masks protect you" if is_masked else "your site then stops instead"
         sentences.append(BESIDE_OLD_SITES.format(consequence=consequence))
     if asked.table_one:
-        sentences.append(OF_TABLE_ONE)
+        sentences.append(OF_TABLE_ONE.format(by=asked.compare or "outcome"))
     if asked.regression != "none":
         sentences.append(OF_REGRESSION)
         if is_masked or not job.study.closed:
@@ -221,6 +130,7 @@ def revealed(job: Job) -> list[str]:
             sentences.append(OF_SITE_EFFECTS)
     if asked.curves:
         step = f" in steps of {asked.time_step:g}" if asked.time_step else ""
-        by = f", by {asked.curves_by}" if asked.curves_by else ""
+        column = asked.curves_by or asked.compare
+        by = f", by {column}" if column else ""
         sentences.append(OF_CURVES.format(step=step, by=by))
     return sentences
