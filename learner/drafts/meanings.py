@@ -17,7 +17,7 @@ import re
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 
-from gossipd.inputs.columns import NONE, NUMBER, days, folded, is_missing, number, yes_or_no
+from gossipd.inputs.columns import LIMITS, NONE, NUMBER, days, folded, is_missing, number, yes_or_no
 from gossipd.inputs.missing_words import CERTAIN, bare, is_missing_word
 from gossipd.inputs.units import is_unit
 from gossipd.messages import NO_MESSAGE, Message
@@ -64,7 +64,8 @@ def are_bands(texts: Collection[str]) -> bool:
     if not 2 <= len(texts) <= 2 * MEASURED:
         return False
     bands = [text for text in texts if BAND.fullmatch(text) and days(text) is None]
-    bounds = {number(text) for text in bands} - {None}
+    limits = [text for text in bands if text[0] in f"{LIMITS}="]  # these would be read as numbers
+    bounds = {number(re.findall(BOUND, text)[0].replace(",", ".")) for text in limits}
     return bool(bounds) and all(text in bands or number(text) in bounds for text in texts)
 
 

@@ -186,7 +186,7 @@ class StatisticsDraft:
         kept = self._rows_with(required)
         min_rows = MIN_KEPT_SHARE * kept.sum()
         others = [name for name in self._analysis.inputs if name not in {*no_terms, *required}]
-        added = []
+        added: list[str] = []
         omitted: dict[str, list[str]] = {}  # by the reason
         for name in sorted(others, key=lambda name: -self._rows_with([name]).sum()):
             remaining = kept & self._rows_with([name])
