@@ -32,13 +32,6 @@ class Study:
         since=STUDIES_SINCE,
         continues=True,
     )
-    closed: bool = setting(
-        False,
-        "only the sites train, and get models, totals and notices about them; every site needs"
-        " gossipd 0.4.0. Otherwise any member of the network can train and get the weights",
-        since=CLOSED_SINCE,
-        continues=True,
-    )
     without: tuple[str, ...] = setting(
         (),
         "sites of the roster for which this version does not wait; gossipctl job begin sets it",
@@ -51,6 +44,13 @@ class Study:
         " (five folds, and each site left out once; for tables and frozen bases)",
         choices=("none", "held-out", "cross-validation"),
         since=STUDIES_SINCE,
+    )
+    closed: bool = setting(
+        False,
+        "only the sites train, and get models, totals and notices about them; every site needs"
+        " gossipd 0.4.0. Otherwise any member of the network can train and get the weights",
+        since=CLOSED_SINCE,
+        continues=True,
     )
 
     @property
