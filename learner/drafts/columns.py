@@ -103,6 +103,7 @@ def drafted_columns(
     kinds = dict.fromkeys(coded_categories(codebook, cleaned, predict), "category")
     kinds.update(kinds_for(plan, cleaned))
     kinds.update(choices.kinds)
+    kinds.update(dict.fromkeys(plan.at_risk.values(), "number"))  # also if left out as an input
     for heading in checkboxes:  # their cells are yes and no by now
         del kinds[heading]
     if time:

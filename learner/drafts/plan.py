@@ -79,12 +79,10 @@ def _renamed(plan: Plan, rename: Callable[[str], str]) -> Plan:
 
 
 def kinds_for(plan: Plan, table: Table) -> dict[str, str]:
-    """Return the kinds that follow from the columns' roles, by heading."""
+    """Return the kinds of the columns whose values are compared, by heading."""
     kinds = {}
     for heading in plan.columns:
-        if heading in (plan.exposure, plan.entry):
-            kinds[heading] = "number"
-        elif heading == plan.compare or heading in plan.references:
+        if heading == plan.compare or heading in plan.references:
             values = values_in(table.columns[heading])
             if heading == plan.compare:
                 values += plan.arms

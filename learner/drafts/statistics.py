@@ -111,7 +111,8 @@ class StatisticsDraft:
                 page="if it is a score or a count, go back and read the outcome as a number",
             )
             self.questions.append(Message(finding, remedy))
-            return [f"# {finding}"]
+            references = self._references(list(self._plan.references))
+            return [f"# {finding}", f"references = {toml_value(references)}"]
         kind = self._regression_kind()
         terms = self._terms()
         if not terms or not self._fit_into_job(terms):

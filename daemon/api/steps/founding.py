@@ -115,6 +115,10 @@ async def review(node: Node, /) -> dict[str, Any]:
         }
     result = view_of(answer, len(node.overlay.links))
     result["summary"].insert(1, CODEBOOK)
+    if job.statistics.compare:
+        result["summary"].insert(
+            2, f"They read all values of “{job.statistics.compare}”, also rare ones."
+        )
     result["warnings"] = [*result["warnings"], *_open_points(view)]
     result["notes"] = view["notes"]
     return result
