@@ -136,7 +136,9 @@ def _share(target: Target, arguments: Arguments) -> None:
         least = found.get("least", 200)  # the limit of older daemons
         message = f"no column has numbers in {least} rows (or groups) or more; nothing is sent"
         raise ControlError(REFUSED, message)
-    _confirm(figures(found), "Send these rounded figures to the other members?", arguments)
+    reach = "Pooled, they go into the job, which also members outside a closed study get."
+    question = "Send these rounded figures to the other members?"
+    _confirm(f"{figures(found)}\n\n{reach}", question, arguments)
     params = {"run": found["run"], "figures": found["figures"]}
     present(lambda: call(target, "data.share", params), lambda _: "sent", arguments)
 

@@ -30,8 +30,8 @@ class Match:
     """Whether units or labels show that the column is read wrongly without what is proposed."""
     unit: str = ""
     """The unit that the owner's heading, codebook or cells state."""
-    needs_answer: bool = False
-    """Whether a doubt is so strong that the table does not fit until the owner answers it."""
+    needs_answer: str = ""
+    """What the owner must settle before the table fits: the "heading", the "values", or ''."""
 
 
 @dataclass(frozen=True, slots=True)

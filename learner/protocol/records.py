@@ -8,12 +8,14 @@ from dataclasses import dataclass
 @dataclass(frozen=True, slots=True)
 class Difference:
     """How a site's records differ from earlier ones. A corrected record is both `new` and `gone`.
-    `fewest_with_outcome` counts those of the outcome that is rarest among the differing records."""
+    `fewest_with_outcome` is the smallest difference within an outcome that has any. Of the `same`
+    records, `moved` were in the regression and are left out of it now, or the reverse."""
 
     new: int = 0
     gone: int = 0
     same: int = 0
     fewest_with_outcome: int = 0
+    moved: int = 0
 
     @property
     def records(self) -> int:

@@ -3,8 +3,8 @@
 The daemon stores the hashes of each approval (`daemon.study.totals.approved_records`).
 
 Rules kept here:
-- a row's hash covers the cells that the job uses, as the owner's table has them. So the order of
-  rows, other columns, and a job's names and scales do not change it;
+- a row's hash covers the cells that the job uses, as the owner's table has them, without its codes
+  for missing values. So the order of rows, other columns, and a job's scales do not change it;
 - earlier hashes are compared over the columns that their own job has used;
 - rows without an outcome are in no total, and have no hash;
 - the rows of one patient count as one record;
@@ -37,11 +37,13 @@ FORMAT = 1
 @dataclass(frozen=True, slots=True)
 class RecordHashes:
     """For each row its hash, its patient's number, and its class of the outcome (0 if statistics
-    are not divided by it). `headings` are the hashed columns of a table, in lower case."""
+    are not divided by it). Incomplete rows are `left_out` of the regression; without statistics,
+    that mask is empty. `headings` are the hashed columns of a table, in lower case."""
 
     rows: Digests
     patients: Numbers
     outcomes: Numbers
+    left_out: Mask
     headings: tuple[str, ...] = ()
 
     def to_bytes(self) -> bytes:
@@ -53,6 +55,7 @@ class RecordHashes:
             rows=self.rows,
             patients=self.patients.astype(np.int32),
             outcomes=self.outcomes.astype(np.int16),
+            left_out=self.left_out,
             headings=np.array(self.headings, str),
         )
         return file.getvalue()
@@ -65,9 +68,16 @@ class RecordHashes:
                 if file["format"] != FORMAT:
                     return None
                 headings = tuple(file["headings"].tolist())
-                return cls(file["rows"], file["patients"], file["outcomes"], headings)
+                return cls(
+                    file["rows"], file["patients"], file["outcomes"], file["left_out"], headings
+                )
         except (OSError, ValueError, KeyError, EOFError, zipfile.BadZipFile):
             return None
+
+    @property
+    def digest(self) -> str:
+        """Names the records and their use, whatever their order."""
+        return digests.total(self.rows + self.left_out if len(self.left_out) else self.rows)
 
     def patients_in(self, chosen: Mask) -> int:
         """Count the patients of the chosen rows."""
@@ -88,18 +98,23 @@ class SiteRecords:
         analysis = Analysis.of(job)
         fitted = table.fitted
         headings = tuple(sorted({heading.casefold() for heading in table.headings.values()}))
-        cells = {heading.casefold(): column for heading, column in table.written.columns.items()}
+        cells = {heading.casefold(): column for heading, column in table.cells.items()}
         predicted = [analysis.outcome, analysis.time] if job.has_statistics else analysis.predicted
         used_rows = np.ones(len(table.written), np.bool_)
         for name in filter(None, predicted):
             used_rows &= ~np.isnan(fitted.values[name])
         outcomes = np.zeros(len(used_rows))
+        left_out = np.zeros(0, np.bool_)
         if job.has_statistics:
             outcomes = _outcome_classes(fitted, analysis.outcome)
+            left_out = np.zeros(used_rows.sum(), np.bool_)
+            for name in analysis.terms if job.statistics.regression != "none" else ():
+                left_out |= np.isnan(fitted.values[name][used_rows])
         hashes = RecordHashes(
             _hash_rows(cells, headings)[used_rows],
             table.patients[used_rows],
             outcomes[used_rows].astype(np.int64),
+            left_out,
             headings,
         )
         return cls(hashes, cells, used_rows)
@@ -110,7 +125,8 @@ class SiteRecords:
         patients = np.arange(len(records))
         if records.groups is not None:
             patients = np.unique(records.groups, return_inverse=True)[1]
-        hashes = RecordHashes(records.contents, patients, np.zeros(len(records), np.int64))
+        outcomes = np.zeros(len(records), np.int64)
+        hashes = RecordHashes(records.contents, patients, outcomes, np.zeros(0, np.bool_))
         return cls(hashes, {}, np.ones(len(records), np.bool_))
 
     def differences(self, earlier: Sequence[RecordHashes | None]) -> list[Difference | None]:
@@ -124,8 +140,10 @@ class SiteRecords:
             for before, difference in zip(earlier, differences, strict=True)
             if before and difference and not difference.records
         ]
-        for index, before in enumerate(earlier):
-            if before and any(columns >= set(before.headings) for columns in unchanged_columns):
+        for index, (before, difference) in enumerate(zip(earlier, differences, strict=True)):
+            if before is None or difference is None or not difference.records:
+                continue
+            if any(columns >= set(before.headings) for columns in unchanged_columns):
                 differences[index] = Difference()
         return differences
 
@@ -139,18 +157,21 @@ class SiteRecords:
         rows_before = digests.numbered(before.rows)
         is_new = ~digests.among(rows_now, rows_before)
         is_gone = ~digests.among(rows_before, rows_now)
-        by_outcome = [
-            max(
-                now.patients_in(is_new & (now.outcomes == outcome)),
-                before.patients_in(is_gone & (before.outcomes == outcome)),
-            )
-            for outcome in np.union1d(now.outcomes[is_new], before.outcomes[is_gone])
-        ]
+        by_outcome = []
+        for outcome in np.union1d(now.outcomes[is_new], before.outcomes[is_gone]):
+            new = now.patients_in(is_new & (now.outcomes == outcome))
+            gone = before.patients_in(is_gone & (before.outcomes == outcome))
+            by_outcome.append(abs(new - gone) or new)
+        is_moved = np.zeros(len(rows), np.bool_)
+        if len(now.left_out) and len(before.left_out):
+            uses_now = digests.numbered(rows + now.left_out)
+            is_moved = ~digests.among(uses_now, digests.numbered(before.rows + before.left_out))
         return Difference(
             new=now.patients_in(is_new),
             gone=before.patients_in(is_gone),
             same=now.patients_in(~is_new),
             fewest_with_outcome=min(by_outcome, default=0),
+            moved=now.patients_in(is_moved & ~is_new),
         )
 
 

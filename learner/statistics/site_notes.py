@@ -25,7 +25,7 @@ from learner.data.tables import groups, suspicions
 from learner.data.tables.files.cells import Cells, Mask, number_text
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import missing
-from learner.data.tables.own_codes import as_meant, by_column, rows_with_codes
+from learner.data.tables.own_codes import by_column, rows_with_codes
 from learner.data.tables.stored_matching import outdated
 from learner.drafts.shares import far_shares
 from learner.job.columns import ALL_COLUMNS
@@ -81,7 +81,6 @@ class _Reader:
         self._table = table
         self._least_records = least_records
         self._own = replace(table.own, matching=matching).for_table(written.columns)
-        self._cells = as_meant(written.columns, self._own)
         self._missing_codes = by_column(self._own.missing, written.columns, self._own)
 
     def _are_enough(self, rows: Mask) -> bool:
@@ -116,7 +115,7 @@ class _Reader:
         if column is None or name not in fitted.values or column.since or column.censored_at:
             return
         values = fitted.values[name]
-        cells = self._cells[self._table.headings[name]]
+        cells = self._table.cells[self._table.headings[name]]
         if (np.isnan(values) & ~missing(cells)).any():
             yield UNREADABLE
         if column.kind != "number":
@@ -147,7 +146,7 @@ class _Reader:
             yield f"read from “{heading}”"
         words = {value: str(word) for value, word in own.values.get(name, {}).items()}
         if words:
-            cells = self._cells[heading]
+            cells = self._table.cells[heading]
             if all(self._are_enough(_rows_with(cells, word)) for word in words.values()):
                 yield ", ".join(f"“{word}” is {value}" for value, word in words.items())
             else:

@@ -9,8 +9,10 @@ import numpy as np
 
 from gossipd.inputs.columns import UNSEEN, matched
 from learner.data.held_out.digests import Numbers
+from learner.data.tables.files.cells import Cells
 from learner.data.tables.files.reading import Table
 from learner.data.tables.matching import Fit, fit
+from learner.data.tables.own_codes import as_meant
 from learner.data.tables.source import does_not_fit, opened
 from learner.job import columns as job_columns
 from learner.job.columns import Column, OwnTable
@@ -23,6 +25,7 @@ class SiteTable:
     job's name. `patients` numbers each row's patient."""
 
     written: Table
+    cells: Mapping[str, Cells]  # without the owner's codes for missing values
     fitted: Fit
     own: OwnTable
     headings: Mapping[str, str]
@@ -37,7 +40,8 @@ class SiteTable:
         if fitted.problems:
             raise does_not_fit(path, fitted.problems, own)
         headings = _used_headings(columns, list(table.columns), own)
-        return cls(table, fitted, own, headings, _patient_numbers(fitted, len(table)))
+        cells = as_meant(table.columns, own.for_table(table.columns))
+        return cls(table, cells, fitted, own, headings, _patient_numbers(fitted, len(table)))
 
 
 def _used_headings(

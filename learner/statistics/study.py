@@ -23,7 +23,6 @@ from typing import Any
 import numpy as np
 
 from gossipd import messages
-from learner.data.held_out import digests
 from learner.data.held_out.records import Records
 from learner.errors import LearnerError
 from learner.job import reasons
@@ -113,7 +112,7 @@ class StudyCommands:
         else:
             raise LearnerError("data", "there are no records to compare", reasons.NO_DATA)
         earlier = [RecordHashes.from_bytes(payload.read(size)) for size in command.sizes_bytes]
-        reply = RecordsCompared(digests.total(site.hashes.rows), tuple(site.differences(earlier)))
+        reply = RecordsCompared(site.hashes.digest, tuple(site.differences(earlier)))
         return reply, memoryview(site.hashes.to_bytes())
 
     def _answer(self, group: Group) -> Computation[dict[str, Any]]:

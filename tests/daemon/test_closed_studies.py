@@ -75,6 +75,9 @@ async def test_a_further_site_needs_a_version_that_all_approve(peers, job):
         assert "to West too" in south.job.board.unapproved
         await approve(south)
         await finished([north, south, west], repeat["run"])
+        await north.call("job.repeat", without=["West"])
+        assert not (await north.call("job.repeat"))["added"]
+        assert (await north.call("job.repeat", add=["West"]))["added"] == ["West"]
 
 
 async def test_opening_a_study_asks_the_owner_of_a_script(peers, job):

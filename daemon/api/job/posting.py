@@ -215,10 +215,7 @@ async def approve(
     study = study_run(job)
     await job.spreader.approve(posted, later=later, members=named)
     if study is not None and study.run == run:
-        try:
-            await study.records.approve(data_digest)
-        except OSError as error:
-            raise refused(f"the hashes of your records cannot be stored: {error}") from None
+        study.records.approve(data_digest)
     try:
         job.withdrawals.end()
     except OSError as error:

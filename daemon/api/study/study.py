@@ -14,6 +14,7 @@ Rules kept here:
 from __future__ import annotations
 
 import hashlib
+import json
 from dataclasses import replace
 from typing import Any
 
@@ -31,6 +32,7 @@ from learner.job.settings import Job
 from learner.metadata.answer import has_plain_totals
 from learner.schema import suggestion
 
+EXCLUDED_KEY = "excluded_sites"  # in the store: those that this owner has dropped by name
 NO_ROSTER = "the job has no roster (study.sites), so it waits for no site"
 NO_MODEL = (
     "the current version starts from fresh weights and has not begun, so it has no model to"
@@ -110,6 +112,9 @@ async def repeat(
     learners = [peer for peer in learners if peer not in local.progress.withdrawals]
     named = {*map(site_name, add or ())}
     joined = {*map(local.sites.of, learners)} - {""}
+    excluded = set(json.loads(local.store.get(EXCLUDED_KEY, "[]"))) - named
+    if study.closed:
+        joined -= excluded - {*map(site_name, without or ())}
     new = sorted((joined | named) - {*study.sites}) if study.sites else []
     dropped = {site.name for site in roster if site.state in GONE} - named
     dropped.update(_on_roster(without or [], replace(study, sites=(*study.sites, *new))))
@@ -122,7 +127,10 @@ async def repeat(
         settings = _for_peers(settings, len(learners))
     seed = int.from_bytes(hashlib.sha256(posted.run.encode()).digest()[:4]) >> 1
     training = replace(settings.training, start="continue" if continues else "fresh")
-    return await _post(job, replace(settings, seed=seed, training=training)) | {
+    result = await _post(job, replace(settings, seed=seed, training=training))
+    excluded.update(map(site_name, without or ()))
+    local.remember({EXCLUDED_KEY: json.dumps(sorted(excluded))})
+    return result | {
         "continues": continues,
         "closed": study.closed,
         "added": [site for site in new if site in sites],

@@ -19,6 +19,10 @@ NO_JOB = Message(
         "to decline an invitation, first join without data: gossipd start --join TICKET", page=""
     ),
 )
+IN_TOTALS = (
+    "Your records are in earlier totals. If the study is repeated without you, the difference shows"
+    " your site's counts and sums. If they rest on few patients, ask the founder not to repeat it."
+)
 EXPOSED = (
     "Further sums without your site can reveal what the model learnt from your records. Ask the"
     " founder to repeat the study instead."
@@ -37,7 +41,7 @@ async def withdraw(node: Node, job: LocalJob, /, delete: bool = False) -> dict[s
 
     With `delete`, the copies of job.copies are `deleted`. The result is that of job.copies
     afterwards, with the job's `name`, the kind of `withdrawal`, and whether it `is_sent` to a
-    neighbour already. A `warning` says if further sums could reveal this peer's update."""
+    neighbour already. A `warning` says if further sums could reveal this peer's part."""
     return await _end_participation(node, job, WITHDRAWN, delete=delete)
 
 
@@ -71,4 +75,6 @@ async def _end_participation(
     }
     if is_exposed:
         answer |= {"warning": LEAVING, "page_warning": EXPOSED}
+    elif job.extension.last_group():
+        answer |= {"warning": IN_TOTALS, "page_warning": IN_TOTALS}
     return answer | await copies(node, job)

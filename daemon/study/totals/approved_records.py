@@ -34,7 +34,13 @@ from learner.protocol.records import CompareRecords, Difference, RecordsCompared
 # Table 1 has sums and sums of squares by outcome, from which the values of two records follow.
 MIN_WITH_OUTCOME = 3
 PREVIEW_S = 10.0  # how long an approval waits for the comparison; less than a client's timeout
+APPROVED_KEY = "records_approved"  # in the store: a run, and the digest of its approved change
 WARNING_KEY = "records_changed"  # in the store: a run, and the warning of its standing approval
+NO_DIGEST = "unknown"  # of a change that no learner has found
+MOVED = (
+    "Your complete records differ by {} from those of an earlier plan, because the regression has"
+    " other terms. From totals of both, the other sites can read single patients' values."
+)
 UNKNOWN = (
     "You have sent totals before, and gossipd cannot tell whether your records have changed since."
     " If only a few have, the other sites can read those from the difference of the totals."
@@ -44,13 +50,12 @@ UNKNOWN = (
 @dataclass(frozen=True, slots=True)
 class Change:
     """A change of the records. `records` is None if they cannot be counted. An approval names the
-    `digest` of the new `hashes`."""
+    `digest` of the new records."""
 
     text: str = UNKNOWN
     records: int | None = None
     is_small: bool = True
-    digest: str = "unknown"
-    hashes: bytes = b""
+    digest: str = NO_DIGEST
 
 
 class ApprovedRecords:
@@ -71,8 +76,7 @@ class ApprovedRecords:
     def after_earlier_totals(self) -> None:
         """An earlier run has sent totals. Ask or warn if their records are not known."""
         is_known = not self._posted.job.statistics.script and self._states.has_own()
-        is_approved = self._board.approval.run == self._posted.run
-        if not (is_known or is_approved):
+        if not is_known:
             self._decide(Change())
 
     async def check(self, learner: Learner) -> None:
@@ -113,7 +117,8 @@ class ApprovedRecords:
         if self._posted.job.brings_code:  # it must not see the hashes of other jobs' records
             states = [state for state in states if state.is_own]
         earlier = [await trio.Path(state.path).read_bytes() for state in states]
-        command = CompareRecords(tuple(map(len, earlier)), self._local.least_records)
+        least_records = self._local.least_records
+        command = CompareRecords(tuple(map(len, earlier)), least_records)
         reply, payload = await learner.call(command, RecordsCompared, earlier)
         hashes = bytes(payload)
         changes = []
@@ -121,16 +126,23 @@ class ApprovedRecords:
             if state.digest == reply.digest:
                 return None, reply.digest, hashes
             if difference is None:
-                changes.append(Change(digest=reply.digest, hashes=hashes))
-            elif difference.records and (state.is_own or _overlaps(difference)):
-                text, is_small = _describe(difference, state, self._local.least_records)
-                changes.append(Change(text, difference.records, is_small, reply.digest, hashes))
+                changes.append(Change(digest=reply.digest))
+            elif not (state.is_own or _overlaps(difference)):
+                continue
+            elif difference.records:
+                text, is_small = _describe(difference, state, least_records)
+                changes.append(Change(text, difference.records, is_small, reply.digest))
+            elif 0 < difference.moved < least_records:
+                text = MOVED.format(counted(difference.moved, "record"))
+                changes.append(Change(text, difference.moved, digest=reply.digest))
         changes.sort(key=lambda change: (not change.is_small, change.records or 0))
         return (changes[0] if changes else None), reply.digest, hashes
 
     # Asking or warning.
 
     def _decide(self, change: Change) -> None:
+        if self._local.store.get(APPROVED_KEY) == f"{self._posted.run} {change.digest}":
+            return
         is_standing = self._board.is_standing(self._posted)
         if not is_standing or self._needs_owner(change):
             self._ask(change)
@@ -149,13 +161,13 @@ class ApprovedRecords:
         self._question = change
         reason = "your records may have changed since your last totals"
         if change.records is not None:
-            reason = f"your data differ by {counted(change.records, 'record')} from those approved"
+            reason = f"your totals would differ by {counted(change.records, 'record')}"
         self._board.changed_records = {self._posted.run: reason}
         self._local.touch()
 
     def forget_question(self) -> None:
         """Let the next learner compare the records again: the owner may have restored them."""
-        if self._question is not None and self._question.hashes:
+        if self._question is not None and self._question.digest != NO_DIGEST:
             self._end_question()
 
     def _end_question(self) -> None:
@@ -190,13 +202,12 @@ class ApprovedRecords:
             "needs_owner": self._needs_owner(change),
         }
 
-    async def approve(self, digest: str | None) -> None:
-        """Approve the change with this digest, or with None any that waits. Raises OSError."""
+    def approve(self, digest: str | None) -> None:
+        """Approve the change with this digest, or with None any that waits."""
         change = self._question
         if change is None or digest not in (None, change.digest):
             return
-        if change.hashes:
-            await trio.to_thread.run_sync(self._states.add, change.digest, change.hashes)
+        self._local.remember({APPROVED_KEY: f"{self._posted.run} {change.digest}"})
         self._end_question()
 
 
@@ -210,7 +221,7 @@ def _describe(difference: Difference, state: State, least_records: int) -> tuple
     day = time.strftime("%Y-%m-%d", time.localtime(state.approved_at))
     text = (
         f"Your data differ by {counted(difference.records, 'record')} from those that you approved"
-        f" on {day}. The other sites can subtract totals of the two, also masked ones,"
+        f" on {day}. With totals of both, also masked ones, the other sites can subtract them,"
     )
     # If a column was rewritten in many rows, the other columns still differ only by the added rows.
     growth = abs(difference.new - difference.gone)

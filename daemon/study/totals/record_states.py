@@ -15,7 +15,7 @@ from pathlib import Path
 FOLDER = "approved_records"
 NAME = re.compile(r"(?P<at_ns>[0-9]+)-(?P<job>[0-9a-f]*)-(?P<digest>[0-9a-f]+)\.npz")
 # Overflow rule: the oldest states go, but not the newest of a job. They pass through the daemon's
-# memory, and a row takes 14 bytes.
+# memory, and a row takes 15 bytes.
 MAX_STATES = 64
 MAX_BYTES = 16 << 20
 

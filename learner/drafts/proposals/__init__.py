@@ -98,7 +98,9 @@ def propose(
             )
         if name in likely and renaming is None:
             doubts = (_heading_question(name, likely[name]), *match.doubts)
-            match = replace(match, doubts=doubts, needs_answer=name in namesakes)
+            match = replace(
+                match, doubts=doubts, needs_answer="heading" if name in namesakes else ""
+            )
         matches.append(match)
     matches += _match_label_lists(columns, own, candidates)
     return Proposal(tuple(matches), tuple(spare), keeps_matching, differences)
@@ -151,9 +153,10 @@ def _match_column(
 
     values: dict[str, str] = {}  # the job's value -> the owner's word for it
     factor = None
+    questions = []
     if name not in own.values and name not in own.factors:
         values = propose_values(column, candidate)
-        doubts += value_questions(name, column, candidate, values)
+        questions = list(value_questions(name, column, candidate, values))
         if not values:
             factor = propose_factor(name, column, candidate)
         if not values and factor is None:
@@ -174,7 +177,8 @@ def _match_column(
         values=values,
         factor=factor,
         unit=stated_unit(candidate.heading, candidate.cells, candidate.entry),
-        doubts=tuple(filter(None, doubts)),
+        doubts=(*filter(None, doubts), *questions),
+        needs_answer="values" if questions else "",
         is_misread=is_misread,
     )
 

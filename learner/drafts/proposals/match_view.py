@@ -182,7 +182,7 @@ def _column_view(match: Match, fitted: Fit, table: Table, own: OwnTable) -> View
         "unit": column.unit,
         "meaning": match.meaning,
         "is_outcome": column.predict,
-        "heading": "" if match.needs_answer else match.heading,  # a question has no default
+        "heading": "" if match.needs_answer == "heading" else match.heading,  # no default
         "own_meaning": match.own_meaning,
         "unmeasured": name in own.unmeasured,
         "is_empty": fitted.missing.get(name) == len(table),

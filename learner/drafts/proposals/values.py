@@ -82,11 +82,12 @@ def value_questions(
         meaning = words.value_meanings(column.labels.values())
         if meaning(own_label) != meaning(job_label):
             argument = shlex.quote(f"{name}:{job_label}={text}")
+            apart = shlex.quote(f"{name}:{own_label}={text}")
             yield Message(
-                f"your {text} ({own_label}) is read as {job_label}. Is that the same?",
+                f"your {text} ({own_label}) would be read as {job_label}. Is that the same?",
                 Remedy(
-                    f"If so: --match {argument}; else name its value in the same way",
-                    page="If not, match your values, or correct your table",
+                    f"If so: --match {argument}; else --match {apart}",
+                    page="If so, confirm your values as they are; else match them",
                 ),
             )
 

@@ -215,7 +215,7 @@ COMPARED_ONLY = {
     "name", "partition.classes", "gossip.edges", "robust.aggregator_info", "robust.pre_agg_list",
     "algorithm.traits", "data.columns", "data.attached", "model.personal", "model.attached",
     "model.site_intercepts", "statistics.outcome", "statistics.curves_by", "statistics.terms",
-    "statistics.references",
+    "statistics.references", "statistics.compare", "statistics.exposure", "statistics.entry",
 }  # fmt: skip
 READ_BY_OWNERS = {"model.code"}  # who approve its text
 PINNED = {"model.base", "model.pinned"}  # `Base.read` allows no path, address or code

@@ -1,6 +1,7 @@
 """An approval of totals is for the records of its day; peers in memory."""
 
 import random
+import re
 import shutil
 from dataclasses import replace
 
@@ -171,6 +172,11 @@ async def test_the_owner_is_asked_if_the_earlier_records_are_not_known(peers, tm
         write_ward(tmp_path / "south.csv", 61)
         await north.job.submit(study_job())
         assert "cannot tell" in (await question(south))["text"]
+        await south.call("job.approve", run=south.job.run, data_digest="")
+        south.vanish()
+        await trio.sleep(1)
+        south = await start("South", data=write_ward(tmp_path / "south.csv", 61))
+        assert await question(south), "approving the run has not approved its data"
         await south.call("job.approve", run=south.job.run)
         assert (await answered(north, south))["records"] == 121
 
@@ -222,3 +228,42 @@ def test_old_states_go_but_each_job_keeps_its_newest(tmp_path, monkeypatch):
     for digest in "1233":
         states.add(digest, b"")
     assert [state.digest for state in states.newest_first()] == ["3", "2", "0"]
+
+
+async def test_a_rewritten_column_does_not_hide_one_death(peers, tmp_path):
+    async with peers() as start:
+        north, south = await first_run(start, tmp_path, study_job(), later=True)
+        table = tmp_path / "south.csv"
+        a_year_later = re.sub(r"\n(\d+)", lambda age: f"\n{int(age[1]) + 1}", table.read_text())
+        table.write_text(a_year_later.replace(",no", ",yes", 1))
+        await north.call("job.repeat")
+        assert (await question(south))["needs_owner"]
+
+
+async def test_a_new_missing_code_and_other_terms_are_changes(peers, tmp_path):
+    async with peers() as start:
+        north, south = await first_run(start, tmp_path, study_job(), later=True)
+        south.vanish()
+        await trio.sleep(1)
+        data = write_ward(tmp_path / "south.csv", 60)
+        weight = (tmp_path / "south.csv").read_text().split(",")[-2]
+        south = await start("South", data=data | {"missing": {"weight": [weight]}})
+        await north.call("job.repeat")
+        count = (await question(south))["records"]
+        await south.call("job.approve", run=south.job.run)
+        await answered(north, south)
+        statistics = {"only": True, "regression": "logistic", "terms": ["age"]}
+        await north.job.submit(study_job(statistics=statistics))
+        assert f"Your complete records differ by {count} " in (await question(south))["text"]
+
+
+async def test_a_change_that_was_taken_back_is_not_approved_for_later(peers, tmp_path):
+    async with peers() as start:
+        north, south = await first_run(start, tmp_path, study_job(), later=True)
+        for _ in range(2):
+            write_ward(tmp_path / "south.csv", 61)
+            await north.call("job.repeat")
+            assert await question(south)
+            write_ward(tmp_path / "south.csv", 60)
+            await south.call("job.approve", run=south.job.run)
+            assert (await answered(north, south))["records"] == 120
