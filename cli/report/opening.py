@@ -20,9 +20,9 @@ from cli.report.contributions import warnings
 from cli.report.document import Answer, Block, Items, Paragraph
 from cli.report.facts import Facts
 from cli.report.study import no_results
+from learner.metadata.effects import effects_sentence
 from learner.metadata.in_short import (
     InShort,
-    associations,
     cautions,
     of_one_site,
     of_study,
@@ -87,7 +87,9 @@ def _explanation(facts: Facts, summary: InShort) -> str:
         sentences.append(facts.verdict)
     sentences.append(on_within(evaluation))  # what "within sites" means
     if facts.trains and facts.answer.get("regression"):
-        sentences.append(associations(facts.answer))
+        effects = effects_sentence(facts.answer)
+        if effects not in summary.sentences:
+            sentences.append(effects)
     return " ".join(sentence for sentence in sentences if sentence)
 
 
@@ -205,9 +207,10 @@ def _statistics_limits(facts: Facts) -> Iterator[str]:
     fit = facts.answer.get("regression_fit")
     has_curves = bool(facts.answer.get("curves"))
     if fit and not fit["failure"]:
+        unless = ", unless the arms were randomised" if fit.get("comparison") else ""
         yield (
-            "The regression shows associations, not causes. It has no interactions, and takes each"
-            " number's effect as linear."
+            f"The regression shows associations, not causes{unless}. It has no interactions, and"
+            " takes each number's effect as linear."
         )
         if fit["left_out"]:
             yield f"Leaving out incomplete records ({fit['left_out']:,}) can bias the regression."

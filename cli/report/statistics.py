@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from cli.report.arms import arm_blocks, arm_methods
 from cli.report.document import Block, Details, Forest, Paragraph, Section, Table
 from cli.report.number_formats import (
     format_interval,
@@ -18,6 +19,7 @@ from cli.report.number_formats import (
     withheld_note,
 )
 from cli.report.survival import survival_sections
+from learner.metadata.effects import contrast_of, effect_of, effect_title
 from learner.metadata.statistics import KINDS, is_of_column
 
 Json = dict[str, Any]
@@ -35,8 +37,12 @@ def estimates(answer: Json) -> list[Section]:
     fit = answer.get("regression_fit")
     if fit:
         kind, _ = KINDS[fit["kind"]]
+        outcome = fit.get("event") or fit["outcome"]
+        if comparison := fit.get("comparison"):
+            blocks = list(arm_blocks(fit, answer["regression"]))
+            sections.append(Section(f"{outcome} by {comparison['column']}", blocks))
         blocks = list(_regression_blocks(answer["regression"], fit, answer["sites"]))
-        sections.append(Section(f"{kind} regression of {fit['outcome']}", blocks))
+        sections.append(Section(f"{kind} regression of {outcome}", blocks))
     return sections + survival_sections(answer)
 
 
@@ -45,19 +51,20 @@ def _regression_blocks(terms: list[Json], fit: Json, sites: list[str]) -> Iterat
     if fit["failure"]:
         yield Paragraph(f"There is no regression: {fit['failure']}.", is_warning=True)
     events = "" if fit["events"] is None else f", with {fit['events']:,} events"
+    has_other_causes = fit.get("comparison") or fit.get("exposure") or fit.get("entry")
+    values = "missing or unusable values" if has_other_causes else "missing values"
     yield Paragraph(
         f"{fit['records']:,} records are complete{events}; {fit['left_out']:,} are left out for"
-        " missing values."
+        f" {values}."
     )
 
-    _, effect_title = KINDS[fit["kind"]]  # such as "odds ratio"
-    head = ["term", "comparison", f"{effect_title} (95 % interval)", "p", "coefficient (SE)"]
+    head = ["term", "comparison", f"{effect_title(fit)} (95 % interval)", "p", "coefficient (SE)"]
     is_linear = fit["kind"] == "linear"
     # The terms of the data's columns. The others are the intercept and the sites' effects.
     column_terms = [term for term in terms if is_of_column(term["term"], fit, sites)]
     if column_terms:
-        rows = [_term_row(term, is_linear=is_linear) for term in column_terms]
-        effects = [_effect(term, is_linear=is_linear) for term in column_terms]
+        rows = [_term_row(term, fit) for term in column_terms]
+        effects = [effect_of(term, fit) for term in column_terms]
         forest = Forest(effects, is_ratio=not is_linear)
         yield Table(head, rows, "Each estimate is adjusted for all other terms.", forest)
 
@@ -69,33 +76,53 @@ def _regression_blocks(terms: list[Json], fit: Json, sites: list[str]) -> Iterat
 
     intercepts = [term for term in terms if term not in column_terms]
     if intercepts:
-        rows = [_term_row(term, is_linear=is_linear) for term in intercepts]
+        rows = [_term_row(term, fit) for term in intercepts]
         yield Details("Intercept and sites" if len(rows) > 1 else "Intercept", [Table(head, rows)])
 
 
-def _effect(term: Json, *, is_linear: bool) -> tuple[float, float, float] | None:
-    """Return (value, low, high) of a term's ratio, or in a linear regression of its coefficient."""
-    if is_linear:
-        effect = (term["estimate"], term["low"], term["high"])
-    else:
-        effect = (term["ratio"], term["ratio_low"], term["ratio_high"])
-    return None if None in effect else effect
-
-
-def _term_row(term: Json, *, is_linear: bool) -> list[str]:
+def _term_row(term: Json, fit: Json) -> list[str]:
     """Format one term as a row of the regression's table."""
-    if term["term"] == "intercept":
-        comparison = ""
-    elif term["reference"]:
-        comparison = f"against {term['reference']}"
-    else:
-        comparison = f"per {term['unit'] or 'unit'}"
-    effect = _effect(term, is_linear=is_linear)
+    is_linear = fit["kind"] == "linear"
+    comparison = "" if term["term"] == "intercept" else contrast_of(term)
+    effect = effect_of(term, fit)
     interval = "" if effect is None else format_interval(*effect, digits=2 if is_linear else 3)
     precision = term["standard_error"]
     coefficient = format_number(term["estimate"], precision, digits=3)
     error = format_number(term["standard_error"], precision, digits=3)
     return [term["term"], comparison, interval, format_p(term["p"]), f"{coefficient} ({error})"]
+
+
+def _regression_methods(fit: Json, terms: list[Json], sites: list[str]) -> Iterator[str]:
+    """Yield the sentences from which a reader can fit the same model to the pooled rows."""
+    intercepts = "an intercept for each site" if fit["site_effects"] else "one intercept"
+    if fit["kind"] == "cox":
+        intercepts = "stratification by site and Efron's method for ties"
+    yield f"{KINDS[fit['kind']][0]} regression used the complete records, with {intercepts}."
+    if sharing := fit.get("shared_intercept"):
+        yield f"Because of small sites, these share one intercept: {'; '.join(sharing)}."
+    outcome = fit.get("event") or fit["outcome"]
+    if fit.get("time"):
+        outcome = f"the time ({fit['time']}) to {outcome}"
+    names = [term["term"] for term in terms if is_of_column(term["term"], fit, sites)]
+    yield f"Its outcome is {outcome}, and its estimated terms are: {', '.join(names) or 'none'}."
+    if fit.get("entry"):
+        yield f"A record is at risk after {fit['entry']}, up to and including {fit['time']}."
+    if fit.get("exposure"):
+        yield f"The logarithm of {fit['exposure']} is an offset."
+    elif fit["kind"] == "poisson":
+        yield "It has no offset, so it compares counts per record, and not rates."
+    if fit["kind"] == "cox" or (fit["site_effects"] and fit["kind"] != "linear"):
+        which = "other site" if sharing else "site"
+        yield f"Any {which} without different outcomes to compare adds nothing to the estimates."
+    if fit["is_firth"]:
+        yield "Because of separation, the regression has Firth's correction."
+    yield f"Intervals and tests are Wald's, from {ERRORS[fit['errors']]}."
+    if freedom := fit.get("degrees_of_freedom"):
+        yield f"They use the t distribution with {freedom:,} degrees of freedom."
+    if fit["is_firth"] and fit["errors"] != "model":
+        yield "The model's standard errors were used where they are larger."
+    if fit.get("comparison"):
+        yield from arm_methods(fit)
 
 
 def methods(answer: Json) -> Iterator[str]:
@@ -107,17 +134,7 @@ def methods(answer: Json) -> Iterator[str]:
         yield f"Records without an outcome were left out ({without_outcome:,})."
     fit = answer["regression_fit"]
     if fit and not fit["failure"]:
-        sites = "an intercept for each site" if fit["site_effects"] else "one intercept"
-        if fit["kind"] == "cox":
-            sites = "stratification by site and Efron's method for ties"
-        yield f"{KINDS[fit['kind']][0]} regression used the complete records, with {sites}."
-        if fit["kind"] == "cox" or (fit["site_effects"] and fit["kind"] != "linear"):
-            yield "Any site without different outcomes to compare adds nothing to the estimates."
-        if fit["is_firth"]:
-            yield "Because of separation, it has Firth's correction."
-        yield f"Intervals and tests are Wald's, from {ERRORS[fit['errors']]}."
-        if fit["is_firth"] and fit["errors"] != "model":
-            yield "The model's standard errors were used where they are larger."
+        yield from _regression_methods(fit, answer["regression"], answer["sites"])
     curves = answer["curves"]
     if curves:
         yield (

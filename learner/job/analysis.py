@@ -23,7 +23,7 @@ Mistake = tuple[str, str, str]  # the key, what is wrong, and what would be righ
 def without_complete_rows(*, is_secure: bool) -> str:
     """What follows for the regression if each row of a site lacks one of its columns."""
     if is_secure:
-        return "the whole study gets no regression, because it has secure aggregation"
+        return "your site is left out, and the study gets no regression unless three others remain"
     return "your whole site is left out of the regression"
 
 
@@ -34,11 +34,17 @@ class Analysis:
     settings: Statistics
     columns: Mapping[str, Column]
     is_secure: bool = False  # whether the job has secure aggregation
+    evaluates: bool = False  # whether it evaluates a model, also on incomplete rows
 
     @classmethod
     def of(cls, job: Job) -> Analysis:
         """Of a job that has its columns. Raises SchemaError."""
-        return cls(job.statistics, meaning.read(job.data.columns), job.privacy.secure_aggregation)
+        return cls(
+            job.statistics,
+            meaning.read(job.data.columns),
+            is_secure=job.privacy.secure_aggregation,
+            evaluates=job.study.evaluation != "none",
+        )
 
     @property
     def predicted(self) -> list[str]:

@@ -7,14 +7,15 @@ difference only where its interval shows one. No numpy.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from gossipd.messages import NO_MESSAGE, Message
 from gossipd.tasks.metrics import shown, title_of
+from learner.metadata import effects
 from learner.metadata.answer import stored_message
+from learner.metadata.follow_up import follow_up_doubt
 from learner.metadata.model_figures import SAME
-from learner.metadata.statistics import KINDS, is_of_column
 from learner.metadata.study_evaluation import (
     ALONE,
     CONSTANT,
@@ -29,7 +30,8 @@ from learner.metadata.study_evaluation import (
 Json = Mapping[str, Any]
 Tone = Literal["good", "quiet", "attention"]
 
-NAMED = 3  # terms of a regression in a sentence
+MAX_SENTENCES = 3
+MAX_FIGURES = 5
 TONES: dict[str, Tone] = {"ahead": "good", "behind": "attention"}
 STANDINGS = {1: "ahead", 0: "unclear", -1: "behind"}
 AGAINST_CONSTANT = {
@@ -81,11 +83,14 @@ def question(job: Json) -> str:
     predicted = {name: one for name, one in data.get("columns", {}).items() if one.get("predict")}
     events = {name: one for name, one in predicted.items() if one.get("events")}
     names = [f"“{one.get('description') or name}”" for name, one in (events or predicted).items()]
-    outcome = _listed(names) if names else "the outcome"
+    outcome = effects.listed(names) if names else "the outcome"
     if events:
         outcome = f"the time to {outcome}"
     if statistics.get("script"):
         return "What does the sites' script find in all their records?"
+    if compared := statistics.get("compare"):
+        also = "" if statistics.get("only") else ", and how well does a joint model predict it"
+        return f"How does {outcome} differ by “{compared}”{also}?"
     if not statistics.get("only"):
         return f"How well does a joint model predict {outcome}?"
     if statistics.get("regression", "none") != "none":
@@ -109,6 +114,8 @@ def on_within(evaluation: Json) -> str:
 def cautions(answer: Json) -> list[Message]:
     """Return the warnings that belong beside a study's answer."""
     warnings = [stored_message(answer, note) for note in answer.get("notes", ())]
+    if (doubt := _doubt(answer)) and str(doubt) not in answer.get("notes", ()):  # as of 0.3.0
+        warnings.append(doubt)
     # A model can rank a new site's records well, and still give all of them too high a risk.
     gains = (answer.get("evaluation") or {}).get("joint_minus", {}).get(NEW_SITE, {})
     if "loss" in gains and Figure(**gains["loss"]).side("loss") > 0:
@@ -142,7 +149,18 @@ def of_study(answer: Json, *, on_page: bool = False) -> InShort:
     sites = len(answer["sites"])
     if not answer.get("evaluation"):
         return _of_statistics(answer, sites, on_page=on_page)
-    found = StudyEvaluation.from_json(answer["evaluation"])
+    of_model = _of_evaluation(StudyEvaluation.from_json(answer["evaluation"]), sites)
+    if not (answer.get("regression_fit") or {}).get("comparison"):
+        return of_model
+    of_arms = _of_regression(answer)
+    return InShort(
+        [*of_arms.sentences, *of_model.sentences][:MAX_SENTENCES],
+        [*of_arms.figures, *of_model.figures][:MAX_FIGURES],
+        "attention" if of_arms.tone == "attention" else of_model.tone,
+    )
+
+
+def _of_evaluation(found: StudyEvaluation, sites: int) -> InShort:
     main = found.main
     figure = found.figures.get(main)
     if figure is None:
@@ -200,30 +218,47 @@ def _of_statistics(answer: Json, sites: int, *, on_page: bool) -> InShort:
     records = f"{answer['records']:,}"
     sentences = [f"The statistics of {records} records at {sites} sites are ready."]
     figures = [KeyFigure("Records", records, f"at {sites} sites")]
-    found = InShort(sentences, figures, "good")
+    tone: Tone = "good"
     if (fit := answer.get("regression_fit")) and fit["failure"]:
         sentences.append(worded(regression_failure(answer)))
-        found = replace(found, tone="attention")
+        tone = "attention"
     elif fit:
-        sentences.append(associations(answer))
+        regression = _of_regression(answer)
+        tone = regression.tone
+        if fit.get("comparison"):
+            sentences = [*regression.sentences, *sentences]
+        else:
+            sentences += regression.sentences
+        figures = [*regression.figures, *figures]
         events = "" if fit["events"] is None else f"with {fit['events']:,} events"
         figures.append(KeyFigure("In the regression", f"{fit['records']:,}", events))
     if (curves := answer.get("curves")) and (test := curves["log_rank_within_sites"]):
         differ = "differ" if test["p"] < 0.05 else "do not differ clearly"
         sentences.append(f"Within sites, the survival curves {differ} by {curves['by']}.")
-    return found
+    return InShort(sentences[:MAX_SENTENCES], figures, tone)
 
 
-def associations(answer: Json) -> str:
-    """The terms of a regression that differ from no effect, the clearest first."""
+def _of_regression(answer: Json) -> InShort:
+    """Summarise a fitted regression in two sentences, with figures if it compares arms."""
     fit = answer["regression_fit"]
-    terms = [one for one in answer["regression"] if is_of_column(one["term"], fit, answer["sites"])]
-    clear = [one["term"] for one in sorted(terms, key=lambda one: one["p"]) if one["p"] < 0.05]
-    lacking = "; some terms have no estimate" if fit["not_estimated"] else ""
-    return (
-        f"{KINDS[fit['kind']][0]} regression finds an association (p < 0.05) for"
-        f" {_listed(clear) if clear else 'no term'}{lacking}."
-    )
+    sentences = [effects.effects_sentence(answer)]
+    if doubt := _doubt(answer):
+        return InShort([*sentences, doubt.text], tone="attention")
+    if crude := effects.crude_sentence(fit):
+        sentences.append(crude)
+    terms = effects.leading_terms(answer)
+    figures = []
+    if fit.get("comparison"):
+        title = "difference" if fit["kind"] == "linear" else effects.effect_title(fit)
+        title = f"Adjusted {title}" if effects.adjustments(fit) else title.capitalize()
+        for term in terms[: effects.MAX_NAMED]:
+            figures.append(KeyFigure(f"{title}, {term['term']}", *effects.effect_figure(term, fit)))
+    return InShort(sentences, figures, "good" if terms else "attention")
+
+
+def _doubt(answer: Json) -> Message:
+    fit = answer.get("regression_fit")
+    return follow_up_doubt(fit, answer["regression"]) if fit else NO_MESSAGE
 
 
 def _side(found: StudyEvaluation, other: str) -> int | None:
@@ -251,9 +286,3 @@ def _key_figure(title: str, name: str, figure: Figure, unit: str) -> KeyFigure:
     if figure.low is not None and figure.high is not None:
         note = f"95 % interval {shown(name, figure.low)} to {shown(name, figure.high)}"
     return KeyFigure(title[:1].upper() + title[1:], shown(name, figure.value, unit), note)
-
-
-def _listed(names: list[str]) -> str:
-    if len(names) > NAMED + 1:
-        names = [*names[:NAMED], f"{len(names) - NAMED} more"]
-    return " and ".join(filter(None, [", ".join(names[:-1]), names[-1]]))

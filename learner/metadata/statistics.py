@@ -42,6 +42,42 @@ class Term:
 
 
 @dataclass(frozen=True, slots=True)
+class Interval:
+    """A figure with its 95 % interval."""
+
+    value: float
+    low: float
+    high: float
+
+
+@dataclass(frozen=True, slots=True)
+class Arm:
+    """The outcomes of a regression's records that have one `value` of the compared column."""
+
+    value: str
+    records: int
+    events: int | None = None
+    exposure: float | None = None
+    mean: float | None = None  # of the outcome, per record or per unit of exposure
+    risk: Interval | None = None
+    risk_ratio: Interval | None = None  # these two are against the reference
+    risk_difference: Interval | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """The arms of a `column` without adjustment, on the same records as the regression."""
+
+    column: str
+    reference: str
+    terms: dict[str, str]  # the name of each other arm's term
+    adjusted_for: list[str]  # the regression's other columns
+    arms: list[Arm] = field(default_factory=list)  # the reference first; none if withheld
+    crude: list[Term] = field(default_factory=list)
+    is_crude_firth: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class RegressionFit:
     """How a regression was fitted, on so many complete `records`. `errors`: model, robust or
     clustered. `not_estimated` has the reason by term, and `failure` the one for all terms."""
@@ -56,6 +92,15 @@ class RegressionFit:
     not_estimated: dict[str, str] = field(default_factory=dict)
     failure: str = ""
     events: int | None = None  # among the records of a logistic or Cox regression
+    # Answers of 0.3.0 lack the following.
+    event: str = ""  # of a logistic or Cox regression, such as "status=dead"
+    time: str = ""  # this and the next three are names of columns
+    entry: str = ""
+    exposure: str = ""
+    likely_follow_up: str = ""  # looks like an entry or exposure, which the job does not have
+    shared_intercept: list[str] = field(default_factory=list)  # sites, despite `site_effects`
+    degrees_of_freedom: int | None = None  # if intervals and tests use the t distribution
+    comparison: Comparison | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,10 +142,11 @@ OF_REGRESSION = (
     " values together."
 )
 OF_INCOMPLETE_ROWS = "Its totals can show a few rows that are left out, or that have a rare value."
-OF_IDLE_SITES = "If it goes on without your rows, the difference shows your site's sums."
+OF_IDLE_SITES = "If it goes on without your rows, the difference can show your site's sums."
+OF_ARMS = "It reveals the outcomes by {column}."
 OF_SITE_EFFECTS = (
     "Site effects reveal your site's level of the outcome, unless few records have or lack it, and"
-    " can reveal your mean of each column."
+    " can reveal your mean of each column, and that your site is small."
 )
 OF_CURVES = (
     "The curves reveal the time of every event{step}, and the number at risk then{by}. If only one"
@@ -122,6 +168,8 @@ def revealed(job: Job) -> list[str]:
         sentences.append(OF_TABLE_ONE.format(by=asked.compare or "outcome"))
     if asked.regression != "none":
         sentences.append(OF_REGRESSION)
+        if asked.compare:
+            sentences.append(OF_ARMS.format(column=asked.compare))
         if is_masked or not job.study.closed:
             sentences.append(OF_INCOMPLETE_ROWS)
         if not job.privacy.secure_aggregation:

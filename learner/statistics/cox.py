@@ -5,6 +5,8 @@ followed at least as long, and adds log(its row's risk / the sum of risks in the
 likelihood. Ties follow Efron's rule: in the risk set of the k-th of d simultaneous events (k from
 0), the d tied rows have the weight 1 − k/d.
 
+With late entry, a row is in the risk sets only after its entry, up to and including its time.
+
 Each site is a stratum. Its rows are compared only with each other, so no time leaves it.
 
 Arrays have one entry per row, per event (a row that is not censored), or per distinct time. A
@@ -23,14 +25,19 @@ from learner.statistics.rows import Mask
 class Cox:
     """The `newton.Likelihood` of one site's rows."""
 
-    def __init__(self, x: Floats, times: Floats, has_event: Mask) -> None:
-        """`x` is the design matrix [rows, terms]; `times` and `has_event` are [rows]."""
+    def __init__(
+        self, x: Floats, times: Floats, has_event: Mask, entries: Floats | None = None
+    ) -> None:
+        """`x` is the design matrix [rows, terms]; the others are [rows]. Entries precede times."""
         self._x = x - x.sum(0) / max(1, len(x))  # centring does not change the likelihood
         self._has_event = has_event
         # From here on, a time is an index into the sorted distinct times.
         distinct_times, self._row_time = np.unique(times, return_inverse=True)
         self._time_count = len(distinct_times)
         self._event_time = self._row_time[has_event]
+        self._first_time = np.zeros_like(self._row_time)  # at which a row is at risk
+        if entries is not None:
+            self._first_time = np.searchsorted(distinct_times, entries, side="right")
 
         events_at_time = np.bincount(self._event_time, minlength=self._time_count)
         events_before_time = np.cumsum(events_at_time) - events_at_time
@@ -85,6 +92,8 @@ class Cox:
     def _sum_over_risk_set(self, row_values: Floats) -> Floats:
         """Sum, for each event, the values of the rows in its risk set: [rows] → [events]."""
         at_time = np.bincount(self._row_time, row_values, self._time_count)
+        entering = np.bincount(self._first_time, row_values, self._time_count)
+        at_time[:-1] -= entering[1:]  # going back in time, these rows leave the risk set
         from_time_on = np.cumsum(at_time[::-1])[::-1]
         tied = self._sum_by_time(row_values[self._has_event])
         sums: Floats = (
@@ -98,4 +107,5 @@ class Cox:
         up_to_time = np.cumsum(self._sum_by_time(event_values))
         tie_correction = self._sum_by_time(self._efron_fraction * event_values)
         sums: Floats = up_to_time[self._row_time] - self._has_event * tie_correction[self._row_time]
+        sums -= np.append(0.0, up_to_time)[self._first_time]
         return sums

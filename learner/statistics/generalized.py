@@ -62,11 +62,12 @@ class Generalized:
     x: Floats
     y: Floats
     has_own_intercept: bool
+    offset: Floats | float = 0.0  # added to the linear predictor: the log of each row's exposure
 
     @np.errstate(all="ignore")
     def fit_at(self, point: Floats) -> RowFit:
         """Compute the log likelihood, the residuals and the weights at a point."""
-        predictor = self.x @ point[:-1] + point[-1]
+        predictor = self.x @ point[:-1] + point[-1] + self.offset
         return self.family.fit(predictor, self.y)
 
     def derivatives(self, point: Floats) -> Derivatives:

@@ -7,9 +7,10 @@ Every site runs this on its own rows. Each `yield from` sums something over all 
 - maximise the likelihood (`newton`). If a logistic estimate is infinite, fit again with Firth's
   correction (`firth`);
 - estimate the variances (`uncertainty`);
-- convert the estimates from standardised columns to the columns' units, with intervals and tests.
+- convert the estimates from standardised columns to the columns' units, with intervals and tests;
+- if the job compares arms, fit them alone too, and describe them (`regression_arms`).
 
-The sites either share one intercept, or each has its own ("site effects"); Cox regression has none.
+A site shares an intercept (`small_sites`) or has its own ("site effects"); Cox regression has none.
 A `point` is the vector [shared intercept if any, the terms' coefficients, this site's own
 intercept].
 
@@ -21,7 +22,7 @@ is what the results say about the regression. A `State` is one iteration of Newt
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 
 import numpy as np
@@ -29,11 +30,13 @@ from scipy import special
 
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.job.analysis import Analysis
-from learner.metadata.statistics import RegressionFit, Term
-from learner.statistics import design, firth, uncertainty
+from learner.metadata.follow_up import follow_up_doubt
+from learner.metadata.statistics import Comparison, RegressionFit, Term
+from learner.statistics import design, firth, regression_arms, uncertainty
 from learner.statistics.computation import Computation, Group
 from learner.statistics.cox import Cox
 from learner.statistics.design import Regressor
+from learner.statistics.disclosure import too_few
 from learner.statistics.figures import NORMAL_95, rounded
 from learner.statistics.fixed_point import Floats, total_of_floats
 from learner.statistics.generalized import FAMILIES, Generalized
@@ -49,6 +52,8 @@ MIN_INFORMATION_PER_ROW = 1e-13  # a standardised column with less is constant, 
 MAX_LAST_STEP = 0.01  # an intercept that the last step changes by more is infinite
 OVERDISPERSED = 1.5  # times Poisson's variance: the errors are then a fifth too small
 MAX_EXPONENT = 700  # exp() overflows a float64 a little above this
+# With fewer clusters, intervals use the t distribution. From here on, it would widen them by 2.5 %.
+MIN_CLUSTERS_FOR_NORMAL = 50
 INTERCEPT = "intercept"
 INTERCEPT_TERM = Regressor(INTERCEPT, column="")
 INFINITE = "its estimate is infinite, as when no row with some value has an event"
@@ -73,44 +78,125 @@ def regression(
     sample = Sample(checked, analysis, group, notes)
     try:
         outcome = yield from sample.select()
-        model, start = _build_model(sample, outcome)
-        state, is_infinite = yield from _fit(sample, model, start)
+        terms = yield from _estimate_terms(sample, outcome)
     except NotEstimable as error:
         failure = Message.of(error)
         return [], replace(sample.fit, failure=str(failure), events=None), failure
+
+    if doubt := follow_up_doubt(asdict(sample.fit)):
+        notes.append(doubt)
+    if _has_few_clusters(sample):
+        text = f"The errors rest on only {sample.patients} ids, so intervals may be too narrow."
+        notes.append(Message(text, "Read a p value near 0.05 with caution."))
+    comparison = None
+    if analysis.settings.compare:
+        comparison = yield from _compare_arms(sample, checked, outcome)
+    return terms, replace(sample.fit, comparison=comparison), NO_MESSAGE
+
+
+def _compare_arms(sample: Sample, checked: Checked, outcome: Moments) -> Computation[Comparison]:
+    """Compare the arms without adjustment, on the rows of the fitted `sample`."""
+    analysis = sample.analysis
+    column = analysis.settings.compare
+    kind = sample.fit.kind
+    crude = sample.crude()
+    reference = crude.terms[0].reference
+    others = [arm for arm in checked.arms if arm != reference]
+    columns = [term.column for term in sample.terms if term.column != column]
+    comparison = Comparison(
+        column,
+        reference,
+        terms={arm: term.name for arm, term in zip(others, crude.terms, strict=True)},
+        adjusted_for=[name for name in dict.fromkeys(columns) if name in sample.fitted_columns],
+    )
+    if (asked := checked.references.get(column, reference)) != reference:
+        text = f"The regression has no arm {column}={asked}, so its reference is {reference}."
+        sample.notes.append(Message(text))
+
+    if checked.shows_arms:
+        rows = sample.complete
+        arms = yield from regression_arms.describe_arms(rows, analysis, [reference, *others])
+        if kind == "logistic" and sample.fit.errors == "clustered":
+            arms = yield from regression_arms.with_clustered_risks(
+                arms, rows, analysis, sample.patients, _quantile(sample.fit)
+            )
+        elif kind == "logistic":
+            arms = regression_arms.with_risks(arms)
+        comparison = replace(comparison, arms=arms)
+    elif kind != "cox":  # the outcomes by arm would follow from the crude estimate
+        text = "The outcomes by arm and the crude estimate are withheld"
+        reason = too_few(sample.group.least_records)
+        sample.notes.append(Message(f"{text}: {reason}.", regression_arms.MORE_RECORDS))
+        return comparison
+
+    try:
+        terms = yield from _estimate_terms(crude, outcome)
+    except NotEstimable as error:
+        sample.notes.append(Message.of(error).prefixed("There is no crude estimate: "))
+        return comparison
+    sample.notes += [note.prefixed("For the crude estimate: ") for note in crude.notes]
+    of_arms = [term for term in terms if term.reference]
+    return replace(comparison, crude=of_arms, is_crude_firth=crude.fit.is_firth)
+
+
+def _has_few_clusters(sample: Sample) -> bool:
+    return sample.fit.errors == "clustered" and sample.patients < MIN_CLUSTERS_FOR_NORMAL
+
+
+def _quantile(fit: RegressionFit) -> float:
+    """Return the number of standard errors on each side of a 95 % interval."""
+    if fit.degrees_of_freedom is None:
+        return NORMAL_95
+    return float(special.stdtrit(fit.degrees_of_freedom, 0.975))
+
+
+def _estimate_terms(sample: Sample, outcome: Moments) -> Computation[list[Term]]:
+    """Fit a selected sample, and return the terms that have an estimate. Raises NotEstimable."""
+    model, start = yield from _build_model(sample, outcome)
+    state, is_infinite = yield from _fit(sample, model, start)
+    if sample.fit.kind == "linear" and sample.fit.errors == "model":
+        sample.fit = replace(sample.fit, degrees_of_freedom=_degrees_of_freedom(sample, state))
+    elif _has_few_clusters(sample) and sample.group.checks_parts:  # else as at a site of 0.3.0
+        sample.fit = replace(sample.fit, degrees_of_freedom=sample.patients - 1)
 
     estimates = yield from _finite_estimates(sample, model, state, is_infinite)
     terms = []
     for estimate in estimates:
         if estimate.variance > 0:
-            terms.append(_reported_term(estimate, sample, state, outcome))
+            terms.append(_reported_term(estimate, sample, outcome))
         else:
             reason = "it has no error: the terms determine the outcome exactly"
             sample.fit.not_estimated[estimate.term.name] = reason
-    return terms, sample.fit, NO_MESSAGE
+    return terms
 
 
-def _build_model(sample: Sample, outcome: Moments) -> tuple[Likelihood, Floats]:
+def _build_model(sample: Sample, outcome: Moments) -> Computation[tuple[Likelihood, Floats]]:
     """Return this site's likelihood, and a starting point at which only the intercepts are
     fitted."""
     x = design.matrix(sample.rows, sample.terms, has_intercept=sample.has_shared_intercept)
     y = sample.y
+    variables = sample.rows.variables
     start = np.zeros(x.shape[1] + 1)
     if sample.fit.kind == "cox":
-        times = sample.rows.variables[sample.analysis.time].values
-        return Cox(x, times, has_event=y == 1), start
+        entries = variables[sample.fit.entry].values if sample.fit.entry else None
+        return Cox(x, variables[sample.fit.time].values, y == 1, entries), start
 
     mean = outcome.mean
     if sample.fit.kind == "linear":
         y = (y - outcome.mean) / outcome.deviation
         mean = 0.0
     family = FAMILIES[sample.fit.kind]
-    has_own_intercept = sample.fit.site_effects and len(y) > 0
+    exposures = variables[sample.fit.exposure].values if sample.fit.exposure else np.ones(len(y))
+    has_own_intercept = not sample.shares_intercept and len(y) > 0
     if sample.has_shared_intercept:
+        if sample.fit.exposure:
+            total_exposure = yield from total_of_floats(exposures.sum())
+            mean *= sample.fit.records / float(total_exposure)
+        x[:, 0] = sample.shares_intercept
         start[0] = round(family.link(mean), 2)  # rounded to be the same on all machines
-    elif has_own_intercept:
-        start[-1] = family.link(float(y.mean()))
-    return Generalized(family, x, y, has_own_intercept), start
+    if has_own_intercept:
+        start[-1] = family.link(float(y.sum() / exposures.sum()))
+    return Generalized(family, x, y, has_own_intercept, np.log(exposures)), start
 
 
 def _fit(sample: Sample, model: Likelihood, start: Floats) -> Computation[tuple[State, Mask]]:
@@ -178,10 +264,18 @@ def _finite_estimates(
     point = state.point + state.step
     not_estimated = sample.fit.not_estimated
     first_term = 1 if sample.has_shared_intercept else 0
+    are_kept = list(zip(sample.terms, state.solution.kept[first_term:], strict=True))
+    sample.fitted_columns = {term.column for term, is_kept in are_kept if is_kept}
+    compared = sample.analysis.settings.compare
+    # An arm whose term is dropped would count as the reference.
+    lacks_arm = any(term.column == compared and not is_kept for term, is_kept in are_kept)
     estimates = []
     for index, term in enumerate(sample.terms, first_term):
-        if not state.solution.kept[index]:
-            constant = "constant" if sample.has_shared_intercept else "constant within each site"
+        if term.column == compared and lacks_arm:
+            not_estimated[term.name] = "the arms cannot be told apart from the sites"
+        elif not state.solution.kept[index]:
+            has_one_intercept = sample.sharing == sample.group.sites
+            constant = "constant" if has_one_intercept else "constant within each site"
             not_estimated[term.name] = f"it is {constant}, or follows from the terms before it"
         elif is_infinite[index]:
             not_estimated[term.name] = INFINITE
@@ -243,7 +337,7 @@ def _intercepts(
     """Estimate the intercept and, with site effects, each site's difference from the first site."""
     # The intercept is the prediction for a row whose columns are all 0 before standardising.
     zero_row = np.array([-term.centre / term.scale for term in sample.terms])
-    if sample.has_shared_intercept:
+    if sample.sharing == sample.group.sites:
         zero_row = np.append(1.0, zero_row)
         step = state.solution.x
         # Unlike a matrix product, fsum gives the same bits on all machines.
@@ -265,7 +359,7 @@ def _intercepts(
     return [_Estimate(term, *effect) for term, effect in zip(terms, effects, strict=True)]
 
 
-def _reported_term(estimate: _Estimate, sample: Sample, state: State, outcome: Moments) -> Term:
+def _reported_term(estimate: _Estimate, sample: Sample, outcome: Moments) -> Term:
     """Convert an estimate to its column's unit, and add Wald's 95 % interval and test."""
     term = estimate.term
     is_linear = sample.fit.kind == "linear"  # then the outcome was standardised too
@@ -276,13 +370,11 @@ def _reported_term(estimate: _Estimate, sample: Sample, state: State, outcome: M
     error = math.sqrt(estimate.variance) * unit_factor
 
     statistic = abs(value / error)
-    if is_linear and sample.fit.errors == "model":  # Student's t distribution
-        degrees_of_freedom = _degrees_of_freedom(sample, state)
-        margin = error * special.stdtrit(degrees_of_freedom, 0.975)
-        p = 2 * special.stdtr(degrees_of_freedom, -statistic)
-    else:  # the normal distribution
-        margin = error * NORMAL_95
+    if sample.fit.degrees_of_freedom is None:
         p = 2 * special.ndtr(-statistic)
+    else:
+        p = 2 * special.stdtr(sample.fit.degrees_of_freedom, -statistic)
+    margin = error * _quantile(sample.fit)
     low = value - margin
     high = value + margin
 

@@ -3,14 +3,14 @@
 A regression's totals have sums of every column over the complete rows, over those with the event,
 and over those at each level of a category. None of these cells may be exposed (see `disclosure`):
 
-- an exposed level shares a term with other levels (see `pooling`);
+- an exposed level shares a term with other levels (see `pooling`), but an arm is left out;
 - a column that cannot be mended in this way is left out;
 - if the rows or the events are exposed, there is no regression.
 
 Table 1 minus the regression gives sums over the incomplete rows. If these are exposed, Table 1
-describes the complete rows only. This is done with two sites, where the difference belongs to a
-known site, and for linear regression, whose printed estimates give its sums. Otherwise only masked
-totals have the difference, and the approval says so.
+describes the complete rows only. This is done where the difference belongs to a known site (one of
+two, or one without complete rows), and where printed figures give it (linear regression, outcomes
+by arm). Otherwise only masked totals have the difference, and the approval says so.
 """
 
 from __future__ import annotations
@@ -20,39 +20,59 @@ from dataclasses import dataclass, field, replace
 
 import numpy as np
 
-from gossipd.messages import Message
+from gossipd.messages import NO_MESSAGE, Message
 from learner.job.analysis import Analysis
 from learner.statistics.computation import Computation, Group
-from learner.statistics.disclosure import exposed, must_withhold, patients_behind, too_few
+from learner.statistics.disclosure import (
+    MIN_MASKED_SITES,
+    exposed,
+    must_withhold,
+    patients_behind,
+    too_few,
+)
+from learner.statistics.follow_up import rows_at_risk
 from learner.statistics.pooling import Pools, no_pools, pooled_lines, widen_pools
+from learner.statistics.regression_arms import arm_cells, choose_arms
 from learner.statistics.rows import Mask, Rows, Variable
+from learner.statistics.small_sites import informative_rows, outcome_cells, sharing_sites
 
 
 @dataclass(slots=True)
 class Checked:
-    """What a regression may use. All but `rows` and `is_complete` is the same at all sites."""
+    """What a regression may use. All but `rows` and `is_eligible` is the same at all sites."""
 
     rows: Rows  # all of this site, with pooled levels
-    is_complete: Mask
+    is_eligible: Mask  # the rows that are at risk, and in no arm that is left out
     columns: list[str]
     references: dict[str, str]
     not_estimated: dict[str, str] = field(default_factory=dict)  # the reason, by column
     notes: list[Message] = field(default_factory=list)
-    is_refused: bool = False
+    refusal: Message = NO_MESSAGE  # why there is no regression
     exposes_incomplete: bool = False  # whether figures of the incomplete rows must not follow
     only_complete: bool = False  # whether all sums of columns must leave those rows out
+    hides_dropouts: bool = False  # whether no total shows a site that has no complete rows
+    sharing: tuple[str, ...] = ()  # the sites that share an intercept
+    arms: list[str] = field(default_factory=list)
+    shows_arms: bool = False  # whether the outcomes by arm may be published
+
+    @property
+    def is_complete(self) -> Mask:
+        """The rows of the regression."""
+        return self.is_eligible & self.rows.have_values(self.columns)
 
     def leave_out(self, names: Sequence[str], reason: str) -> None:
         """Take columns out of the regression, which may make more rows complete."""
         self.columns = [name for name in self.columns if name not in names]
         self.not_estimated.update(dict.fromkeys(names, reason))
-        self.is_complete = self.rows.have_values(self.columns)
 
 
 def check_regression(rows: Rows, analysis: Analysis, group: Group) -> Computation[Checked]:
     """Agree on the columns and levels that expose no patients. Raises as `must_withhold`."""
     names = analysis.terms
-    checked = Checked(rows, rows.have_values(names), names, dict(analysis.settings.references))
+    compared = analysis.settings.compare
+    notes: list[Message] = []
+    is_at_risk = yield from rows_at_risk(rows, analysis, notes)
+    checked = Checked(rows, is_at_risk, names, dict(analysis.settings.references), notes=notes)
     reason = f"left out, because {too_few(group.least_records)}"
     sparse = yield from _sparse_columns(rows, names, group)
     checked.leave_out(sparse, reason)
@@ -62,13 +82,31 @@ def check_regression(rows: Rows, analysis: Analysis, group: Group) -> Computatio
 
     while True:
         complete = rows.only(checked.is_complete)
-        used = informative_rows(complete, analysis)  # zeros hide no other site's part
+        checked.sharing = yield from sharing_sites(complete, analysis, group)
+        shares = group.sites[group.own] in checked.sharing
+        # An idle site's zeros hide no other site's part.
+        used = informative_rows(complete, analysis, shares_intercept=shares)
         cells = [outcome_cells(part, analysis) for part in (rows, complete, used)]
         (is_exposed,) = yield from must_withhold([cells], group)
         if is_exposed:
-            return replace(checked, is_refused=True)
+            return replace(checked, refusal=too_few_outcomes(group))
 
-        categorical = [name for name in checked.columns if rows.variables[name].levels]
+        if compared in checked.columns:
+            checked.arms, small_arms = yield from choose_arms(
+                complete, used, analysis, group, notes
+            )
+            if small_arms and len(checked.arms) > 1:
+                arm = rows.variables[compared]
+                is_left_out = np.isin(arm.values, [arm.levels.index(name) for name in small_arms])
+                checked.is_eligible &= ~is_left_out
+                continue
+        if compared and (compared not in checked.columns or len(checked.arms) < 2):
+            problem = f"fewer than two values of {compared} have enough complete records"
+            return replace(checked, refusal=Message(problem, "it needs more records or sites"))
+
+        categorical = [
+            name for name in checked.columns if rows.variables[name].levels and name != compared
+        ]
         # A pool changes all estimates, and no result has a level's sums. So masks are enough here.
         trusting = replace(group, trusts_masks=True)
         pools = yield from widen_pools([used], no_pools(used, categorical), trusting)
@@ -83,40 +121,17 @@ def check_regression(rows: Rows, analysis: Analysis, group: Group) -> Computatio
         text = f"The regression is coarser: it is not adjusted for {', '.join(sorted({*left_out}))}"
         checked.notes.append(Message(f"{text}. Otherwise {too_few(group.least_records)}."))
     _merge_levels(checked, pools, group.least_records)
+    if compared:
+        (is_exposed,) = yield from exposed([arm_cells(complete, analysis, checked.arms)], group)
+        checked.shows_arms = not is_exposed
     yield from _check_incomplete_rows(checked, analysis, group)
     return checked
 
 
-def informative_rows(complete: Rows, analysis: Analysis) -> Rows:
-    """Return a site's complete rows, or none if they say nothing; it then adds zeros."""
-    return complete.only(np.full(len(complete), is_informative(complete, analysis)))
-
-
-def is_informative(complete: Rows, analysis: Analysis) -> bool:
-    """Whether a site's complete rows say anything about the coefficients.
-
-    Without a shared intercept, rows are compared only within their site. A site whose rows all
-    lack the event, or in a logistic regression all have it, then has nothing to compare."""
-    kind = analysis.settings.regression
-    y = complete.variables[analysis.outcome].values
-    if len(y) == 0:
-        return False
-    if kind == "linear" or (kind != "cox" and not analysis.settings.site_effects):
-        return True
-    if kind == "logistic" and y.all():
-        return False
-    return bool(y.any())
-
-
-def outcome_cells(rows: Rows, analysis: Analysis) -> list[int]:
-    """Count this site's patients in the cells that a regression forms by the outcome."""
-    kind = analysis.settings.regression
-    if kind == "linear":
-        return patients_behind(rows, analysis.outcome)
-    has_event = rows.variables[analysis.outcome].values > 0
-    if kind == "logistic":
-        return [rows.patients_among(has_event), rows.patients_among(~has_event)]
-    return [rows.patients_among(has_event), rows.patients]
+def too_few_outcomes(group: Group) -> Message:
+    """Return the one refusal for all causes that lie in a site's outcomes."""
+    remedy = "it needs more sites, or more complete records of each outcome"
+    return Message(too_few(group.least_records), remedy)
 
 
 def _sparse_columns(rows: Rows, names: Sequence[str], group: Group) -> Computation[list[str]]:
@@ -180,10 +195,38 @@ def _check_incomplete_rows(checked: Checked, analysis: Analysis, group: Group) -
             cells += outcome_cells(incomplete.only(incomplete.have_values([name])), analysis)
     (is_exposed,) = yield from exposed([cells], group)
     checked.exposes_incomplete = bool(is_exposed)
-    if is_exposed and (not group.is_masked or analysis.settings.regression == "linear"):
-        complete = checked.rows.only(checked.is_complete)
+    must_match = bool(is_exposed) and (
+        not group.is_masked or analysis.settings.regression == "linear"
+    )
+
+    if checked.shows_arms:
+        if not is_exposed:
+            (is_exposed,) = yield from exposed(
+                [arm_cells(incomplete, analysis, checked.arms)], group
+            )
+        if is_exposed and (analysis.evaluates or analysis.settings.curves):
+            checked.shows_arms = False  # these keep all rows, whatever Table 1 has
+        elif is_exposed:
+            must_match = True
+
+    complete = checked.rows.only(checked.is_complete)
+    if not group.checks_parts:
+        return
+    is_protected = analysis.is_secure or checked.rows.patients < group.least_records
+    drops_out = is_protected and len(incomplete) > 0 and len(complete) == 0
+    sites, dropouts = yield np.array([len(complete) > 0, drops_out], np.int64)
+    checked.hides_dropouts = bool(sites >= MIN_MASKED_SITES)
+    if dropouts and checked.hides_dropouts:
+        (incomplete_sites,) = yield np.array([len(incomplete) > 0], np.int64)
+        if checked.exposes_incomplete or incomplete_sites < MIN_MASKED_SITES:
+            if analysis.evaluates:
+                checked.hides_dropouts = False
+            else:
+                must_match = True
+
+    if must_match:
         sparse = yield from _sparse_columns(complete, checked.columns, group)
-        sites = yield np.array([len(complete) > 0], np.int64)
         # A regression of a single site is not worth a Table 1 without the others.
-        checked.is_refused = bool(sparse or sites[0] < 2)
-        checked.only_complete = not checked.is_refused
+        if sparse or sites < 2:
+            checked.refusal = too_few_outcomes(group)
+        checked.only_complete = not checked.refusal

@@ -15,26 +15,24 @@ A *term* is one column of the design matrix. With *site effects*, each site has 
 
 from __future__ import annotations
 
+import copy
 from dataclasses import replace
 
 import numpy as np
 
 from gossipd.messages import Message, Remedy
 from learner.job.analysis import MOST_TERMS, Analysis
+from learner.metadata.follow_up import likely_follow_up
 from learner.metadata.statistics import RegressionFit
 from learner.statistics import design
 from learner.statistics.computation import Computation, Group, total_of_counts
-from learner.statistics.disclosure import MIN_MASKED_SITES, exposed, too_few
+from learner.statistics.disclosure import MIN_MASKED_SITES, exposed
 from learner.statistics.figures import is_small
 from learner.statistics.fixed_point import Floats
 from learner.statistics.newton import NotEstimable
-from learner.statistics.regression_checks import (
-    Checked,
-    informative_rows,
-    is_informative,
-    outcome_cells,
-)
+from learner.statistics.regression_checks import Checked, too_few_outcomes
 from learner.statistics.rows import Mask, Rows
+from learner.statistics.small_sites import gather_flags, informative_rows, outcome_cells
 from learner.statistics.summaries import Moments
 
 # The complete rows that a site needs for each coefficient if at most two sites contribute, because
@@ -55,11 +53,14 @@ class Sample:
         rows = checked.rows
         self._checked = checked
         self.rows = rows  # of this site
+        self.complete = rows  # the same, but also if this site is idle (see `small_sites`)
+        self.sharing = checked.sharing  # the sites that share an intercept
         self.analysis = analysis
         self.group = group
         self.notes = notes
         self.patients = 0  # with complete rows, at all sites
         self.terms: list[design.Regressor] = []
+        self.fitted_columns: set[str] = set()  # those of the terms that the fit has not dropped
         self.site_intercepts = 0  # how many sites have an intercept of their own
         self.shown_sites: list[int] = []  # the indices of the sites whose effects are published
         self._min_records = group.least_records
@@ -67,16 +68,27 @@ class Sample:
 
         settings = analysis.settings
         outcome = analysis.outcome
+        event = ""
         if settings.regression == "logistic":
             outcome += f"={rows.variables[outcome].levels[1]}"  # level 1 is the event
+            event = outcome
+        elif settings.regression == "cox":
+            event = f"{outcome}={' or '.join(analysis.columns[outcome].events)}"
+        site_effects = settings.regression != "cox" and self.sharing != group.sites
         # What the results say about the regression, also if it fails halfway.
         self.fit = RegressionFit(
             kind=settings.regression,
             outcome=outcome,
             records=0,
             left_out=0,
-            site_effects=settings.site_effects and settings.regression != "cox",
+            site_effects=site_effects,
             errors="robust" if settings.robust_errors else "model",
+            event=event,
+            time=analysis.time,
+            entry=settings.entry,
+            exposure=settings.exposure,
+            likely_follow_up=_likely_follow_up(analysis),
+            shared_intercept=list(self.sharing) if site_effects else [],
         )
 
     @property
@@ -86,8 +98,30 @@ class Sample:
 
     @property
     def has_shared_intercept(self) -> bool:
-        """Whether all sites share one intercept, which is then the first coefficient."""
-        return self.fit.kind != "cox" and not self.fit.site_effects
+        """Whether any sites share an intercept, which is then the first coefficient."""
+        return bool(self.sharing)
+
+    @property
+    def shares_intercept(self) -> bool:
+        """Whether this site is one of them."""
+        return self.group.sites[self.group.own] in self.sharing
+
+    @property
+    def _informative_rows(self) -> Rows:
+        return informative_rows(self.rows, self.analysis, shares_intercept=self.shares_intercept)
+
+    def crude(self) -> Sample:
+        """Return the selected sample with only the arms as terms. Cox's stays stratified."""
+        crude = copy.copy(self)
+        crude.terms = [term for term in self.terms if term.column == self.analysis.settings.compare]
+        crude.fit = replace(self.fit, site_effects=False, is_firth=False, not_estimated={})
+        crude.notes = []
+        crude.site_intercepts = 0
+        crude.shown_sites = []
+        if self.fit.kind != "cox":
+            crude.rows = self.complete
+            crude.sharing = self.group.sites
+        return crude
 
     def select(self) -> Computation[Moments]:
         """Select rows, terms and sites, and return the outcome's moments. Raises NotEstimable."""
@@ -98,10 +132,10 @@ class Sample:
         scaled = self.rows
         if self.group.checks_parts:
             not_estimated.update(checked.not_estimated)
-            if checked.is_refused:
-                yield from self._keep_complete_rows(checked.columns)
-                raise self._too_few()
             self.notes += checked.notes
+            if checked.refusal:
+                yield from self._keep_complete_rows(checked.columns)
+                raise NotEstimable(checked.refusal)
             names = [*checked.columns, analysis.outcome]
             scaled = self._rows_for_scales()
         columns = yield from design.usable_columns(scaled, names, self._min_records, not_estimated)
@@ -111,9 +145,10 @@ class Sample:
 
         required = checked.columns if self.group.checks_parts else list(columns)
         yield from self._keep_complete_rows(required)
-        yield from self._check_dropouts(drops_out=len(self.rows) == 0)
+        if not checked.hides_dropouts:
+            yield from self._check_dropouts(drops_out=len(self.rows) == 0)
         if columns:
-            rows = informative_rows(self.rows, analysis) if self.group.checks_parts else self.rows
+            rows = self._informative_rows if self.group.checks_parts else self.rows
             self.terms = yield from design.regressors(
                 rows, columns, checked.references, self._min_records, not_estimated, self.notes
             )
@@ -132,13 +167,9 @@ class Sample:
             yield from self._choose_sites()
         else:
             yield from self._choose_sites_by_name()
-        self.rows = informative_rows(self.rows, analysis)
+        self.complete = self.rows
+        self.rows = self._informative_rows
         return outcome
-
-    def _too_few(self) -> NotEstimable:
-        """Return the one refusal for all causes that lie in a site's outcomes."""
-        remedy = "it needs more sites, or more complete records of each outcome"
-        return NotEstimable(Message(too_few(self._min_records), remedy))
 
     def _rows_for_scales(self) -> Rows:
         """Return the rows of Table 1, whose means and deviations standardise the columns.
@@ -155,7 +186,7 @@ class Sample:
     def _keep_complete_rows(self, columns: list[str]) -> Computation[None]:
         """Drop the rows with a missing value, and check that enough remain at all sites
         together."""
-        is_incomplete = ~self.rows.have_values(columns)
+        is_incomplete = ~(self.rows.have_values(columns) & self._checked.is_eligible)
         has_negative_count = self.fit.kind == "poisson" and (self.y < 0).any()
         self.rows = self.rows.only(~is_incomplete)
 
@@ -203,7 +234,7 @@ class Sample:
         sums. Small sites are protected, and with secure aggregation all sites are."""
         is_secure = self.analysis.is_secure
         is_protected = self._is_small_site or is_secure
-        (is_exposed,) = yield from self._gather_flags(drops_out and is_protected)
+        (is_exposed,) = yield from gather_flags(self.group, drops_out and is_protected)
         if not is_exposed.any():
             return
         problem = f"totals without {' and '.join(self._names(is_exposed))} would reveal sums"
@@ -226,11 +257,11 @@ class Sample:
         """Check that the sites which add information are enough, and choose the effects to show.
 
         Whatever depends on a site's outcomes is only counted over the sites."""
-        has_rows, has_enough_rows = yield from self._gather_flags(
-            len(self.rows) > 0, len(self.rows) >= self._rows_needed
+        has_rows, has_enough_rows = yield from gather_flags(
+            self.group, len(self.rows) > 0, len(self.rows) >= self._rows_needed
         )
         self._note_unused_sites(~has_rows, NO_COMPLETE_ROWS)
-        contributes = is_informative(self.rows, self.analysis)
+        contributes = len(self._informative_rows) > 0
         is_idle = len(self.rows) > 0 and not contributes
         own_flags = [
             contributes,
@@ -243,22 +274,29 @@ class Sample:
         idle_sites = int(has_rows.sum()) - contributors
 
         is_masked = contributors >= MIN_MASKED_SITES
-        if small_idle_sites and (self.analysis.is_secure or not is_masked):
-            raise self._too_few()
+        if small_idle_sites and not is_masked:
+            raise NotEstimable(too_few_outcomes(self.group))
         if not contributors:
             raise NotEstimable(NO_CONTRIBUTORS)
-        if idle_sites and self.analysis.is_secure:
+        if idle_sites and self.analysis.is_secure and not is_masked:
             problem = "its totals would reveal a site's sums that secure aggregation protects"
-            raise NotEstimable(Message(problem, "it needs different outcomes at every site"))
+            raise NotEstimable(Message(problem, "it needs different outcomes at three sites"))
         if short_sites and not is_masked:
             raise self._too_short(has_rows & ~has_enough_rows)
         if idle_sites > small_idle_sites:
             text = "The regression learns nothing from a site whose rows all have the same outcome."
             self.notes.append(Message(text))
 
+        if self.sharing == self.group.sites and self.analysis.settings.site_effects:
+            text = "The regression is coarser: too few sites can have an intercept of their own, so"
+            self.notes.append(Message(f"{text} it is not adjusted for the site."))
         if not self.fit.site_effects:
             return
-        self.site_intercepts = contributors
+        self.site_intercepts = contributors - len(self.sharing)
+        if self.sharing:
+            for name in self._names(has_rows):
+                self.fit.not_estimated[f"site={name}"] = "small sites share an intercept"
+            return
         if not hidden_effects:
             self.shown_sites = np.flatnonzero(has_rows).tolist()
             return
@@ -294,9 +332,10 @@ class Sample:
 
         A site with few patients of an outcome says that it has too few patients. Then 0.3.0 too
         withholds its effect, and refuses sums to which only two sites contribute."""
-        has_rows, contributes, has_enough_rows, has_enough_patients = yield from self._gather_flags(
+        has_rows, contributes, has_enough_rows, has_enough_patients = yield from gather_flags(
+            self.group,
             len(self.rows) > 0,
-            is_informative(self.rows, self.analysis),
+            len(self._informative_rows) > 0,
             len(self.rows) >= self._rows_needed,
             self.rows.patients >= self._min_records and not self._has_few_of_an_outcome,
         )
@@ -312,7 +351,7 @@ class Sample:
             if (contributes & ~has_enough_rows).any():
                 raise self._too_short(contributes & ~has_enough_rows)
             if (contributes & ~has_enough_patients).any():
-                raise self._too_few()
+                raise NotEstimable(too_few_outcomes(self.group))
 
         if self.fit.site_effects:
             self.site_intercepts = int(contributes.sum())
@@ -331,12 +370,18 @@ class Sample:
             for name in names:
                 self.fit.not_estimated[f"site={name}"] = reason
 
-    def _gather_flags(self, *flags: bool) -> Computation[Mask]:
-        """Share this site's flags, and return those of all sites: [flags, sites]."""
-        own = np.zeros((len(flags), len(self.group.sites)), np.int64)
-        own[:, self.group.own] = flags
-        total = yield from total_of_counts(own)
-        return total > 0
-
     def _names(self, sites: Mask) -> list[str]:
         return [self.group.sites[index] for index in np.flatnonzero(sites)]
+
+
+def _likely_follow_up(analysis: Analysis) -> str:
+    """Return a column that looks like the exposure or entry which the job lacks, or ''."""
+    if analysis.follow_up:
+        return ""
+    origins = {column.since for column in analysis.columns.values()}  # these are time 0
+    names = [
+        name
+        for name, column in analysis.columns.items()
+        if column.kind in ("number", "left out") and not column.predict and name not in origins
+    ]
+    return likely_follow_up(analysis.settings.regression, names, analysis.time)

@@ -2,6 +2,7 @@
 
 import csv
 import json
+import string
 from dataclasses import asdict, replace
 
 import numpy as np
@@ -55,13 +56,14 @@ def answer(
     least=10,
     secure=False,
     checks_parts=True,
+    event="",
     **settings,
 ):
     """What every site gets. `least` is the last site's limit; the others have none."""
-    sites = tuple("ABCD"[: data["site"].max() + 1])
+    sites = tuple(string.ascii_uppercase[: data["site"].max() + 1])
     table = {
         "study": {"sites": [*sites]},
-        "data": {"columns": INPUTS | OUTCOMES[kind] | (columns or {})},
+        "data": {"columns": INPUTS | OUTCOMES[kind] | (columns or {}), "event": event},
         "statistics": {"regression": kind} | settings,
     }
     job, computations = job_from_table(table, source="the job"), []

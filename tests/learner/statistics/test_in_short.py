@@ -64,7 +64,10 @@ def test_the_intercept_is_no_finding(tmp_path):
     found = asdict(answer(tmp_path, cohort(), site_effects=False))
     for term in found["regression"]:
         term["p"] = 0.01 if term["term"] in ("intercept", "age") else 0.5
-    assert of_study(found | ABOUT).sentences[1].endswith("(p < 0.05) for age.")
+    assert of_study(found | ABOUT).sentences[1] == (
+        "The odds of ill=yes are higher with higher age (odds ratio 1.037 per unit, 95 % interval"
+        " 1.008 to 1.066), in a regression with 4 terms."
+    )
 
 
 def test_a_failure_has_a_remedy_for_the_terminal_and_one_for_the_page(tmp_path):

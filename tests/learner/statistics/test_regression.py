@@ -187,6 +187,10 @@ def test_no_protected_site_is_the_difference_of_two_totals(tmp_path, rows, secur
     data = cohort((rows, 70, 80, 60))
     assert answer(tmp_path, data, "linear", secure=secure).regression
     data["age"][:rows] = np.nan
+    result = answer(tmp_path, data, secure=secure, table_one=True)
+    assert result.regression
+    assert result.table_one.records[0] == result.regression_fit.records == 210
+    data["site"] = np.minimum(data["site"], 2)
     failure = answer(tmp_path, data, "linear", secure=secure).regression_fit.failure
     assert f"totals without A would reveal sums that {rule} protects" in failure
 
