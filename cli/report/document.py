@@ -93,6 +93,7 @@ class Survival:
     lines: Mapping[str, Sequence[tuple[float, float, float, float]]]  # (time, survival, low, high)
     at_risk: Mapping[str, Sequence[str]]  # for each curve, a number at each tick
     note: str
+    has_marks: bool = True  # a dot at each point; a step curve has none
 
 
 @dataclass(frozen=True, slots=True)

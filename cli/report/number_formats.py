@@ -1,14 +1,17 @@
 """Formats the counts, estimates and p values in the tables of a study's statistics.
 
 A study withholds figures that rest on too few patients. They arrive as None, and are shown as a
-star.
+star. A figure that is coarser than its digits suggest begins with ≈.
 """
 
 from __future__ import annotations
 
 import math
 
+from learner.metadata.descriptions import FULL_DIGITS
+
 WITHHELD = "*"
+ABOUT = "≈"
 MIN_P = 0.001  # smaller p values are shown only as below this
 
 
@@ -26,10 +29,12 @@ def format_count(count: int | None, total: int = 0) -> str:
     return f"{count:,}"
 
 
-def format_p(p: float | None) -> str:
-    """Format a p value with two significant digits."""
+def format_p(p: float | None, known_digits: int = FULL_DIGITS) -> str:
+    """Format a p value with two significant digits, or mark that it has only one."""
     if p is None:
         return WITHHELD
+    if known_digits == 1 and p >= MIN_P:
+        return f"{ABOUT}{p:.1g}"
     return f"< {MIN_P}" if p < MIN_P else f"{p:#.2g}"
 
 
@@ -44,13 +49,18 @@ def format_interval(value: float, low: float, high: float, digits: int = 2) -> s
     return f"{formatted(value)} ({formatted(low)} to {formatted(high)})"
 
 
-def format_number(value: float, precision: float, digits: int = 2) -> str:
+def format_number(
+    value: float, precision: float, digits: int = 2, *, known_digits: int = FULL_DIGITS
+) -> str:
     """Format a value with as many decimals as `digits` significant digits of `precision` need.
 
-    For example, a mean of 61.237 with the deviation 4.2 as its precision is '61.2'."""
+    For example, a mean of 61.237 with the deviation 4.2 as its precision is '61.2'. The value
+    was rounded to `known_digits`, so it is never filled up with zeros beyond those."""
     if value and not 1e-6 < abs(value) < 1e12:
         return f"{value:.3g}"
     if not precision:
-        return f"{value:.10g}"
+        return f"{value:.{min(10, known_digits)}g}"
     decimals = max(0, digits - 1 - math.floor(math.log10(precision)))
+    if abs(value) >= 10.0 ** (known_digits - decimals):
+        return f"{value:.{known_digits}g}"
     return f"{value:.{decimals}f}"

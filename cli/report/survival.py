@@ -11,6 +11,7 @@ from typing import Any
 
 from cli.report.document import Block, Details, Paragraph, Section, Survival, Table
 from cli.report.number_formats import (
+    ABOUT,
     MIN_P,
     WITHHELD,
     format_count,
@@ -19,6 +20,7 @@ from cli.report.number_formats import (
 )
 
 Json = dict[str, Any]
+Line = list[tuple[float, float, float, float]]  # (time, survival, low, high)
 
 
 def survival_sections(answer: Json) -> list[Section]:
@@ -37,22 +39,27 @@ def _survival_blocks(survival: Json, min_records: int) -> Iterator[Block]:
     points."""
     yield _survival_plot(survival, min_records)
 
+    for sentence in _coarsening(survival, min_records):
+        yield Paragraph(sentence)
+
+    mark = ABOUT if survival.get("has_rounded_times") else ""
     grouping = survival["by"] or "curve"
     overview = []
     point_rows: list[list[str]] = []
     for curve in survival["curves"]:
         records = format_count(curve["records"])
         events = format_count(curve["events"])
-        overview.append([curve["value"], records, events, _format_median(curve)])
-        point_rows.extend(_point_rows(curve))
+        overview.append([curve["value"], records, events, _format_median(curve, mark)])
+        point_rows.extend(_point_rows(curve, mark))
     head = [grouping, "records", "events", f"median {survival['time']} (95 % interval)"]
     yield Table(head, overview)
 
     for key, title in (("log_rank", "Log-rank test"), ("log_rank_within_sites", "Within sites")):
         test = survival[key]
         if test:
-            statistic = f"χ²({test['degrees_of_freedom']}) = {test['chi_square']:.2f}"
-            p = f"p < {MIN_P}" if test["p"] < MIN_P else f"p = {format_p(test['p'])}"
+            equals = mark or "="
+            statistic = f"χ²({test['degrees_of_freedom']}) {equals} {test['chi_square']:.2f}"
+            p = f"p < {MIN_P}" if test["p"] < MIN_P else f"p {equals} {format_p(test['p'])}"
             yield Paragraph(f"{title}: {statistic}, {p}.")
     if survival["left_out"] != 0:  # also if it is withheld (None)
         left_out = format_count(survival["left_out"])
@@ -61,7 +68,24 @@ def _survival_blocks(survival: Json, min_records: int) -> Iterator[Block]:
     yield Details("The curves as a table", [Table(head, point_rows)])
 
 
-def _point_rows(curve: Json) -> Iterator[list[str]]:
+def _coarsening(survival: Json, min_records: int) -> Iterator[str]:
+    """Yield the sentences that say in what the curves differ from those of the pooled rows."""
+    if min_records > 1:
+        yield (
+            f"The curves are coarsened: they are given at regular times, in steps of at least"
+            f" {min_records} events. A curve's last point can rest on few records, and lie after"
+            " the end of their follow-up."
+        )
+    elif survival.get("is_coarsened", True):
+        yield "The curves are coarsened: they are given at regular times, not at each event."
+    rounding = f"Times were rounded up to multiples of {survival['time_step']:g}"
+    if survival.get("has_rounded_times"):
+        yield f"{rounding}, so figures with {ABOUT} can differ from those of the exact times."
+    elif survival.get("has_rounded_times") is None:
+        yield f"{rounding}. If the data have finer ones, all figures here are of the rounded times."
+
+
+def _point_rows(curve: Json, mark: str) -> Iterator[list[str]]:
     """Yield a row for each point of a curve that has an estimate or a number at risk."""
     # If the curve's size is withheld, more digits would reveal it.
     number_format = "#.2g" if curve["records"] is None else ".3f"
@@ -71,6 +95,7 @@ def _point_rows(curve: Json) -> Iterator[list[str]]:
         high = point["high"]
         if None not in (share, low, high):
             estimate = f"{share:{number_format}} ({low:{number_format}} to {high:{number_format}})"
+            estimate = mark + estimate
         elif point["at_risk"]:
             estimate = WITHHELD
         else:
@@ -78,13 +103,13 @@ def _point_rows(curve: Json) -> Iterator[list[str]]:
         yield [curve["value"], f"{point['time']:g}", format_count(point["at_risk"]), estimate]
 
 
-def _format_median(curve: Json) -> str:
+def _format_median(curve: Json, mark: str) -> str:
     """Format a curve's median survival time, with its interval if it has one."""
     if curve["is_median_withheld"]:
         return WITHHELD
 
     def time(key: str) -> str:
-        return "not reached" if curve.get(key) is None else f"{curve[key]:g}"
+        return "not reached" if curve.get(key) is None else f"{mark}{curve[key]:.8g}"
 
     if curve.get("median_low") is None:
         return time("median")
@@ -94,6 +119,7 @@ def _format_median(curve: Json) -> str:
 def _survival_plot(survival: Json, min_records: int) -> Survival:
     """Build the plot of the points that are not withheld, up to the last time that has any."""
     curves = survival["curves"]
+    is_coarsened = survival.get("is_coarsened", True)
     lines = {}
     last_time = 0.0
     for curve in curves:
@@ -103,9 +129,9 @@ def _survival_plot(survival: Json, min_records: int) -> Survival:
             values = (point["time"], point["survival"], point["low"], point["high"])
             if None not in values:
                 line.append(values)
-            if point["at_risk"] or point["survival"]:
+            if point["at_risk"] or point["survival"] is not None:
                 last_time = max(last_time, point["time"])
-        lines[curve["value"]] = sorted(line)
+        lines[curve["value"]] = sorted(line) if is_coarsened else _as_steps(sorted(set(line)))
 
     ticks = [point["time"] for point in curves[0]["points"] if point["time"] <= last_time]
     at_risk = {}
@@ -114,9 +140,33 @@ def _survival_plot(survival: Json, min_records: int) -> Survival:
         at_risk[curve["value"]] = [format_count(point["at_risk"]) for point in points]
 
     note = "Points are Kaplan-Meier estimates, joined by straight lines; bands are 95 % intervals."
+    if not is_coarsened:
+        note = "Kaplan-Meier estimates with every step; bands are 95 % intervals."
     if min_records > 1:
-        note += f" No step of under {min_records} events is shown. {withheld_note(min_records)}"
-    too_short = [name for name, line in lines.items() if len(line) < 2]
+        note += f" Coarsened: no step has under {min_records} events. {withheld_note(min_records)}"
+    too_short = [
+        curve["value"]
+        for curve in curves
+        if curve["is_median_withheld"] or len(lines[curve["value"]]) < 2
+    ]
     if too_short:
         note += f" Events are too few to draw: {', '.join(too_short)}."
-    return Survival("Share without the event", survival["time"], ticks, lines, at_risk, note)
+    return Survival(
+        "Share without the event",
+        survival["time"],
+        ticks,
+        lines,
+        at_risk,
+        note,
+        has_marks=is_coarsened,
+    )
+
+
+def _as_steps(line: Line) -> Line:
+    """Add the corners at which a curve stays level until its next point."""
+    steps = []
+    level = (1.0, 1.0, 1.0)
+    for point in line:
+        steps += [(point[0], *level), point]
+        level = point[1:]
+    return steps

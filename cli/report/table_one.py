@@ -1,7 +1,7 @@
 """Lays out "Table 1" of a study, which describes the patients, for the terminal and the report.
 
 The input is the JSON form of `learner.metadata.descriptions.TableOne`. The table has a column for
-each *group*: all records, and then each value of the outcome. Every column of the data becomes a
+each *group*: all records, and then each outcome or each arm. Every column of the data becomes a
 heading row with indented rows below it:
 
     characteristic    all          ill: no     ill: yes    p      test
@@ -19,6 +19,7 @@ from typing import Any
 
 from cli.report.document import INDENT, Block, Table
 from cli.report.number_formats import (
+    ABOUT,
     WITHHELD,
     format_count,
     format_interval,
@@ -26,7 +27,12 @@ from cli.report.number_formats import (
     format_p,
     withheld_note,
 )
-from learner.metadata.descriptions import MAX_EXACT_DIGITS, ROUNDED_DIGITS
+from learner.metadata.descriptions import (
+    FULL_DIGITS,
+    MAX_EXACT_DIGITS,
+    ROUNDED_DIGITS,
+    SUMMARY_DIGITS,
+)
 
 Json = dict[str, Any]
 
@@ -60,7 +66,9 @@ def table_one(answer: Json) -> list[Block]:
         else:
             heading, *details = _categorical_rows(name, column, table["records"])
         if column["test"]:
-            heading += [format_p(column["p"]), column["test"]]
+            digits_of_old_answer = 1 if _has_rounded_means(column) else FULL_DIGITS
+            p_digits = column.get("p_digits", digits_of_old_answer)
+            heading += [format_p(column["p"], p_digits), column["test"]]
         subjects[len(rows)] = name
         rows += [heading, *details]
     for row in rows:  # pad the rows without a test
@@ -69,11 +77,17 @@ def table_one(answer: Json) -> list[Block]:
     note = "Percentages and tests are of the records that have a value."
     if any(column["counts"] and None in column["missing"] for column in columns):
         note += " Where the number of missing values is withheld, percentages are of all records."
+    coarse = [column["column"] for column in columns if _has_rounded_means(column)]
+    if coarse:
+        note += (
+            f" Means and SDs of {', '.join(coarse)} are rounded ({ABOUT}) at the SD's second digit,"
+            " because more digits would tell the number of missing values."
+        )
     rounded = [column["column"] for column in columns if column.get("has_rounded_quartiles")]
     if rounded:
         note += (
-            f" Medians and quartiles of {', '.join(rounded)} are rounded to {ROUNDED_DIGITS}"
-            " significant digits, because a long number can identify a patient."
+            f" Medians and quartiles of {', '.join(rounded)} are rounded ({ABOUT}) to at most"
+            f" {ROUNDED_DIGITS} significant digits, because a long number can identify a patient."
         )
     if any(WITHHELD in row for row in rows):
         note += f" {withheld_note(answer['least_records'])}"
@@ -91,6 +105,23 @@ def _without_long_quartiles(column: Json) -> Json:
     return column
 
 
+def _has_rounded_means(column: Json) -> bool:
+    return any(column["summaries"]) and None in column["missing"]
+
+
+def _format_mean(summary: Json, *, is_rounded: bool) -> str:
+    """Format 'mean (SD)', without rounding a second time."""
+    decimals = summary.get("decimals")  # answers of 0.3.0 do not say
+    texts = []
+    for value in (summary["mean"], summary["deviation"]):
+        if decimals is None:
+            texts.append(format_number(value, summary["deviation"], known_digits=SUMMARY_DIGITS))
+        else:
+            texts.append(f"{value:.{max(0, decimals)}f}")
+    mark = ABOUT if is_rounded else ""
+    return f"{mark}{texts[0]} ({texts[1]})"
+
+
 def _numeric_rows(name: str, column: Json) -> list[list[str]]:
     """Return the rows of a numeric column: means, medians, and any missing values."""
     means = [f"{name}, mean (SD)"]
@@ -100,12 +131,13 @@ def _numeric_rows(name: str, column: Json) -> list[list[str]]:
             means.append(WITHHELD)
             medians.append(WITHHELD)
             continue
-        deviation = summary["deviation"]
-        mean = format_number(summary["mean"], precision=deviation)
-        means.append(f"{mean} ({format_number(deviation, precision=deviation)})")
-        medians.append(
-            format_interval(summary["median"], summary["lower_quartile"], summary["upper_quartile"])
-        )
+        means.append(_format_mean(summary, is_rounded=_has_rounded_means(column)))
+        quartiles = [summary[key] for key in ("median", "lower_quartile", "upper_quartile")]
+        if column.get("has_rounded_quartiles"):
+            median, lower, upper = (float(f"{value:.{ROUNDED_DIGITS}g}") for value in quartiles)
+            medians.append(f"{ABOUT}{median:.12g} ({lower:.12g} to {upper:.12g})")
+        else:
+            medians.append(format_interval(*quartiles))
     rows = [means, medians]
     if column["missing"][0] != 0:  # in the group of all records; also if it is withheld (None)
         rows.append([f"{INDENT}missing", *map(format_count, column["missing"])])

@@ -16,6 +16,7 @@ from typing import Any
 from gossipd.messages import Message
 from learner.job.settings import Job
 from learner.metadata import statistics, study_evaluation
+from learner.metadata.descriptions import MIN_IN_NAMED_ARM
 
 PAGE_WORDING = "page_wording"
 
@@ -23,6 +24,10 @@ MASKED = "Your part of each total is masked. All other sites together could work
 PLAIN = "With two sites, totals are NOT MASKED: the other site learns your part of each."
 DIFFERENCES = "Two studies that differ by a site or a few records reveal that difference."
 SITE_NOTES = "The answer names your recodings and the warnings about your table, without counts."
+OF_ARMS = (
+    "The others can learn the name of any value of {column} that at least {count} of your patients"
+    " have, and how many records are in no arm that is shown."
+)
 OF_SCRIPT = (
     "All sites get the totals of what your script passes to gossipd.total. Nothing checks how many"
     " records they rest on, so they can show a single one."
@@ -50,6 +55,8 @@ def revealed(job: Job) -> list[str]:
         return []
     sentences = [PLAIN if has_plain_totals(job) else MASKED]
     sentences += statistics.revealed(job)
+    if job.statistics.compare:
+        sentences.append(OF_ARMS.format(column=job.statistics.compare, count=MIN_IN_NAMED_ARM))
     sentences += study_evaluation.revealed(job)
     if has_answer(job) and (job.data.columns or job.data.attached):
         sentences.append(SITE_NOTES)

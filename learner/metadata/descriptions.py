@@ -10,6 +10,11 @@ from dataclasses import dataclass, field
 # Measurements seldom have more significant digits; phone, case and insurance numbers do.
 MAX_EXACT_DIGITS = 5
 ROUNDED_DIGITS = 4  # of a quartile of longer numbers, which so loses at least two digits
+SUMMARY_DIGITS = 14  # of means and deviations, which need only exact sums
+FULL_DIGITS = 8  # of other figures, so that all sites agree although their exp and log differ
+COARSE_DIGITS = 2  # of a figure whose further digits would reveal a withheld count
+# A site names no arm of fewer patients: a value of one or two could be a remark about them.
+MIN_IN_NAMED_ARM = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,6 +26,7 @@ class Summary:
     lower_quartile: float
     median: float
     upper_quartile: float
+    decimals: int | None = None  # if mean and deviation are rounded: to these; -1 is to tens
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,12 +48,15 @@ class Described:
     summaries: list[Summary | None] = field(default_factory=list)
     test: str = ""
     p: float | None = None
-    has_rounded_quartiles: bool = False  # to ROUNDED_DIGITS
+    has_rounded_quartiles: bool = False  # to at most ROUNDED_DIGITS
+    p_digits: int = FULL_DIGITS  # the significant digits to which p is rounded
 
 
 @dataclass(frozen=True, slots=True)
 class TableOne:
-    """The first of the `groups` is all rows; the others are the values of the `outcome`."""
+    """The first of the `groups` is all rows; the others are the values of the column `outcome`.
+
+    In a study that compares arms, that is the compared column."""
 
     outcome: str
     groups: list[str]
@@ -57,7 +66,8 @@ class TableOne:
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """The share without the event after `time`, with its 95 % interval."""
+    """The share without the event after `time`, with its 95 % interval. The rows `at_risk` are
+    those followed until `time` or longer."""
 
     time: float
     at_risk: int | None
@@ -79,6 +89,7 @@ class Curve:
     median_low: float | None = None  # of its 95 % interval; None as for the median
     median_high: float | None = None
     between: list[Point] = field(default_factory=list)  # further points, for drawing
+    digits: int = FULL_DIGITS  # the significant digits to which its shares are rounded
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,3 +112,6 @@ class Curves:
     curves: list[Curve]
     log_rank: LogRank | None = None
     log_rank_within_sites: LogRank | None = None
+    is_coarsened: bool = True  # otherwise the curves have a point at each of their steps
+    # Whether rounding up to `time_step` has changed a time. Beside 0.3.0 that is not known.
+    has_rounded_times: bool | None = None

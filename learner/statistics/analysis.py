@@ -24,6 +24,7 @@ from learner.job.analysis import Analysis
 from learner.job.settings import Job
 from learner.metadata.answer import page_wording
 from learner.metadata.statistics import StudyStatistics
+from learner.statistics.arms import rows_of_shown_arms
 from learner.statistics.categories import with_common_levels
 from learner.statistics.computation import Computation, Group
 from learner.statistics.disclosure import must_withhold, too_few
@@ -50,24 +51,39 @@ def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistic
     group = replace(group, least_records=min_records)
 
     result = StudyStatistics(
-        records, without_outcome, min_records, are_parts_checked=group.checks_parts
+        records,
+        without_outcome,
+        min_records,
+        are_parts_checked=group.checks_parts,
+        asked_least_records=settings.least_records,
     )
+    notes = _on_threshold(settings.least_records, min_records)  # the steps below append to it
     needed = max(2, min_records)  # a standard deviation needs two
     if patients < needed:
         note = f"There are no statistics: under {needed} records have an outcome."
-        return replace(result, notes=[note])
+        return replace(result, notes=[note, *map(str, notes)])
     (is_exposed,) = yield from must_withhold([[rows.patients]], group)
     if is_exposed:
         note = f"There are no statistics: {too_few(min_records)}. They need more records or sites."
-        return replace(result, notes=[note])
+        return replace(result, notes=[note, *map(str, notes)])
 
-    notes: list[Message] = []  # the steps below append to it
     is_grouped = patients < records  # some patients have several rows
     if is_grouped:
         text = f"The {records:,} records are of {patients:,} ids; the tables count records."
         notes.append(Message(text))
     notes += yield from _warn_of_outliers(rows)
-    rows = yield from with_common_levels(rows, group, min_records)
+    rows = yield from with_common_levels(rows, analysis, group, notes)
+    table_by = settings.compare or analysis.outcome
+    curves_by = analysis.curves_by
+    if settings.compare:
+        in_arms = yield from rows_of_shown_arms(rows, settings.compare, group, notes)
+        if in_arms is None:
+            table_by = ""
+            curves_by = "" if curves_by == settings.compare else curves_by
+        else:
+            rows = in_arms
+            total = yield np.array([len(rows)])
+            result = replace(result, records=int(total[0]))
 
     checked = None
     if settings.regression != "none":
@@ -79,7 +95,12 @@ def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistic
             text = "Table 1 is coarser: it has only the regression's complete records"
             notes.append(Message(f"{text}. Otherwise {too_few(min_records)}."))
         table = yield from table_one(
-            described, analysis.outcome, group, notes, is_grouped=is_grouped
+            described,
+            _described_columns(rows, analysis),
+            group,
+            notes,
+            by=table_by,
+            is_grouped=is_grouped,
         )
         result = replace(result, table_one=table)
     failure = Message()
@@ -90,7 +111,13 @@ def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistic
         # The curves have all rows. Their events minus those of Table 1 are the incomplete rows'.
         hides_events = checked is not None and checked.only_complete
         survival = yield from curves(
-            rows, analysis, group, notes, is_grouped=is_grouped, hides_events=hides_events
+            rows,
+            analysis,
+            group,
+            notes,
+            by=curves_by,
+            is_grouped=is_grouped,
+            hides_events=hides_events,
         )
         result = replace(result, curves=survival)
     return replace(
@@ -101,6 +128,30 @@ def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistic
     )
 
 
+def _on_threshold(asked: int, min_records: int) -> list[Message]:
+    """Say which threshold holds, if the job has asked for one."""
+    if not asked:
+        return []
+    request = f"The study asked to lower the threshold for small numbers to {asked}"
+    if min_records > asked:
+        text = f"{request}, but not every owner approved that. The threshold {min_records} held."
+        return [Message(text, "For finer figures, repeat the study once all owners agree.")]
+    text = f"{request}, and every owner allowed it. The threshold {max(1, min_records)} held."
+    return [Message(text, "Before you publish, check whether small counts identify patients.")]
+
+
+def _described_columns(rows: Rows, analysis: Analysis) -> list[str]:
+    """Choose the columns of Table 1. By arm it is a baseline table, which leaves the outcome to
+    the regression and the curves, if there are any."""
+    settings = analysis.settings
+    omitted = {settings.compare}
+    if not settings.compare and rows.variables[analysis.outcome].levels:
+        omitted.add(analysis.outcome)  # the table's groups describe it
+    if settings.compare and (settings.regression != "none" or settings.curves):
+        omitted.update((analysis.outcome, analysis.time))
+    return [name for name in rows.variables if name not in omitted]
+
+
 def _warn_of_outliers(rows: Rows) -> Computation[list[Message]]:
     """Return a warning if any site has numbers so extreme that training would clip them.
 
@@ -108,7 +159,7 @@ def _warn_of_outliers(rows: Rows) -> Computation[list[Message]]:
     has_outlier = {}
     for name, variable in sorted(rows.variables.items()):
         column = variable.column
-        if column.kind == "number" and column.spread:
+        if column.kind == "number" and column.spread and not variable.levels:
             # The job's typical value and spread are on a log scale if the column is skewed.
             distances = abs(logarithms(variable.values, column.log_around) - column.typical)
             has_outlier[name] = (distances > LIMIT * column.spread).any()

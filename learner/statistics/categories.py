@@ -5,6 +5,9 @@ but a site may have further values. It proposes such a value as a level if at le
 its patients have it, because a rare value could identify a patient. All values that no site
 proposes share the last level, OTHER.
 
+An arm of the compared column may be small at every site, and large enough in all. Some site then
+has at least an equal share of `min_records`, so that share is enough to propose an arm.
+
 Each `yield` sends a vector and gets back its sum over all sites (see `computation`).
 
 `Rows` is this site's table, with a `Variable` for each column. A variable stores each row's index
@@ -15,11 +18,16 @@ lists.
 from __future__ import annotations
 
 import json
+import math
 from dataclasses import replace
 
 import numpy as np
 
 from gossipd.inputs.columns import folded
+from gossipd.messages import Message
+from learner.job.analysis import Analysis
+from learner.metadata.descriptions import MIN_IN_NAMED_ARM
+from learner.statistics.arms import LIST_VALUES
 from learner.statistics.computation import Computation, Group, gather_texts
 from learner.statistics.rows import OTHER, Rows, Variable
 
@@ -27,18 +35,25 @@ MAX_PROPOSED = 50  # levels of one column by one site; a longer table would be u
 MAX_NAME_LENGTH = 200  # characters
 
 
-def with_common_levels(rows: Rows, group: Group, min_records: int) -> Computation[Rows]:
-    """Recode the rows so that each categorical input has the same levels at all sites."""
+def with_common_levels(
+    rows: Rows, analysis: Analysis, group: Group, notes: list[Message]
+) -> Computation[Rows]:
+    """Recode the rows so that each categorical input has the same levels at all sites.
+
+    A warning in `notes` names the columns in which that has merged values."""
+    compared = analysis.settings.compare
     categorical = []
     for name, variable in rows.variables.items():
-        if variable.column.kind == "category" and not variable.column.predict:
+        kinds = ("category", "number") if name == compared else ("category",)
+        if variable.column.kind in kinds and not variable.column.predict:
             categorical.append(name)
     if not categorical:
         return rows
 
     own_proposal = {}
     for name in categorical:
-        values = _frequent_unlisted_values(rows, name, min_records)
+        needed = _min_to_name_arm(group) if name == compared else group.least_records
+        values = _frequent_unlisted_values(rows, name, len(analysis.listed_values(name)), needed)
         if values:
             own_proposal[name] = values
     texts = yield from gather_texts(json.dumps(own_proposal) if own_proposal else "", group)
@@ -49,18 +64,53 @@ def with_common_levels(rows: Rows, group: Group, min_records: int) -> Computatio
         proposed: list[str] = []
         for proposal in proposals:
             proposed += proposal.get(name, ())
-        variables[name] = _recode(variables[name], proposed)
-    return replace(rows, variables=variables)
+        variables[name] = _recode(variables[name], analysis.listed_values(name), proposed)
+    recoded = replace(rows, variables=variables)
+    names = [name for name in categorical if name != compared]
+    notes += yield from _warn_of_merged_values(rows, recoded, names, group)
+    return recoded
 
 
-def _frequent_unlisted_values(rows: Rows, name: str, min_records: int) -> list[str]:
+def _min_to_name_arm(group: Group) -> int:
+    """Return how many patients a site needs in an unlisted arm to propose it."""
+    equal_share = math.ceil(group.least_records / len(group.sites))
+    return min(group.least_records, max(MIN_IN_NAMED_ARM, equal_share))
+
+
+def _warn_of_merged_values(
+    rows: Rows, recoded: Rows, names: list[str], group: Group
+) -> Computation[list[Message]]:
+    """Return a warning if OTHER has several values of one site, or values of several sites.
+
+    Beside 0.3.0, a site knows only of its own."""
+    counts = np.zeros(len(names), np.int64)
+    for index, name in enumerate(names):
+        variable = recoded.variables[name]
+        is_other = variable.values == len(variable.levels) - 1
+        distinct = np.unique(rows.variables[name].values[is_other])
+        counts[index] = min(len(distinct), 2)  # none, one or several
+    if names and group.checks_parts:
+        counts = yield counts
+    merged = ", ".join(name for name, count in zip(names, counts, strict=True) if count > 1)
+    if not merged:
+        return []
+    text = (
+        f"Rare values that the study does not list are merged into {OTHER}, in: {merged}. Its"
+        " figures can mix values with opposite effects."
+    )
+    return [Message(text, LIST_VALUES)]
+
+
+def _frequent_unlisted_values(
+    rows: Rows, name: str, listed_count: int, min_records: int
+) -> list[str]:
     """Return this site's values of a column that the job does not list, and enough patients
     have."""
     variable = rows.variables[name]
     levels = variable.levels  # the job's values come first, then this site's others
     # Count the patients at each level. The extra cell is for missing values.
     _, patients = rows.count_by_cell(variable.level_indices(), len(levels) + 1)
-    unlisted = range(len(variable.column.values), len(levels))
+    unlisted = range(listed_count, len(levels))
     by_frequency = sorted(unlisted, key=lambda index: -patients[index])
     frequent = []
     for index in by_frequency[:MAX_PROPOSED]:
@@ -73,12 +123,12 @@ def _is_valid_name(value: str) -> bool:
     return value.isprintable() and len(value) <= MAX_NAME_LENGTH and value != OTHER
 
 
-def _recode(variable: Variable, proposed: list[str]) -> Variable:
+def _recode(variable: Variable, listed: tuple[str, ...], proposed: list[str]) -> Variable:
     """Give a variable the common levels: the job's, then the `proposed` ones, then OTHER."""
     exact = variable.column.exact
     levels: list[str] = []
     index_of: dict[str, int] = {}  # by normalised spelling, so that "East" and "east" are one
-    for value in (*variable.column.values, *sorted(filter(_is_valid_name, proposed))):
+    for value in (*listed, *sorted(filter(_is_valid_name, proposed))):
         spelling = folded(value, exact=exact)
         if spelling not in index_of:
             index_of[spelling] = len(levels)

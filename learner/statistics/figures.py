@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import numpy as np
 
+from learner.metadata.descriptions import FULL_DIGITS
 from learner.statistics.computation import Integers
 from learner.statistics.rows import Mask
 
 NORMAL_95 = 1.959963984540054  # standard errors on each side of a 95 % interval
 
 
-def rounded(value: float, digits: int = 8) -> float:
+def rounded(value: float, digits: int = FULL_DIGITS) -> float:
     """Round to significant `digits`, so that all sites agree although their exp and log differ."""
     return float(f"{value:.{digits}g}")
 

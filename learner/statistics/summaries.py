@@ -25,6 +25,7 @@ MAX_DEVIATIONS = 3
 # Each pass of the search splits a range into PARTS. More parts need fewer passes, and reveal more.
 PARTS = 16
 PASSES = 7
+FLOAT_ERROR = 1e-12  # relative; a smaller difference comes from arithmetic, not from the data
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +87,8 @@ def quartiles(
     millionth of the deviation.
 
     A quartile is often one patient's number, and a long number can identify that patient. With
-    `rounds_long`, the quartiles of a sample are rounded if any lies next to a long number."""
+    `rounds_long`, the quartiles of a sample are rounded if any lies next to a long number, or to
+    one with more decimals than the search resolves."""
     if not samples:
         return []
     # The search works on integers: each number is rounded to a multiple of its sample's resolution.
@@ -118,15 +120,29 @@ def quartiles(
     upper = low[..., 1]
     fractions = positions % 1
     interpolated: Floats = (lower + fractions * (upper - lower)) * resolutions[:, None]
+    unresolved = np.zeros(len(samples), np.int64)
+    if rounds_long:
+        unresolved = yield np.array(list(map(_is_unresolved, samples, resolutions, low)), np.int64)
     results = []
-    for values, neighbours in zip(interpolated.tolist(), low, strict=True):
+    for values, neighbours, is_unresolved in zip(
+        interpolated.tolist(), low, unresolved, strict=True
+    ):
         digits = max(len(str(abs(int(number))).rstrip("0")) for number in neighbours.flat)
-        if rounds_long and digits > MAX_EXACT_DIGITS:
+        if rounds_long and (digits > MAX_EXACT_DIGITS or is_unresolved):
             short = [rounded(value, ROUNDED_DIGITS) for value in values]
             results.append(Quartiles(short, are_rounded=True))
         else:
             results.append(Quartiles(values))
     return results
+
+
+def _is_unresolved(sample: Variable, resolution: float, neighbours: Floats) -> bool:
+    """Whether the search has rounded a number of this site that lies next to a quartile.
+
+    That happens to short numbers too, if an extreme one makes the deviation huge."""
+    multiples = sample.known_values() / resolution
+    multiples = multiples[np.isin(np.rint(multiples), neighbours)]
+    return not np.allclose(np.rint(multiples), multiples, rtol=FLOAT_ERROR, atol=0)
 
 
 def _resolution(sample: Moments) -> float:

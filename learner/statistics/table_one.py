@@ -1,8 +1,8 @@
 """Computes "Table 1" of a clinical paper: a description of each column over all sites.
 
-The table has a *group* for all rows, and then one for each value of the outcome. A categorical
+The table has a *group* for all rows, and then one for each outcome, or each arm. A categorical
 column gets the counts of its levels in each group, and a numeric one its mean, deviation and
-quartiles. A test says whether the outcome groups differ.
+quartiles. A test says whether these groups differ.
 
 Every site runs this on its own rows, and each `yield from` sums something over all sites (see
 `computation`). A figure is withheld (None) if it is about fewer than `min_records` patients, or if
@@ -24,7 +24,15 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from gossipd.messages import Message
-from learner.metadata.descriptions import Count, Described, Summary, TableOne
+from learner.metadata.descriptions import (
+    COARSE_DIGITS,
+    FULL_DIGITS,
+    SUMMARY_DIGITS,
+    Count,
+    Described,
+    Summary,
+    TableOne,
+)
 from learner.statistics.computation import Computation, Group, Integers, total_of_counts
 from learner.statistics.disclosure import must_withhold, patients_behind, too_few
 from learner.statistics.figures import is_small, rounded, withheld_lines
@@ -46,20 +54,24 @@ class _Counts:
     patients: Integers
     # The lines that were counted together (see `pooling`), in the first group and in the others.
     overall_pool: Mask
-    outcome_pool: Mask
+    group_pool: Mask
 
 
 def table_one(
-    rows: Rows, outcome: str, sites: Group, notes: list[Message], *, is_grouped: bool
+    rows: Rows,
+    names: Sequence[str],
+    sites: Group,
+    notes: list[Message],
+    *,
+    by: str,
+    is_grouped: bool,
 ) -> Computation[TableOne]:
-    """Describe all columns of `rows`. Omissions are explained in `notes`.
+    """Describe the columns `names`, divided `by` another unless that is ''.
 
+    Omissions are explained in `notes`.
     `is_grouped` says that some patients have several rows, which rules out the tests."""
     min_records = sites.least_records
-    group_names, group_sizes, groups = yield from _split_by_outcome(rows, outcome, sites, notes)
-    names = list(rows.variables)
-    if rows.variables[outcome].levels:
-        names.remove(outcome)  # the groups describe it already
+    group_names, group_sizes, groups = yield from _split(rows, by, sites, notes)
     counts = yield from _count_levels(groups, names, sites)
     numeric = {
         name: counts[name]
@@ -71,52 +83,53 @@ def table_one(
     coarser = [
         name
         for name in names
-        if counts[name].outcome_pool.any() or allowed.get(name, len(groups)) < len(groups)
+        if counts[name].group_pool.any() or allowed.get(name, len(groups)) < len(groups)
     ]
     if coarser:
         text = f"Table 1 is coarser for {', '.join(coarser)}: figures are withheld or rounded"
         notes.append(Message(f"{text}. Otherwise {too_few(min_records)}."))
 
+    is_by_outcome = bool(by) and rows.variables[by].column.predict
     columns = []
     for name in names:
         variable = rows.variables[name]
         if name in numeric:
-            column = _describe_numbers(
-                name, variable.unit, counts[name], summaries[name], min_records
-            )
+            column = _describe_numbers(name, variable.unit, counts[name], summaries[name], sites)
         else:
             column = _describe_levels(name, _for_counting(variable), counts[name], min_records)
-        if is_grouped or variable.column.predict:
+        if is_grouped or (variable.column.predict and is_by_outcome):
             column = replace(column, test="", p=None)
         columns.append(column)
     if is_grouped and len(groups) > 1:
         text = "Table 1 counts rows. It has no tests, because rows of one id are dependent."
         notes.append(Message(text))
-    return TableOne(outcome, group_names, group_sizes, columns)
+    return TableOne(by, group_names, group_sizes, columns)
 
 
 # Summing over the sites.
 
 
-def _split_by_outcome(
-    rows: Rows, outcome: str, sites: Group, notes: list[Message]
+def _split(
+    rows: Rows, by: str, sites: Group, notes: list[Message]
 ) -> Computation[tuple[list[str], list[int], list[Rows]]]:
     """Return the groups' names, their sizes over all sites, and this site's rows in each."""
-    variable = _for_counting(rows.variables[outcome])
+    if not by:
+        total = yield np.array([len(rows)])
+        return ["all"], total.tolist(), [rows]
+    variable = _for_counting(rows.variables[by])
     own_counts = rows.count_by_cell(variable.level_indices(), len(variable.levels))
     min_records = sites.least_records
     (is_exposed,) = yield from must_withhold([own_counts[1]], sites)
     if is_exposed:
-        text = f"Table 1 is coarser: it is not divided by {outcome}"
+        text = f"Table 1 is coarser: it is not divided by {by}"
         notes.append(Message(f"{text}. Otherwise {too_few(min_records)}."))
-        total = yield np.array([len(rows)])
-        return ["all"], total.tolist(), [rows]
+        return (yield from _split(rows, "", sites, notes))
     row_counts, patients = yield from total_of_counts(own_counts)
     names = ["all"]
     sizes = [int(row_counts.sum())]
     groups = [rows]
     if is_small(patients, min_records).any():
-        text = f"Table 1 is not divided: a value of {outcome} has under {min_records} records."
+        text = f"Table 1 is not divided: a value of {by} has under {min_records} records."
         notes.append(Message(text))
     elif np.count_nonzero(row_counts) > 1:
         for level in np.flatnonzero(row_counts):
@@ -155,7 +168,7 @@ def _count_levels(
     """Count the levels and the missing values of each column in each group, over all sites."""
     if not names:
         return {}
-    everyone, *by_outcome = (
+    everyone, *by_group = (
         replace(group, variables={name: _for_counting(group.variables[name]) for name in names})
         for group in groups
     )
@@ -166,21 +179,21 @@ def _count_levels(
         checked = {n: checked[n] for n in names if everyone.variables[n].levels != (OTHER,)}
     checked = yield from widen_pools([everyone], checked, sites)
     overall_pools |= checked
-    if by_outcome:
-        checked = yield from widen_pools(by_outcome, checked, sites)
-    outcome_pools = overall_pools | checked
+    if by_group:
+        checked = yield from widen_pools(by_group, checked, sites)
+    group_pools = overall_pools | checked
 
     own_tables = []  # each is [rows and patients, levels + 1, groups]
     for name in names:
         parts = [count_lines([everyone], name, overall_pools[name])]
-        if by_outcome:
-            parts.append(count_lines(by_outcome, name, outcome_pools[name]))
+        if by_group:
+            parts.append(count_lines(by_group, name, group_pools[name]))
         own_tables.append(np.concatenate(parts, axis=-1))
     total = yield from total_of_counts(np.concatenate(own_tables, axis=1))
     ends = np.cumsum([table.shape[1] for table in own_tables])
     tables = np.split(total, ends[:-1], axis=1)
     return {
-        name: _Counts(table[0], table[1], overall_pools[name], outcome_pools[name])
+        name: _Counts(table[0], table[1], overall_pools[name], group_pools[name])
         for name, table in zip(names, tables, strict=True)
     }
 
@@ -246,16 +259,16 @@ def _summarize(
 def _shown_counts(counts: _Counts, min_records: int) -> list[list[int | None]]:
     """Return the row counts [lines, groups], with None for those that are withheld."""
     hides_overall = withheld_lines(counts.patients[:, :1], min_records, counts.overall_pool)
-    hides_by_outcome = withheld_lines(
-        counts.patients[:, 1:], min_records, hides_overall | counts.outcome_pool
+    hides_by_group = withheld_lines(
+        counts.patients[:, 1:], min_records, hides_overall | counts.group_pool
     )
     lines = []
-    for index, (overall, *by_outcome) in enumerate(counts.rows.tolist()):
+    for index, (overall, *by_group) in enumerate(counts.rows.tolist()):
         if hides_overall[index]:
             overall = None
-        if hides_by_outcome[index]:
-            by_outcome = [None] * len(by_outcome)
-        lines.append([overall, *by_outcome])
+        if hides_by_group[index]:
+            by_group = [None] * len(by_group)
+        lines.append([overall, *by_group])
     return lines
 
 
@@ -273,14 +286,15 @@ def _describe_levels(name: str, variable: Variable, counts: _Counts, min_records
 
 
 def _describe_numbers(
-    name: str, unit: str, counts: _Counts, summaries: Summaries, min_records: int
+    name: str, unit: str, counts: _Counts, summaries: Summaries, sites: Group
 ) -> Described:
     """Build the table's entry for a numeric column."""
+    min_records = sites.least_records
     known_and_missing = _Counts(
         rows=np.stack([counts.rows[:-1].sum(0), counts.rows[-1]]),
         patients=np.stack([counts.patients[:-1].sum(0), counts.patients[-1]]),
         overall_pool=np.full(2, counts.overall_pool[-1]),
-        outcome_pool=np.full(2, counts.outcome_pool[-1]),
+        group_pool=np.full(2, counts.group_pool[-1]),
     )
     _, missing = _shown_counts(known_and_missing, min_records)
     # All digits of a mean would reveal its divisor, and so a withheld number of missing values.
@@ -293,28 +307,41 @@ def _describe_numbers(
     ]
     if ALL_ROWS in revealing_groups:
         summaries = {}
-    elif revealing_groups:  # drop all outcome groups, because one would follow from the others
+    elif revealing_groups:  # drop all other groups, because one would follow from the others
         summaries = {ALL_ROWS: summaries[ALL_ROWS]}
 
     shown: list[Summary | None] = [None] * len(missing)
-    outcome_groups = []
+    compared_groups = []
     for index, (sample, sample_quartiles) in summaries.items():
         mean = sample.mean
         deviation = sample.deviation
+        decimals = None
         if is_coarse and deviation:
-            decimals = 1 - math.floor(math.log10(deviation))  # two digits of the deviation
+            decimals = COARSE_DIGITS - 1 - math.floor(math.log10(deviation))
             mean = round(mean, decimals)
             deviation = round(deviation, decimals)
-        figures = [rounded(figure, 14) for figure in (mean, deviation, *sample_quartiles.values)]
-        shown[index] = Summary(*figures)
+        mean, deviation, lower, median, upper = (
+            rounded(figure, SUMMARY_DIGITS)
+            for figure in (mean, deviation, *sample_quartiles.values)
+        )
+        shown[index] = Summary(mean, deviation, lower, median, upper, decimals)
         if index != ALL_ROWS:
-            outcome_groups.append(sample)
-    test, p = compare_means(outcome_groups)
+            compared_groups.append(sample)
+    test, p = compare_means(compared_groups)
+    p_digits = FULL_DIGITS
     if p and is_coarse:
-        p = rounded(p, 1)  # to one significant digit
+        p_digits = COARSE_DIGITS if sites.checks_parts else 1  # as the site of 0.3.0 has it
+        p = rounded(p, p_digits)
     is_rounded = any(sample_quartiles.are_rounded for _, sample_quartiles in summaries.values())
     return Described(
-        name, unit, missing, summaries=shown, test=test, p=p, has_rounded_quartiles=is_rounded
+        name,
+        unit,
+        missing,
+        summaries=shown,
+        test=test,
+        p=p,
+        has_rounded_quartiles=is_rounded,
+        p_digits=p_digits,
     )
 
 

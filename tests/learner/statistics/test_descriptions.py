@@ -7,7 +7,7 @@ import pytest
 from scipy import stats
 
 from cli.report.table_one import table_one
-from learner.statistics import kaplan_meier
+from learner.statistics import shown_curves
 from learner.statistics.computation import run_together
 from learner.statistics.figures import withheld_lines
 from learner.statistics.fixed_point import total_of_floats
@@ -41,7 +41,7 @@ def test_table_one_is_that_of_the_pooled_rows(tmp_path):
             expected = [part.mean(), part.std(ddof=1), *np.percentile(part, [25, 50, 75])]
             if name == "cost":  # its numbers have nine digits
                 expected[2:] = [1e6] * 3
-            assert astuple(one) == pytest.approx(expected, rel=1e-10)
+            assert astuple(one)[:5] == pytest.approx(expected, rel=1e-10)
         assert found[name].p == pytest.approx(stats.ttest_ind(*parts[1:], equal_var=False).pvalue)
     assert found["age"].missing == [rows[:90].sum() for rows in groups]
     counts = [[(data["ward"][rows] == v).sum() for rows in groups] for v in np.unique(data["ward"])]
@@ -141,4 +141,4 @@ def test_a_curve_shows_no_step_of_a_few_patients(tmp_path):
 @pytest.mark.parametrize(("patients", "is_shown"), [(10, False), (100, True)])
 def test_a_medians_interval_is_not_the_first_patients_time(patients, is_shown):
     table = np.arange(patients, 0, -1), np.ones(patients, np.int64)
-    assert kaplan_meier._may_show_median_interval(LifeTable(*table), 10) == is_shown
+    assert shown_curves._may_show_median_interval(LifeTable(*table), 10) == is_shown

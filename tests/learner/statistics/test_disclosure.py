@@ -122,5 +122,5 @@ def test_the_report_rounds_long_quartiles_and_says_so(tmp_path, checks_parts):
         checks_parts=checks_parts,
     )
     (table,) = table_one(asdict(result))
-    assert "5551000 (5491000 to 5611000)" in [row[1] for row in table.rows]
+    assert "≈5551000 (5491000 to 5611000)" in [row[1] for row in table.rows]
     assert "quartiles of cost are rounded" in table.note
