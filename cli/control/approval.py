@@ -15,9 +15,11 @@ from daemon.advice.consent import (
     ASKS_MEMBERS,
     LATER_VERSIONS,
     code_to_read,
+    open_threshold,
     shown_data,
     shown_members,
     terms,
+    threshold_choice,
     waits_for_owner,
     what_was_read,
 )
@@ -43,7 +45,8 @@ def approve(target: Target, arguments: Arguments) -> None:
     if chosen := getattr(arguments, "members", None):
         answer = _with_members(answer, chosen)
     is_full = getattr(arguments, "full", False)
-    if not waits_for_owner(answer):
+    least_records = getattr(arguments, "least_records", None)
+    if not waits_for_owner(answer) and not (least_records and answer["job"]):
         if is_full and answer["job"] and not arguments.json:
             print(_terms(target, answer | {"changes": None}, is_full=True), end="\n\n")
         waits = "there is no job yet" if answer["job"] is None else "the job needs no approval"
@@ -56,6 +59,11 @@ def approve(target: Target, arguments: Arguments) -> None:
         print(f"ATTENTION: {printable(answer['data_change']['text'])}", file=sys.stderr)
     later = getattr(arguments, "later", False)
     ask = {"run": answer["run"], **shown_members(answer), **shown_data(answer)}
+    request = answer.get("lower_threshold")
+    if least_records:
+        ask["least_records"] = least_records
+        if request and is_unasked:
+            print(f"ATTENTION: {printable(request['text'])}", file=sys.stderr)
     if code := getattr(arguments, "code", None):
         ask["code"] = code
     elif not getattr(arguments, "yes", False):
@@ -63,6 +71,8 @@ def approve(target: Target, arguments: Arguments) -> None:
         if not sys.stdin.isatty():
             print(question(target, answer, is_full=is_full).rpartition("\n\n")[0])
             how = f"--code {brought['hash'][:16]}" if brought else "--yes"
+            if request:
+                how += f"; to lower your threshold too, add --least-records {request['asked']}"
             raise ControlError(
                 USAGE, f"--full shows all details; to approve it: gossipctl job approve {how}"
             )
@@ -71,9 +81,15 @@ def approve(target: Target, arguments: Arguments) -> None:
             raise ControlError(REFUSED, f"not approved; {what_stays(answer)}")
         later = later or said in LATER
         ask |= what_was_read(answer)
+        if not least_records:
+            ask |= ask_about_threshold(answer, input)
     ask |= {"later": True} if later else {}
     names = [printable(one["name"]) for one in (answer.get("sums") or {}).get("members", ())]
     done = f"approved; these members count: {', '.join(names)}" if names else "approved"
+    if request and "least_records" in ask:
+        done += f"; the threshold {request['asked']} holds if all owners approve it"
+    elif request and answer["unapproved"]:
+        done += f"; your site keeps its threshold of {request['own']}"
     present(
         lambda: call(target, "job.approve", ask),
         lambda found: done + (f"\nATTENTION: {found['warning']}" if "warning" in found else ""),
@@ -150,9 +166,21 @@ def ask_owner(
     return reply
 
 
+def ask_about_threshold(answer: dict[str, Any], read: Callable[[str], str]) -> dict[str, int]:
+    """Ask about a job's lower threshold, if any, and return the arguments for `job.approve`."""
+    request = open_threshold(answer)
+    if request is None:
+        return {}
+    reply = read(
+        f"{printable(request['text'])}\n{threshold_choice(request)}? y: yes; n: take part and keep"
+        f" {request['own']}. Type the letter here [y/N]:\n"
+    )
+    return {"least_records": request["asked"]} if reply.strip().lower() in YES else {}
+
+
 def question(target: Target, answer: dict[str, Any], *, is_full: bool = False) -> str:
     """The text that asks the owner to approve the job of an answer of `job.show`."""
-    if not answer["unapproved"]:
+    if not answer["unapproved"] and waits_for_owner(answer):
         return f"{pairs(_hidden(printable_answer(answer['sums'])))}\n\n{MEMBERS}"
     text = _terms(target, answer, is_full=is_full)
     if answer.get("code"):

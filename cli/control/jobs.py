@@ -54,6 +54,12 @@ def add_commands(commands: Commands) -> None:
         help="with secure aggregation: only these members count, by name or id, with commas;"
         " default: all that are shown",
     )
+    approval.add_argument(
+        "--least-records",
+        type=int,
+        metavar="N",
+        help="also approve the lower threshold N that the study asks for, for this run",
+    )
     approval.add_argument("--full", action="store_true", help="show all details before asking")
     add_withdrawal_actions(group)
     code = group.add(

@@ -15,7 +15,14 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from cli.control.approval import LATER, YES, ask_owner, what_stays, with_further_change
+from cli.control.approval import (
+    LATER,
+    YES,
+    ask_about_threshold,
+    ask_owner,
+    what_stays,
+    with_further_change,
+)
 from cli.printable import printable_lines
 from daemon.advice.consent import shown_data, waits_for_owner, what_was_read
 from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target, call
@@ -96,6 +103,8 @@ def _approve_unasked(target: Target, answer: dict[str, Any]) -> None:
         if change["needs_owner"]:
             arguments["data_digest"] = ""
             print("this change waits for you: gossipctl job approve", flush=True)
+    if request := answer.get("lower_threshold"):
+        print(f"--approve lowers no threshold: your site keeps {request['own']}", flush=True)
     _approve(target, answer, arguments)
 
 
@@ -107,7 +116,8 @@ def _unseen(answer: dict[str, Any]) -> dict[str, Any]:
 def _ask(target: Target, answer: dict[str, Any]) -> None:
     said = ask_owner(target, answer, _answer)
     if said in (*YES, *LATER):
-        _approve(target, answer, what_was_read(answer) | ({"later": True} if said in LATER else {}))
+        arguments = what_was_read(answer) | ask_about_threshold(answer, _answer)
+        _approve(target, answer, arguments | ({"later": True} if said in LATER else {}))
         if changed := with_further_change(target, answer):
             _ask(target, changed)
     else:

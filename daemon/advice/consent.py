@@ -76,6 +76,26 @@ def shown_members(answer: dict[str, Any]) -> dict[str, Any]:
     return {"members": [member["peer"] for member in sums["members"]]} if sums else {}
 
 
+def open_threshold(answer: dict[str, Any]) -> dict[str, Any] | None:
+    """Return the `lower_threshold` if the owner is to be asked about it, apart from the job."""
+    request: dict[str, Any] | None = answer.get("lower_threshold")
+    return request if request and answer["unapproved"] and not request["is_too_late"] else None
+
+
+def threshold_choice(request: dict[str, Any]) -> str:
+    """Word the choice of a `lower_threshold`, for a question or a checkbox."""
+    return f"Also lower the threshold from {request['own']} to {request['asked']}, for this run"
+
+
+def on_threshold(request: dict[str, Any], *, is_open: bool = False) -> str:
+    """Say what a `lower_threshold` reveals, and what the owner has decided, unless it `is_open`."""
+    if is_open:
+        return f"{request['text']} You can also take part and keep {request['own']}."
+    if request["is_approved"]:
+        return f"{request['text']} You have approved that."
+    return f"{request['text']} Your site keeps {request['own']}."
+
+
 def code_to_read(brought: dict[str, Any], risk: str = CODE) -> str:
     """The whole code, the `risk` of running it, and its limits. Lines that are new since the last
     version begin with +, and those that are gone with -."""

@@ -15,7 +15,7 @@ import textwrap
 from collections.abc import Sequence
 from typing import Any
 
-from daemon.advice.consent import TRUST, lacking
+from daemon.advice.consent import TRUST, lacking, on_threshold, open_threshold
 from gossipd.bases.pin import megabytes
 from gossipd.inputs.columns import UNSEEN
 from learner.job.columns import group_column
@@ -40,6 +40,8 @@ def warnings(answer: Answer) -> list[str]:
     if kind := answer.get("withdrawal"):
         effect = "the founder can add it again" if answer.get("outside") else "it takes part"
         sentences.append(f"Your site has {kind}. If you approve, {effect}.")
+    if request := answer.get("lower_threshold"):
+        sentences.append(on_threshold(request, is_open=bool(open_threshold(answer))))
     if answer.get("code"):
         sentences.append(f"The study brings its own program, which can reveal your data. {TRUST}")
     if answer.get("totals") and len(_expected_sites(job)) <= 2:

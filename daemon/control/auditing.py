@@ -41,7 +41,7 @@ SHOWN = {
     *("run", "runs", "name", "names", "peer", "members", "site", "without", "role", "uses"),
     *("path", "folder", "data", "upload", "kind", "best", "later", "code", "unseen", "fresh"),
     *("continues", "epsilon", "version", "shown", "read_only", "number", "ttl_s", "remote"),
-    *("address", "delete", "add"),
+    *("address", "delete", "add", "least_records"),
 }
 # The settings that decide what others may do with this site's data.
 POLICY = (

@@ -66,6 +66,24 @@ def revealed(job: Job) -> list[str]:
     return sentences
 
 
+def asked_threshold(job: Job) -> int:
+    """Return the threshold for small numbers that a job asks its sites for, or 0."""
+    return job.statistics.least_records if job.has_statistics else 0
+
+
+def revealed_by_threshold(job: Job, own: int) -> str:
+    """Say what the job's threshold reveals to an owner whose `own` is higher."""
+    asked = asked_threshold(job)
+    group = "a single patient" if asked == 1 else f"as few as {asked} patients"
+    text = (
+        f"The study asks to lower your threshold for small numbers from {own} to {asked}. The other"
+        f" sites, and all who read the answer, could then see the values and outcomes of {group}"
+    )
+    if job.statistics.curves and asked == 1:
+        text += ", and the time of each event"
+    return f"{text}."
+
+
 def page_wording(messages: Iterable[Message]) -> dict[str, str]:
     """Map the terminal's wording of each message to the page's, where they differ."""
     wording = {}

@@ -12,6 +12,7 @@ import trio
 
 from daemon.advice import secure_sums
 from daemon.advice.budgets import of_new_run, unlimited
+from daemon.advice.consent import on_threshold
 from daemon.advice.withdrawals import STILL_OUT
 from daemon.config.settings import Config
 from daemon.control.auditing import note_run
@@ -20,7 +21,7 @@ from daemon.control.errors import job_invalid, refused
 from daemon.job.bases.job_base import described
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import NotAnAuthor
-from daemon.job.posting.board import JobRejected
+from daemon.job.posting.board import JobRejected, PostedJob
 from daemon.job.posting.orders import GO_ON, PAUSE, STOP
 from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of, reach_to_read
@@ -28,6 +29,7 @@ from daemon.job.training import freezing
 from daemon.node import Node
 from daemon.results.stored_runs import StoredRuns
 from daemon.study.extension import study_run
+from daemon.study.totals import threshold
 from gossipd.messages import Message, Remedy
 from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness
@@ -35,7 +37,7 @@ from learner.job.reading import job_from_table, job_from_toml
 from learner.job.references import is_code_reference
 from learner.job.secure_sums import LEAST_MEMBERS
 from learner.job.settings import Job
-from learner.metadata.answer import revealed
+from learner.metadata.answer import asked_threshold, revealed
 from learner.programs import DIED, ProgramFailed
 from learner.questions import CheckCode
 from learner.sandbox.confinement import Reach, not_prevented, readable_places
@@ -69,6 +71,10 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
     `data_change`: null unless the job's totals wait because this site's data have changed: by how
     many `records` (null if unknown), the `text` for the owner, a `digest` for job.approve, and
     whether it `needs_owner`, so that no standing approval would cover it.
+
+    `lower_threshold`: null unless the job has `asked` for a threshold below this owner's `own`
+    share.least_records: the `text` that says what it reveals, whether it `is_approved`, and whether
+    it `is_too_late` for that.
 
     `outside`: the job is a closed study, and this peer is not one of its sites.
 
@@ -105,6 +111,7 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
         **posted.brief(),
         "unapproved": board.unapproved,
         "data_change": study and study.records.question(),
+        "lower_threshold": threshold.request(job.local, posted),
         "outside": job.local.is_outside,
         "private_data": board.private_data(posted.job),
         "unmeasured": [*job.config.data.unmeasured],
@@ -138,6 +145,7 @@ async def _earlier(job: LocalJob, run: str) -> dict[str, Any]:
         "author": None,
         "unapproved": "",
         "data_change": None,
+        "lower_threshold": None,
         "outside": False,
         "private_data": "",
         "unmeasured": [],
@@ -182,6 +190,7 @@ async def approve(
     members: list[str] | None = None,
     unseen: bool = False,
     data_digest: str | None = None,
+    least_records: int = 0,
 ) -> dict[str, Any]:
     """Let another member's job train on this peer's data. `run` is its name in job.show.
 
@@ -190,6 +199,9 @@ async def approve(
 
     `data_digest` is that of the `data_change` that the owner has read, '' if there was none.
     Another change then goes on waiting. Without it, any change that waits now is approved.
+
+    `least_records` approves the `lower_threshold` of job.show for this run, and must be the number
+    that is `asked`. Without it, the site takes part with its own threshold.
 
     With secure aggregation, only `members` count for the smallest group: ids from `sums` of
     job.show, by default all that it would show now. Approve again to change them. With `unseen`,
@@ -201,8 +213,12 @@ async def approve(
             page="The study has changed meanwhile. Reload the page, and read it again.",
         )
         raise job_invalid(message)
+    if least_records:
+        _check_threshold(job, posted, least_records)
     named = None if unseen else _named(job, members)
-    if posted.job.privacy.secure_aggregation and not (job.board.unapproved or later):
+    if posted.job.privacy.secure_aggregation and not (
+        job.board.unapproved or later or least_records
+    ):
         await job.spreader.approve_members(posted, named)
         return {"run": run, "approved": True}
     if (brought := await _code(job, posted.job, None)) is not None:
@@ -213,7 +229,9 @@ async def approve(
     if run in job.board.changed_records and job.board.is_standing(posted):
         later = later or bool(job.board.approval.kind)  # only the data were in question
     study = study_run(job)
-    await job.spreader.approve(posted, later=later, members=named)
+    stays_lowered = job.board.approval.lowered_for == run and not job.board.unapproved
+    lowers = bool(least_records) or stays_lowered
+    await job.spreader.approve(posted, later=later, members=named, lowers=lowers)
     if study is not None and study.run == run:
         try:
             await study.records.approve(data_digest)
@@ -227,6 +245,17 @@ async def approve(
     if warning := unlimited(job):
         answer |= {"warning": str(warning), "page_warning": str(warning.for_page())}
     return answer
+
+
+def _check_threshold(job: LocalJob, posted: PostedJob, least_records: int) -> None:
+    """Raise RpcError unless the owner can approve this threshold for the run."""
+    if least_records != asked_threshold(posted.job):
+        remedy = Remedy("see: gossipctl job approve --full", page="read its terms again")
+        text = f"the study does not ask for the threshold {least_records}"
+        raise refused(Message(text, remedy))
+    request = threshold.request(job.local, posted)
+    if request and request["is_too_late"]:
+        raise refused(threshold.TOO_LATE)
 
 
 def _named(job: LocalJob, members: list[str] | None) -> frozenset[str]:
@@ -278,6 +307,8 @@ async def post(job: LocalJob, settings: Job) -> dict[str, Any]:
     answer = {"version": posted.version, "digest": posted.digest, "run": posted.run}
     if job.board.withdrawal:
         answer["withdrawal"] = STILL_OUT
+    if request := threshold.request(job.local, posted):
+        answer["threshold"] = on_threshold(request)
     if wire.reason:
         answer["wire"] = f"{wire.wire}: {wire.reason}"
     if sums := secure_sums.described(job):

@@ -19,10 +19,13 @@ def view_of(answer: View, neighbours: int, *, is_whole: bool = True) -> View:
     if sums := shown["sums"]:
         whom = sums["question"] or sums["whom"]
         parts["Secure aggregation"] = [*consent.on_sums(sums | {"whom": whom})]
+    request = consent.open_threshold(shown)
     return {
         "question": consent.ASKS_JOB if is_whole else consent.ASKS_MEMBERS,
         "summary": consent_summary.summary(shown) if is_whole else [],
         "warnings": consent_summary.warnings(shown) if is_whole else [],
+        "threshold": request
+        and {"label": consent.threshold_choice(request), "asked": request["asked"]},
         "parts": [
             {
                 "title": title,

@@ -24,6 +24,7 @@ Rules kept here:
 - another member's job that would train on this owner's private data waits for the owner's approval
   (`learner.approve`), and so does every job that contains code or needs a pretrained model;
 - the same job again needs no second approval, unless it is private and has spent some of its ε;
+- an approval of a lower threshold is for one run, so its owner is asked again about the next;
 - a job also waits if its secure sums need fewer members than those of the previous job, or if that
   was a closed study and this one has further recipients. This holds even if the owner runs a
   training script, or has approved later versions in advance.
@@ -48,7 +49,7 @@ from learner.job.data_sources import OWN, is_public
 from learner.job.reading import job_from_json
 from learner.job.reasons import CODE, LARGE_BASE, PRIVACY, UNMASKED
 from learner.job.settings import Job
-from learner.metadata.answer import has_plain_totals, has_totals
+from learner.metadata.answer import asked_threshold, has_plain_totals, has_totals
 from learner.schema import SchemaError, as_table, flat, toml_value
 from overlay.identity.certificates import read_chain
 
@@ -132,6 +133,7 @@ class Approval:
     # Approving a private job grants its ε once. If none of it was spent when the same job is
     # submitted again, the approval moves to that new run.
     moved_to: str = ""
+    lowered_for: str = ""  # `run` if the owner has also approved its lower threshold, otherwise ''
 
 
 def kind_of(job: Job) -> str:
@@ -234,6 +236,17 @@ class JobBoard:
             version = 1
         return PostedJob(version, job, job.to_json(), Proof())
 
+    def approval_by_submission(self, posted: PostedJob) -> Approval:
+        """Return the approval of a job that this peer's owner submits, before it is posted.
+
+        To ask for a lower threshold is to approve it. But an owner that only repeats the current
+        job's request, and has not approved that, keeps its own threshold."""
+        asked = asked_threshold(posted.job)
+        lowers = bool(asked)
+        if asked and self.posted is not None and asked_threshold(self.posted.job) == asked:
+            lowers = self.approval.lowered_for == self.posted.run
+        return Approval(posted.run, posted.text, lowered_for=posted.run if lowers else "")
+
     def post(self, posted: PostedJob) -> bool:
         """Make a posting the current job; False if its rank is too low."""
         if posted.rank <= self.rank:
@@ -280,6 +293,8 @@ class JobBoard:
         if posted.run in (self.approval.run, self.approval.moved_to):
             return True
         if self.changes_group(posted.job):
+            return False
+        if self.approval.lowered_for and asked_threshold(posted.job):
             return False
         if not posted.job.privacy.active and self.is_approved_job(posted):
             return True

@@ -41,8 +41,15 @@ from learner.job.settings import Job
 from learner.job.wires import Choice, chosen, with_wire
 from overlay.identity.ids import short
 
+LOWERED_KEY = "job_approved_lowered"
 # The store's keys for the fields of the owner's last `Approval`, in the order of these fields.
-APPROVAL_KEYS = ("job_approved", "job_approved_text", "job_approved_kind", "job_approved_moved")
+APPROVAL_KEYS = (
+    "job_approved",
+    "job_approved_text",
+    "job_approved_kind",
+    "job_approved_moved",
+    LOWERED_KEY,
+)
 PERMITTED = "permitted"  # the store's key for the names from `permit`
 # Before this protocol version, data augmentation broke the guarantee ε of differential privacy
 # (`daemon.job.training.failed_epsilon`).
@@ -118,10 +125,10 @@ class JobSpreader:
         self._check_neighbours(job)
         # Fill in the minimum number of members in a secure sum.
         job = self.approval_keeper.with_smallest_group(job)
-        posted = await self._sign_and_store(job)
+        posted, approval = await self._sign_and_store(job)
         while not self.board.post(posted):  # a neighbour's job arrived meanwhile
-            posted = await self._sign_and_store(job)
-        self.board.approval = Approval(posted.run, posted.text)
+            posted, approval = await self._sign_and_store(job)
+        self.board.approval = approval
         self.board.own_run = posted.run
         self._local.report("job.submitted", {"run": posted.run, "name": posted.job.name})
         self._on_posted()  # first, so that the record of what was sent has the new run
@@ -147,25 +154,36 @@ class JobSpreader:
                 f" have {', '.join(unknown)}; upgrade gossipd at {name} first, or leave that out"
             )
 
-    async def _sign_and_store(self, job: Job) -> PostedJob:
-        """Give a job the next version, sign it, and store it as this owner's."""
+    async def _sign_and_store(self, job: Job) -> tuple[PostedJob, Approval]:
+        """Give a job the next version, sign it, and store it as this owner's, with its approval."""
         unsigned = self.board.proposal(job)
         proof = self._authors.sign(unsigned.version, unsigned.text)
         posted = replace(unsigned, proof=proof)
-        entries = _job_entries(posted, own=True)
+        approval = self.board.approval_by_submission(posted)
+        entries = _job_entries(posted, own=True) | _approval_entries(approval)
         entries |= self.approval_keeper.entries_for_submission(posted)
         await self._store.in_thread(self._store.put, entries)
-        return posted
+        return posted, approval
 
     async def approve(
-        self, posted: PostedJob, *, later: bool = False, members: Collection[str] | None = ()
+        self,
+        posted: PostedJob,
+        *,
+        later: bool = False,
+        members: Collection[str] | None = (),
+        lowers: bool = False,
     ) -> None:
         """Store the owner's approval of a job. Raises StoreFailed.
 
         With `later`, it also covers later jobs with the same model, data and privacy. `members` are
         the peer ids of the approved partners in secure sums. None leaves that list open, so that
-        members are added as they arrive."""
-        approval = Approval(posted.run, posted.text, kind_of(posted.job) if later else "")
+        members are added as they arrive. `lowers` approves the job's lower threshold too."""
+        approval = Approval(
+            posted.run,
+            posted.text,
+            kind_of(posted.job) if later else "",
+            lowered_for=posted.run if lowers else "",
+        )
         entries = _approval_entries(approval)
         entries |= self.approval_keeper.entries_for_approval(posted, members)
         await self._store.in_thread(self._store.put, entries)
@@ -365,11 +383,8 @@ class JobSpreader:
 
 
 def _job_entries(posted: PostedJob, *, own: bool) -> dict[str, str]:
-    """Return the store's entries for a job. A job of this peer's owner is approved at once."""
-    entries = {"job_offer": _encode_offer(posted.offer), "job_own": "yes" if own else ""}
-    if own:
-        entries |= _approval_entries(Approval(posted.run, posted.text))
-    return entries
+    """Return the store's entries for a job."""
+    return {"job_offer": _encode_offer(posted.offer), "job_own": "yes" if own else ""}
 
 
 def _approval_entries(approval: Approval) -> dict[str, str]:

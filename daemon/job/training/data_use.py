@@ -18,7 +18,7 @@ from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.storage import audit
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
-from learner.metadata.answer import has_totals
+from learner.metadata.answer import asked_threshold, has_totals
 
 USED = "data.used"
 CHANGED = "totals.data_changed"
@@ -37,6 +37,9 @@ async def record_use(local: LocalPeer, board: JobBoard, config: Config, posted: 
     if job.trains_script or (job.statistics.script and not job.trains):
         source = "what the owner's script reads"
     details = {"for": " and ".join(purposes), "data": source, **_approval_of(board, posted)}
+    if asked := asked_threshold(job):
+        is_lowered = board.approval.lowered_for == posted.run
+        details["lower_threshold"] = f"{asked}, {'approved' if is_lowered else 'not approved'}"
     await _record(local, config, USED, posted, details)
 
 

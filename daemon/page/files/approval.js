@@ -28,12 +28,14 @@ export function terms({ summary, warnings, parts, code }) {
 // The `content` to read, and the `act` that approves it.
 export function approvalForm(approval) {
   const later = h("input", { id: "later", type: "checkbox" });
+  const lowers = h("input", { id: "lower-threshold", type: "checkbox" });
   const act = async () => {
     if ((await daemon.call("job.show")).run !== approval.params.run) throw new Error("The study has changed meanwhile, so nothing was approved. Read the new version first.");
-    const { page_warning: warning } = await daemon.call("job.approve", { ...approval.params, later: later.checked });
+    const threshold = lowers.checked ? { least_records: approval.threshold.asked } : {};
+    const { page_warning: warning } = await daemon.call("job.approve", { ...approval.params, ...threshold, later: later.checked });
     if (warning) ask({ title: "You have approved", content: notes([warning], "attention") });
   };
-  return { content: [terms(approval), approval.later && field(approval.later, later)], act };
+  return { content: [terms(approval), approval.threshold && field(approval.threshold.label, lowers), approval.later && field(approval.later, later)], act };
 }
 
 export async function approve(afterwards) {

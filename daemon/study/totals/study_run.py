@@ -35,6 +35,7 @@ from daemon.study.totals.group import LAST_GROUP, FixedGroup
 from daemon.study.totals.integers import TotalFailed
 from daemon.study.totals.journal import Journal
 from daemon.study.totals.signatures import Proof, fingerprint_of
+from daemon.study.totals.threshold import threshold_for_totals
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.metadata.answer import has_answer, has_totals
 from learner.protocol.messages import Compute, Computed, TakeTotal
@@ -233,7 +234,8 @@ class StudyRun:
         try:
             await self.totals.join()
             own = group.sites.index(group.own)
-            first = Compute(group.sites, own, local.least_records, group.checks_parts)
+            threshold = await threshold_for_totals(local, self.job, self.run)
+            first = Compute(group.sites, own, threshold, group.checks_parts)
             (reply, terms), number = await learner.call(first, Computed), 0
             while not reply.answer:
                 total = await self.totals.add(number, bytes(terms))
