@@ -34,6 +34,7 @@ from learner.job.columns import Column
 
 MAX_LISTED_VALUES = 500  # of a category; the others are hashed into buckets
 FEW_BUCKETS = 16  # for a small category with rare values, or with a single one
+SEXES = (("female", "male"), ("Female", "Male"), ("FEMALE", "MALE"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,16 +160,27 @@ def _list_frequent_values(drafted: Draft, cells: Cells, threshold: Threshold) ->
     unlisted_count = len(counts) - len(listed)
     column = replace(
         drafted.column,
-        values=tuple(listed),
+        values=_with_other_sex(listed),
         shares={value: share for value, share in shares.items() if share > 0},
         buckets=_bucket_count(len(counts), unlisted_count),
     )
+    unlisted_count = len(counts.keys() - set(column.values))
     if not unlisted_count:
         return replace(drafted, column=column)
     rare = "rare" if len(listed) == len(frequent) else "rare or unprintable"
     text = f"{unlisted_count} {rare} values are not listed"
     note = Message(text, page=f"1 {rare} value is not listed" if unlisted_count == 1 else text)
     return replace(drafted, column=column, why=chained([drafted.why, note]))
+
+
+def _with_other_sex(listed: list[str]) -> tuple[str, ...]:
+    """Add female to a lone male, and the reverse, so that a small founder loses neither.
+
+    This does not depend on whether a record has the other value, and so reveals nothing."""
+    for pair in SEXES:
+        if len(listed) == 1 and listed[0] in pair:
+            return pair
+    return tuple(listed)
 
 
 def _bucket_count(value_count: int, unlisted_count: int) -> int:

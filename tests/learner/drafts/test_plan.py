@@ -156,3 +156,8 @@ def test_a_checkbox_is_asked_about_and_the_answer_holds_at_partners(draft, notes
 
     assert at_partner(["X", "", "NA"]) == at_partner([1, "", 9]) == ["1", "-1", "nan"]
     assert at_partner(["Y", "N", ""]) == ["1", "-1", "nan"]
+
+
+@pytest.mark.parametrize("cells", [["Male"], ["Male"] * 59 + ["Female"]])
+def test_both_sexes_are_listed_whether_or_not_a_few_records_have_the_second(draft, cells):
+    assert draft({"sex": cells}).data.columns["sex"]["values"] == ["Female", "Male"]
