@@ -69,7 +69,7 @@ def _in_percent(interval: Json | None) -> str:
 
 def _estimates_table(fit: Json, terms: list[Json]) -> Table:
     comparison = fit["comparison"]
-    title = "difference" if fit["kind"] == "linear" else effect_title(fit)
+    title = effect_title(fit)
 
     def cells(estimates: list[Json], name: str, absent: str = NO_ESTIMATE) -> list[str]:
         for term in estimates:

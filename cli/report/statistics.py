@@ -117,12 +117,26 @@ def _regression_methods(fit: Json, terms: list[Json], sites: list[str]) -> Itera
     if fit["is_firth"]:
         yield "Because of separation, the regression has Firth's correction."
     yield f"Intervals and tests are Wald's, from {ERRORS[fit['errors']]}."
-    if freedom := fit.get("degrees_of_freedom"):
-        yield f"They use the t distribution with {freedom:,} degrees of freedom."
+    yield from _t_distributions([term for term in terms if term["term"] in names])
     if fit["is_firth"] and fit["errors"] != "model":
         yield "The model's standard errors were used where they are larger."
     if fit.get("comparison"):
         yield from arm_methods(fit)
+        yield from _t_distributions(fit["comparison"]["crude"], prefix="crude ")
+
+
+def _t_distributions(terms: list[Json], prefix: str = "") -> Iterator[str]:
+    """Yield a sentence for each t distribution that these terms use."""
+    names_by_widening: dict[tuple[int, float], list[str]] = {}
+    for term in terms:
+        if freedom := term.get("degrees_of_freedom"):
+            names = names_by_widening.setdefault((freedom, term["variance_factor"]), [])
+            names.append(prefix + term["term"])
+    for (freedom, factor), names in names_by_widening.items():
+        sentence = f"The t distribution with {freedom:,} degrees of freedom was used"
+        if factor != 1:
+            sentence += f", and because ids are few {factor:.4g} times the clustered variance,"
+        yield f"{sentence} for {', '.join(names)}."
 
 
 def methods(answer: Json) -> Iterator[str]:

@@ -155,7 +155,7 @@ def _clause(term: Json, name: str, fit: Json) -> str:
     if term["p"] >= SIGNIFICANT:
         direction = "not clearly different"
     value, interval = effect_figure(term, fit)
-    title = "difference" if fit["kind"] == "linear" else effect_title(fit)
+    title = effect_title(fit)
     if term["reference"]:
         return f"{direction} with {name} {contrast_of(term)} ({title} {value}, {interval})"
     return f"{direction} with higher {name} ({title} {value} {contrast_of(term)}, {interval})"

@@ -249,7 +249,7 @@ def _of_regression(answer: Json) -> InShort:
     terms = effects.leading_terms(answer)
     figures = []
     if fit.get("comparison"):
-        title = "difference" if fit["kind"] == "linear" else effects.effect_title(fit)
+        title = effects.effect_title(fit)
         title = f"Adjusted {title}" if effects.adjustments(fit) else title.capitalize()
         for term in terms[: effects.MAX_NAMED]:
             figures.append(KeyFigure(f"{title}, {term['term']}", *effects.effect_figure(term, fit)))

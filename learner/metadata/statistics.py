@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 # The title of a regression, and that of its main figure.
 KINDS = {
     "logistic": ("Logistic", "odds ratio"),
-    "linear": ("Linear", "coefficient"),
+    "linear": ("Linear", "difference"),
     "poisson": ("Poisson", "rate ratio"),
     "cox": ("Cox", "hazard ratio"),
 }
@@ -39,6 +39,8 @@ class Term:
     ratio_high: float | None = None
     unit: str = ""
     reference: str = ""
+    degrees_of_freedom: int | None = None  # if the interval and the test use the t distribution
+    variance_factor: float = 1.0  # for few clusters; `standard_error` includes it
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +101,6 @@ class RegressionFit:
     exposure: str = ""
     likely_follow_up: str = ""  # looks like an entry or exposure, which the job does not have
     shared_intercept: list[str] = field(default_factory=list)  # sites, despite `site_effects`
-    degrees_of_freedom: int | None = None  # if intervals and tests use the t distribution
     comparison: Comparison | None = None
 
 

@@ -26,7 +26,6 @@ from dataclasses import asdict, dataclass, replace
 from functools import partial
 
 import numpy as np
-from scipy import special
 
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.job.analysis import Analysis
@@ -37,7 +36,8 @@ from learner.statistics.computation import Computation, Group
 from learner.statistics.cox import Cox
 from learner.statistics.design import Regressor
 from learner.statistics.disclosure import too_few
-from learner.statistics.figures import NORMAL_95, rounded
+from learner.statistics.few_clusters import Widening, has_few_clusters, widenings
+from learner.statistics.figures import rounded
 from learner.statistics.fixed_point import Floats, total_of_floats
 from learner.statistics.generalized import FAMILIES, Generalized
 from learner.statistics.newton import Likelihood, NotEstimable, State, maximize, pooled_state
@@ -52,8 +52,6 @@ MIN_INFORMATION_PER_ROW = 1e-13  # a standardised column with less is constant, 
 MAX_LAST_STEP = 0.01  # an intercept that the last step changes by more is infinite
 OVERDISPERSED = 1.5  # times Poisson's variance: the errors are then a fifth too small
 MAX_EXPONENT = 700  # exp() overflows a float64 a little above this
-# With fewer clusters, intervals use the t distribution. From here on, it would widen them by 2.5 %.
-MIN_CLUSTERS_FOR_NORMAL = 50
 INTERCEPT = "intercept"
 INTERCEPT_TERM = Regressor(INTERCEPT, column="")
 INFINITE = "its estimate is infinite, as when no row with some value has an event"
@@ -85,8 +83,8 @@ def regression(
 
     if doubt := follow_up_doubt(asdict(sample.fit)):
         notes.append(doubt)
-    if _has_few_clusters(sample):
-        text = f"The errors rest on only {sample.patients} ids, so intervals may be too narrow."
+    if has_few_clusters(sample):
+        text = f"The errors rest on only {sample.patients} ids, so intervals are approximate."
         notes.append(Message(text, "Read a p value near 0.05 with caution."))
     comparison = None
     if analysis.settings.compare:
@@ -117,8 +115,11 @@ def _compare_arms(sample: Sample, checked: Checked, outcome: Moments) -> Computa
         rows = sample.complete
         arms = yield from regression_arms.describe_arms(rows, analysis, [reference, *others])
         if kind == "logistic" and sample.fit.errors == "clustered":
+            usual, by_name = yield from widenings(crude)
+            widening = by_name.get(crude.terms[0].name, usual)
+            reach = widening.quantile * math.sqrt(widening.variance_factor)
             arms = yield from regression_arms.with_clustered_risks(
-                arms, rows, analysis, sample.patients, _quantile(sample.fit)
+                arms, rows, analysis, sample.patients, reach
             )
         elif kind == "logistic":
             arms = regression_arms.with_risks(arms)
@@ -139,31 +140,20 @@ def _compare_arms(sample: Sample, checked: Checked, outcome: Moments) -> Computa
     return replace(comparison, crude=of_arms, is_crude_firth=crude.fit.is_firth)
 
 
-def _has_few_clusters(sample: Sample) -> bool:
-    return sample.fit.errors == "clustered" and sample.patients < MIN_CLUSTERS_FOR_NORMAL
-
-
-def _quantile(fit: RegressionFit) -> float:
-    """Return the number of standard errors on each side of a 95 % interval."""
-    if fit.degrees_of_freedom is None:
-        return NORMAL_95
-    return float(special.stdtrit(fit.degrees_of_freedom, 0.975))
-
-
 def _estimate_terms(sample: Sample, outcome: Moments) -> Computation[list[Term]]:
     """Fit a selected sample, and return the terms that have an estimate. Raises NotEstimable."""
     model, start = yield from _build_model(sample, outcome)
     state, is_infinite = yield from _fit(sample, model, start)
+    usual, by_name = yield from widenings(sample)
     if sample.fit.kind == "linear" and sample.fit.errors == "model":
-        sample.fit = replace(sample.fit, degrees_of_freedom=_degrees_of_freedom(sample, state))
-    elif _has_few_clusters(sample) and sample.group.checks_parts:  # else as at a site of 0.3.0
-        sample.fit = replace(sample.fit, degrees_of_freedom=sample.patients - 1)
+        usual = Widening(_degrees_of_freedom(sample, state))
 
     estimates = yield from _finite_estimates(sample, model, state, is_infinite)
     terms = []
     for estimate in estimates:
         if estimate.variance > 0:
-            terms.append(_reported_term(estimate, sample, outcome))
+            widening = by_name.get(estimate.term.name, usual)
+            terms.append(_reported_term(estimate, sample, outcome, widening))
         else:
             reason = "it has no error: the terms determine the outcome exactly"
             sample.fit.not_estimated[estimate.term.name] = reason
@@ -359,7 +349,9 @@ def _intercepts(
     return [_Estimate(term, *effect) for term, effect in zip(terms, effects, strict=True)]
 
 
-def _reported_term(estimate: _Estimate, sample: Sample, outcome: Moments) -> Term:
+def _reported_term(
+    estimate: _Estimate, sample: Sample, outcome: Moments, widening: Widening
+) -> Term:
     """Convert an estimate to its column's unit, and add Wald's 95 % interval and test."""
     term = estimate.term
     is_linear = sample.fit.kind == "linear"  # then the outcome was standardised too
@@ -367,14 +359,9 @@ def _reported_term(estimate: _Estimate, sample: Sample, outcome: Moments) -> Ter
     unit_factor = (outcome.deviation if is_linear else 1.0) / term.scale
     offset = outcome.mean if is_linear and is_intercept else 0.0
     value = estimate.value * unit_factor + offset
-    error = math.sqrt(estimate.variance) * unit_factor
+    error = math.sqrt(estimate.variance * widening.variance_factor) * unit_factor
 
-    statistic = abs(value / error)
-    if sample.fit.degrees_of_freedom is None:
-        p = 2 * special.ndtr(-statistic)
-    else:
-        p = 2 * special.stdtr(sample.fit.degrees_of_freedom, -statistic)
-    margin = error * _quantile(sample.fit)
+    margin = error * widening.quantile
     low = value - margin
     high = value + margin
 
@@ -389,10 +376,12 @@ def _reported_term(estimate: _Estimate, sample: Sample, outcome: Moments) -> Ter
         standard_error=rounded(error),
         low=rounded(low, 10),
         high=rounded(high, 10),
-        p=rounded(p),
+        p=rounded(widening.p_value(value / error)),
         ratio=as_ratio(value),
         ratio_low=as_ratio(low),
         ratio_high=as_ratio(high),
         unit=term.unit,
         reference=term.reference,
+        degrees_of_freedom=widening.degrees_of_freedom,
+        variance_factor=rounded(widening.variance_factor),
     )

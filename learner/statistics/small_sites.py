@@ -11,7 +11,7 @@ its own and read those of a single small one. Sites therefore share one only in 
   logistic regression, small sites join the first large one if they are enough to hide each other;
 - if too few sites would contribute to hide an idle one, all share one intercept.
 
-A site is *small* by its number of patients, never by their outcomes, so it may be named.
+A site is *small* by its number of rows, never by their outcomes, so it may be named.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from learner.statistics.disclosure import MIN_MASKED_SITES, exposed, patients_be
 from learner.statistics.rows import Mask, Rows
 
 # Intercepts of n rows each inflate a log odds ratio by about n / (n − 1): here by a tenth.
-MIN_PATIENTS_FOR_INTERCEPT = 10
+MIN_ROWS_FOR_INTERCEPT = 10
 
 
 def informative_rows(complete: Rows, analysis: Analysis, *, shares_intercept: bool) -> Rows:
@@ -67,7 +67,7 @@ def sharing_sites(complete: Rows, analysis: Analysis, group: Group) -> Computati
     contributes = len(informative_rows(complete, analysis, shares_intercept=False)) > 0
     is_idle = len(complete) > 0 and not contributes
     is_protected = analysis.is_secure or complete.patients < group.least_records
-    is_small = 0 < complete.patients < MIN_PATIENTS_FOR_INTERCEPT
+    is_small = 0 < len(complete) < MIN_ROWS_FOR_INTERCEPT
     total = yield np.array([contributes, is_idle, is_idle and is_protected, is_small], np.int64)
     contributors, idle_sites, protected_idle_sites, small_sites = total.tolist()
     if protected_idle_sites and contributors < MIN_MASKED_SITES <= contributors + idle_sites:
@@ -81,7 +81,7 @@ def _small_sites_with_host(
     complete: Rows, analysis: Analysis, group: Group
 ) -> Computation[tuple[str, ...]]:
     """Return the small sites and the first large one, or none if that would expose patients."""
-    is_large = complete.patients >= MIN_PATIENTS_FOR_INTERCEPT
+    is_large = len(complete) >= MIN_ROWS_FOR_INTERCEPT
     (small_patients,) = yield np.array([0 if is_large else complete.patients], np.int64)
     if small_patients < 2 * group.least_records:  # one outcome is too rare, so do not ask which
         return ()
