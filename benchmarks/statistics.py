@@ -137,6 +137,7 @@ def through_daemons(study: Study, folder: Path) -> tuple[list[Json], list[float]
         trains=study.trains,
         plan=Plan(regression=study.regression),
     )
+    text = text.replace("robust_errors = true", "robust_errors = false")  # as in the pooled fit
     job.write_text(text if study.has_table_one else text.replace("table_one = true\n", ""))
     config.write_text(f"[data.missing]\n{study.unmeasured} = [0]\n" if study.unmeasured else "")
     peers: list[LocalPeer] = []

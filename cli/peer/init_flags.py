@@ -13,7 +13,7 @@ from cli.peer.data import add_codebook, add_notation
 from cli.peer.plan_flags import add_plan, check_plan
 from gossipd.bases.pin import is_folder
 from gossipd.tasks.withholding import LEAST_RECORDS
-from learner.job.choices import KINDS, LEAST_EPSILON, MOST_EPSILON, sites_needed
+from learner.job.choices import CHOSEN_KINDS, LEAST_EPSILON, MOST_EPSILON, sites_needed
 
 MOST_RECORDS = 10**12  # as training.rows
 
@@ -70,9 +70,9 @@ def _add_data(init: argparse.ArgumentParser) -> None:
         default=[],
         type=_column,
         metavar="NAME=KIND",
-        help=f"the kind of a column: {', '.join(KINDS)}. Codes are a category in which capitals and"
-        " zeros count. In a checkbox, an empty cell is no. A date is an input only with this flag"
-        " or --date-numbers; repeatable",
+        help=f"the kind of a column: {', '.join(CHOSEN_KINDS)}. Codes are a category in which"
+        " capitals and zeros count. In a checkbox, an empty cell is no. A date is an input only"
+        " with this flag or --date-numbers; repeatable",
     )
 
 
@@ -193,8 +193,8 @@ def _count(text: str) -> int:
 
 def _column(text: str) -> tuple[str, str]:
     name, _, kind = text.rpartition("=")
-    if not name or kind not in KINDS:
-        raise argparse.ArgumentTypeError(f"write NAME= and one of: {', '.join(KINDS)}")
+    if not name or kind not in CHOSEN_KINDS:
+        raise argparse.ArgumentTypeError(f"write NAME= and one of: {', '.join(CHOSEN_KINDS)}")
     return name, kind
 
 

@@ -138,6 +138,8 @@ class StatisticsDraft:
             lines.append(
                 f"references = {toml_value(references)}  # other values are compared to these"
             )
+        if kind == "poisson":
+            lines.append("robust_errors = true  # real counts vary more than Poisson's do")
         if kind != "cox":  # Cox has no intercept, and is stratified by site
             lines.append("site_effects = true  # an intercept for each site, which the others see")
         return lines

@@ -8,7 +8,8 @@ from dataclasses import dataclass, field
 LEAST_EPSILON, MOST_EPSILON = 0.1, 100.0  # a smaller ε affords only a few steps
 CODES = "codes"  # a category with `exact`
 CHECKBOX = "checkbox"  # a yes/no in which an empty cell is no
-KINDS = ("number", "date", "category", CODES, CHECKBOX, "text", "left out")
+KINDS = ("number", "date", "category", CODES, "text", "left out")  # as steps.state lists them
+CHOSEN_KINDS = (*KINDS, CHECKBOX)  # all that a founder can choose
 NO_COLUMN = "none"  # the answer that no column has a role; '' leaves the question open
 
 

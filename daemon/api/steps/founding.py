@@ -32,7 +32,14 @@ from daemon.job.bases.job_base import described
 from daemon.node import Node
 from daemon.page.steps.state import Form, View
 from gossipd.inputs.columns import one_line
-from learner.job.choices import KINDS, LEAST_EPSILON, MOST_EPSILON, Choices, Plan, sites_needed
+from learner.job.choices import (
+    CHOSEN_KINDS,
+    LEAST_EPSILON,
+    MOST_EPSILON,
+    Choices,
+    Plan,
+    sites_needed,
+)
 from learner.job.sections.study import MAX_TEXTS, Study, check_study, site_name
 from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
 from learner.job.settings import Job
@@ -78,8 +85,8 @@ def _question(node: Node, form: Form) -> DraftJob:
     chosen = chosen_data(node)
     if chosen.file["kind"] == "table" and not form.outcome:
         raise wrong("outcome", "Choose the column that the model is to predict.")
-    if not {*form.kinds.values()} <= {*KINDS}:
-        raise wrong("kinds", f"The kind of a column is one of: {', '.join(KINDS)}.")
+    if not {*form.kinds.values()} <= {*CHOSEN_KINDS}:
+        raise wrong("kinds", f"The kind of a column is one of: {', '.join(CHOSEN_KINDS)}.")
     times = (form.censored_at, form.since) if form.time else ("", "")
     words = chosen.given.get("values", {}).get(one_line(form.outcome), {})
     joined = {word: value for value, word in words.items()}

@@ -97,7 +97,7 @@ function kindSelect({ heading: name, kind }, activity) {
     activity.run(DRAFTING, draft);
   };
   // The daemon finds kinds such as yes/no by itself, among the categories.
-  const { kinds } = study.state;
+  const kinds = [...study.state.kinds, "checkbox"];
   const value = entry(study.form.kinds, name) ?? (kinds.includes(kind) ? kind : "category");
   return select({ id: idOf("kinds", name), value, onchange }, kinds.map((one) => [one, capital(one)]));
 }

@@ -335,6 +335,21 @@ async def test_a_founder_reads_the_risks_before_the_study_exists(peers, form, ri
         assert "East" in a.job.posted.job.study.sites
 
 
+async def test_a_comparison_needs_its_control_group(peers):
+    async with peers(certified=True) as start:
+        a = await start("a")
+        await choose(a, ward())
+        await a.call("steps.save", form=STUDY | {"statistics": True, "compare": "sex"})
+        with pytest.raises(RpcError, match="to which the others are compared"):
+            await a.call("steps.review")
+        control = a.node.steps.state.chosen.file["values"]["sex"][1]
+        await a.call("steps.save", form={"reference": control})
+        assert "the regression keeps" in " ".join((await a.call("steps.review"))["notes"])
+        await a.call("steps.submit")
+        settings = a.job.posted.job.statistics
+        assert (settings.compare, settings.references["sex"]) == ("sex", control)
+
+
 async def test_new_data_are_refused_while_an_added_job_would_get_them(peers):
     async with peers(certified=True) as start:
         a = await founder(start)

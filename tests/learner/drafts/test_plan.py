@@ -88,6 +88,7 @@ def test_a_count_beside_its_exposure_needs_an_answer(draft, heading):
     assert (job.statistics.exposure, job.statistics.terms, job.trains) == (heading, ("age",), False)
     job = draft(cells, "infections", "number", plan=Plan(exposure="none"))
     assert (job.statistics.regression, job.statistics.exposure) == ("poisson", "")
+    assert job.statistics.robust_errors
 
 
 @pytest.mark.parametrize("heading", ["pain", "falls score"])
