@@ -82,8 +82,7 @@ def _ratio_ticks(low: float, high: float) -> list[float]:
 def survival_svg(plot: Survival) -> str:
     """Draw survival curves with their confidence bands, and the numbers at risk below them.
 
-    Straight lines join the points: the usual steps would claim times of events that are
-    withheld."""
+    Straight lines join the points. A step curve brings its corners as points."""
     all_times = list(plot.times)
     for line in plot.lines.values():
         all_times += [time for time, *_ in line]
@@ -127,7 +126,7 @@ def survival_svg(plot: Survival) -> str:
             f'<g class="{line_style(number)}">',
             f'<polygon points="{" ".join(band)}"/>',
             f'<polyline class="line" points="{" ".join(curve)}"/>',
-            *dots,
+            *(dots if plot.has_marks else ()),
             text(0, top, short_name, "start"),
             *(text(x(time), top, count) for time, count in at_risk),
             "</g>",

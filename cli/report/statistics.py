@@ -66,7 +66,8 @@ def _regression_blocks(terms: list[Json], fit: Json, sites: list[str]) -> Iterat
         rows = [_term_row(term, fit) for term in column_terms]
         effects = [effect_of(term, fit) for term in column_terms]
         forest = Forest(effects, is_ratio=not is_linear)
-        yield Table(head, rows, "Each estimate is adjusted for all other terms.", forest)
+        note = "Each estimate is adjusted for all other terms." if len(rows) > 1 else ""
+        yield Table(head, rows, note, forest)
 
     names_by_reason: dict[str, list[str]] = {}
     for name, reason in fit["not_estimated"].items():

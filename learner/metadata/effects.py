@@ -73,7 +73,7 @@ def effects_sentence(answer: Json) -> str:
     comparison = fit.get("comparison")
     terms = leading_terms(answer)
     lacking = [name for name in fit["not_estimated"] if is_of_column(name, fit, answer["sites"])]
-    names = {}
+    names = {term["term"]: term["term"] for term in terms}
     if comparison:
         names = {name: f"{comparison['column']}={arm}" for arm, name in comparison["terms"].items()}
         lacking = [name for name in lacking if name in names]
@@ -81,9 +81,7 @@ def effects_sentence(answer: Json) -> str:
         reason = f": {fit['not_estimated'][lacking[0]]}" if lacking else ""
         return f"The regression has no estimate for {listed(lacking or ['its terms'])}{reason}."
 
-    clauses = [
-        _clause(term, names.get(term["term"], term["term"]), fit) for term in terms[:MAX_NAMED]
-    ]
+    clauses = [_clause(term, names[term["term"]], fit) for term in terms[:MAX_NAMED]]
     sentence = f"{_subject(fit)} {listed(clauses)}"
     columns = sum(is_of_column(term["term"], fit, answer["sites"]) for term in answer["regression"])
     if comparison and adjustments(fit):

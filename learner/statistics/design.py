@@ -18,7 +18,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from gossipd.messages import Message, Remedy
+from gossipd.messages import Message
 from learner.statistics.computation import Computation, Integers, totals_of_counts
 from learner.statistics.fixed_point import Floats
 from learner.statistics.rows import OTHER, Rows, Variable
@@ -95,13 +95,6 @@ def regressors(
         rare_levels += [
             f"{name}={value}" for value, count in present.items() if count < min_records
         ]
-        if any(OTHER in value for value in present):
-            text = f"The regression takes all rare, unlisted values of {name} as one, {OTHER}."
-            remedy = Remedy(
-                "If their effects may differ, list them in the job's data.columns.",
-                page="If they are arms, plan a study that compares them.",
-            )
-            notes.append(Message(text, remedy))
         # Take the job's reference level if any site has it, or else the first that occurs.
         reference = references[name] if references.get(name) in present else next(iter(present))
         terms += _indicator_terms(name, variable, list(present), reference, not_estimated)

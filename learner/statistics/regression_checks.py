@@ -9,8 +9,8 @@ and over those at each level of a category. None of these cells may be exposed (
 
 Table 1 minus the regression gives sums over the incomplete rows. If these are exposed, Table 1
 describes the complete rows only. This is done where the difference belongs to a known site (one of
-two, or one without complete rows), and where printed figures give it (linear regression, outcomes
-by arm). Otherwise only masked totals have the difference, and the approval says so.
+two, or one without complete rows), and for linear regression, whose printed estimates give its
+sums. Otherwise only masked totals have the difference, and the approval says so.
 """
 
 from __future__ import annotations
@@ -199,15 +199,12 @@ def _check_incomplete_rows(checked: Checked, analysis: Analysis, group: Group) -
         not group.is_masked or analysis.settings.regression == "linear"
     )
 
-    if checked.shows_arms:
+    # Curves and an evaluation print outcomes of all rows. Table 1 by arm has no outcomes.
+    if checked.shows_arms and (analysis.evaluates or analysis.settings.curves):
         if not is_exposed:
-            (is_exposed,) = yield from exposed(
-                [arm_cells(incomplete, analysis, checked.arms)], group
-            )
-        if is_exposed and (analysis.evaluates or analysis.settings.curves):
-            checked.shows_arms = False  # these keep all rows, whatever Table 1 has
-        elif is_exposed:
-            must_match = True
+            cells = arm_cells(incomplete, analysis, checked.arms)
+            (is_exposed,) = yield from exposed([cells], group)
+        checked.shows_arms = not is_exposed
 
     complete = checked.rows.only(checked.is_complete)
     if not group.checks_parts:

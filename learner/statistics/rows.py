@@ -142,10 +142,7 @@ def read_rows(job: Job, path: str, own: OwnTable) -> Rows:
         names.update(analysis.terms)
     variables = {name: _read_variable(matched, name) for name in sorted(names)}
     if settings.compare and not variables[settings.compare].levels:  # arms such as 1, 2 and 3
-        arms = (*analysis.listed_values(settings.compare), OTHER)
-        variables[settings.compare] = replace(
-            variables[settings.compare].as_category(), levels=arms
-        )
+        variables[settings.compare] = _numbers_as_arms(variables[settings.compare])
     variables[analysis.outcome] = _read_outcome(matched, analysis.outcome, job.data.event)
 
     lacks_outcome = np.isnan(variables[analysis.outcome].values)
@@ -178,6 +175,15 @@ def _read_variable(matched: Fit, name: str) -> Variable:
         lambda text: level_of.get(folded(text, exact=column.exact))
     )
     return Variable(column, values, tuple(levels))
+
+
+def _numbers_as_arms(variable: Variable) -> Variable:
+    """Give each number a level: first those that the job lists, then this site's others."""
+    values = variable.values.tolist()
+    numbers = dict.fromkeys([*variable.column.levels, *np.unique(variable.known_values()).tolist()])
+    level_of = {number: level for level, number in enumerate(numbers)}
+    indices = np.array([level_of.get(value, np.nan) for value in values], np.float64)
+    return replace(variable, values=indices, levels=tuple(f"{number:.15g}" for number in numbers))
 
 
 def _read_outcome(matched: Fit, name: str, event: str) -> Variable:

@@ -102,7 +102,7 @@ def test_late_entry_agrees_with_statsmodels_and_counts_rows_without_time_at_risk
     sm = pytest.importorskip("statsmodels.api")
     data = trial()
     data["start"] = np.floor(data["days"] * np.random.default_rng(2).random(240))
-    data["start"][:4] = data["days"][:4] + [0, 0, 1, np.nan]
+    data["start"][:4] = data["days"][:4] + np.array([0, 0, 1, np.nan])
     result = compared(tmp_path, data, "cox", {"start": {"spread": 20}}, entry="start")
     assert "is missing (1) or equal to days (2) or after days (1)." in text_of(result)
     data = only(data, slice(4, None))
@@ -173,12 +173,6 @@ def test_an_arm_with_few_complete_rows_is_left_out_too(tmp_path):
     assert "leaves out the arm arm=rare" in text_of(result)
 
 
-def test_unlisted_values_that_share_a_term_are_pointed_out(tmp_path):
-    data = cohort()
-    data["ward"][::10] = "west"
-    assert "values of ward as one, (other)" in text_of(answer(tmp_path, data))
-
-
 def test_a_trial_of_few_clusters_gets_the_t_test_of_their_means(tmp_path):
     data = trial((80, 80, 80))
     data["patient"] //= 10
@@ -217,6 +211,9 @@ def test_numbers_can_be_arms_and_either_value_the_event(tmp_path):
     result = compared(tmp_path, data, columns=columns, references={"arm": "2"}, event="no")
     assert result.regression[0].estimate == pytest.approx(-usual.estimate)
     assert of_study(as_json(result)).sentences[0].startswith("The odds of ill=no are")
+    data["arm"][::4] = 3
+    unlisted = compared(tmp_path, data, columns=columns, references={"arm": "2"})
+    assert list(unlisted.regression_fit.comparison.terms) == ["1", "3"]
 
 
 @pytest.mark.parametrize("kind", ["logistic", "poisson", "cox"])
