@@ -96,6 +96,8 @@ def _point_rows(curve: Json, mark: str) -> Iterator[list[str]]:
         if None not in (share, low, high):
             estimate = f"{share:{number_format}} ({low:{number_format}} to {high:{number_format}})"
             estimate = mark + estimate
+            if point["at_risk"] == 0:
+                estimate += " when follow-up ended"
         elif point["at_risk"]:
             estimate = WITHHELD
         else:

@@ -112,10 +112,13 @@ def _has_rounded_means(column: Json) -> bool:
 def _format_mean(summary: Json, *, is_rounded: bool) -> str:
     """Format 'mean (SD)', without rounding a second time."""
     decimals = summary.get("decimals")  # answers of 0.3.0 do not say
+    precision = summary["deviation"]
+    if not is_rounded and 10 <= precision < 100:
+        precision /= 10  # papers give ages and weights with one decimal
     texts = []
     for value in (summary["mean"], summary["deviation"]):
         if decimals is None:
-            texts.append(format_number(value, summary["deviation"], known_digits=SUMMARY_DIGITS))
+            texts.append(format_number(value, precision, known_digits=SUMMARY_DIGITS))
         else:
             texts.append(f"{value:.{max(0, decimals)}f}")
     mark = ABOUT if is_rounded else ""

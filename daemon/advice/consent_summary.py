@@ -220,8 +220,12 @@ def _use(answer: Answer) -> str:
     outcomes = [name for name in used if columns[name].get("predict")]
     inputs = [name for name in used if name not in (*outcomes, *answer.get("unmeasured", ()))]
     text = f"It uses {answer['private_data'] or 'your data'}"
-    if outcomes and inputs:
+    if outcomes and inputs and _trains(answer["job"]):
         text += f" to predict {_listed(outcomes)} from {_listed(inputs)}"
+    elif outcomes and inputs:
+        text += f" for statistics of {_listed(outcomes)} and of {_listed(inputs)}"
+    if compared := answer["job"].get("statistics", {}).get("compare"):
+        text += f", compared by {compared}"
     if base := answer.get("base"):
         text += f", with the pretrained model {base['name']} ({megabytes(base['size_bytes'])})"
     return f"{text}."

@@ -144,7 +144,7 @@ def _described_columns(rows: Rows, analysis: Analysis) -> list[str]:
     """Choose the columns of Table 1. By arm it is a baseline table, which leaves the outcome to
     the regression and the curves, if there are any."""
     settings = analysis.settings
-    omitted = {settings.compare}
+    omitted = {settings.compare, settings.entry}
     if not settings.compare and rows.variables[analysis.outcome].levels:
         omitted.add(analysis.outcome)  # the table's groups describe it
     if settings.compare and (settings.regression != "none" or settings.curves):

@@ -7,6 +7,8 @@ So are the rows without an arm, and those of the level OTHER, which can stand fo
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import numpy as np
 
 from gossipd.messages import Message, Remedy
@@ -56,4 +58,12 @@ def rows_of_shown_arms(
         count = "" if is_exposed.any() else f" ({left_out:,} patients)"
         text = f"All statistics leave out the records whose {name} is missing or withheld{count}."
         notes.append(Message(text))
-    return rows.only(np.isin(level_of_row, shown))
+    rows = rows.only(np.isin(level_of_row, shown))
+
+    # Drop the levels of withheld arms, or the regression would say that no row has them.
+    kept = [
+        index for index, arm in enumerate(variable.levels) if arm == OTHER or not is_exposed[index]
+    ]
+    values = np.searchsorted(kept, rows.variables[name].values).astype(np.float64)
+    arms = replace(variable, values=values, levels=tuple(variable.levels[index] for index in kept))
+    return replace(rows, variables={**rows.variables, name: arms})
