@@ -99,7 +99,7 @@ def _event_line(inputs: TableInputs, options: DraftOptions) -> str:
         return ""
     columns = job_columns(inputs.drafts)
     outcomes = {name: column for name, column in columns.items() if column.predict}
-    return plan.event_line(outcomes, options.events, is_needed=options.has_statistics)
+    return plan.event_line(outcomes, options.events)
 
 
 def _draft_statistics(

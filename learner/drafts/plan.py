@@ -4,7 +4,7 @@ Rules kept here:
 - the compared column lists all its values (the *arms*), however few records have them. Only their
   names get into the job, and no share of a rare one;
 - a column that the plan names is an input, or there is no draft;
-- statistics do not guess which of two classes is the event.
+- statistics do not guess which of two codes is the event.
 
 A *heading* is a column's name in the founder's table; `drafts` are keyed by its name in the job.
 `Unclear` asks the founder to correct or decide something.
@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
-from gossipd.inputs.columns import MANY_BUCKETS, folded, yes_or_no
+from gossipd.inputs.columns import MANY_BUCKETS, NUMBER, folded, yes_or_no
 from gossipd.messages import Message, Remedy
 from gossipd.tasks.scoring import event_of
 from learner.data.messages import terminal_only
@@ -166,10 +166,10 @@ def listed_value(name: str, column: Column, typed: str, *, field: str) -> str:
     raise Unclear(Message(f"{name} lists no value {typed}", advice, field=field))
 
 
-def event_line(outcomes: Mapping[str, Column], typed: Sequence[str], *, is_needed: bool) -> str:
+def event_line(outcomes: Mapping[str, Column], typed: Sequence[str]) -> str:
     """Write the line of [data] that says which of two classes is the event, or ''.
 
-    Raises Unclear if it `is_needed`, and neither the `typed` values nor the names tell it."""
+    Raises Unclear if the `typed` values of --event do not suit the outcome."""
     name, column = next(iter(outcomes.items()))
     has_two_classes = len(outcomes) == 1 and len(column.classes) == 2
     if typed:
@@ -177,11 +177,19 @@ def event_line(outcomes: Mapping[str, Column], typed: Sequence[str], *, is_neede
             finding = "without a time, the event is one value of an outcome that has two"
             raise Unclear(Message(finding, terminal_only("correct --event"), field="events"))
         return f"event = {toml_value(listed_value(name, column, typed[0], field='events'))}\n"
-    by_labels = event_setting(list(outcomes.values()))
-    if by_labels or not has_two_classes or not is_needed:
-        return by_labels
-    index = meanings.which_is_event(column.classes)
-    if index == event_of(column.classes):
-        return ""
-    remedy = Remedy("add --event VALUE", page="choose that value", field="events")
-    raise Unclear(Message(f"{name} has {named(column.classes)}: which is the event?", remedy))
+    return event_setting(list(outcomes.values()))
+
+
+def event_question(name: str, column: Column) -> Message:
+    """Ask which of two classes is the event, unless their names or labels tell it.
+
+    The answer names the event, so a word misleads no reader. Raises Unclear for numeric codes."""
+    classes = column.classes
+    index = event_of(classes)
+    if event_setting([column]) or meanings.which_is_event(classes) == index:
+        return Message()
+    remedy = Remedy("Name it with --event VALUE", page="Choose that value", field="events")
+    question = f"{name} has {named(classes)}: which is the event?"
+    if any(NUMBER.fullmatch(value) for value in classes):
+        raise Unclear(Message(question, remedy))
+    return Message(f"{question} The odds are those of {classes[index]}.", remedy)

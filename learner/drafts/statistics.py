@@ -114,6 +114,10 @@ class StatisticsDraft:
             references = self._references(list(self._plan.references))
             return [f"# {finding}", f"references = {toml_value(references)}"]
         kind = self._regression_kind()
+        if kind == "logistic" and not self._options.events:
+            outcome = self._analysis.outcome
+            if question := plan.event_question(outcome, self._columns[outcome]):
+                self.questions.append(question)
         terms = self._terms()
         if not terms or not self._fit_into_job(terms):
             question = Message(f"a regression needs 1 to {MOST_TERMS} terms: which?", CHOOSE_TERMS)

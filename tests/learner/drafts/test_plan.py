@@ -72,7 +72,9 @@ def test_no_column_is_picked_for_curves(draft):
     assert (settings.curves, settings.curves_by, settings.compare) == (True, "", "")
 
 
-def test_the_event_of_two_codes_is_asked_for(draft):
+def test_the_event_of_two_codes_is_asked_for(draft, notes):
+    draft({"ill": ["home", "transfer"]})
+    assert "which is the event? The odds are those of transfer" in notes[-1]
     with pytest.raises(LearnerError, match="--event"):
         draft({"ill": [1, 2]})
     assert draft({"ill": [1, 2]}, events=["2.0"]).data.event == "2"
