@@ -425,7 +425,7 @@ def test_a_study_is_reported_like_a_paper(answers, report, ctl, data_dir, tmp_pa
     answers.results["job.results"] = found | {"sites": ["A", "B", "C"], "masked": True}
     text = report()
     assert re.findall(r"(?m)^## (.*)", text) == [
-        FIRST, "Sites and records", "Table 1", "The joint model", "Cox regression of ill",
+        FIRST, "Sites and records", "Table 1", "The joint model", "Cox regression of ill=yes",
         "Kaplan-Meier curves by unit", "Limits", "Methods",
     ]  # fmt: skip
     assert "0.800) on 48 held-out records of 3 sites" in sections(text)[FIRST]
