@@ -30,6 +30,7 @@ from learner.data.held_out.digests import Digests
 from learner.data.held_out.records import Records, with_groups
 from learner.data.messages import AS_MISSING, OwnSetting, suffixed, terminal_only
 from learner.data.tables import events, groups, label_lists, losses, picture_paths
+from learner.data.tables.checkboxes import fill_checkboxes
 from learner.data.tables.converting import Conversion, Note, Problem
 from learner.data.tables.encoding import as_rule, write_encoded, write_inputs
 from learner.data.tables.files.cells import Cells, Mask, Numbers, Places
@@ -131,6 +132,8 @@ def fit(
             page=f"{named(unknown)} is marked as not measured, but is no input of the study",
         )
         fitted.note("", message)
+    for name, message in fill_checkboxes(table, columns, pairs).items():
+        fitted.note(name, message)
     table.columns = as_meant(table.columns, own)
     losses.count_reading(fitted.account, table)
     time = (events.time_and_event(columns) or ("",))[0]

@@ -191,6 +191,7 @@ def show_draft(question: ShowDraft) -> tuple[str, View]:
         "columns": [_drafted_column_view(name, drafted) for name, drafted in job.columns.items()],
         "classes": list(job.classes),
         "notes": page_texts(notes),
+        "questions": page_texts(job.questions),
         "account": page_texts(job.account.messages()),
     }
     return job.text, view
@@ -210,4 +211,5 @@ def _drafted_column_view(name: str, drafted: Draft) -> View:
         "is_outcome": column.predict,
         "why": str(drafted.remarks.for_page()),
         "is_warning": drafted.is_warning,
+        "question": asdict(drafted.question) if drafted.question else None,
     }
