@@ -61,7 +61,7 @@ def _repeat(target: Target, arguments: Arguments) -> None:
 def begun(answer: dict[str, Any]) -> str:
     """`gossipctl job begin`."""
     first = f"version {answer['version']} begins without {', '.join(answer['without'])}"
-    again = f"it goes on with only {answer['min_peers']} sites, so their owners approve it again"
+    again = f"it goes on with only {len(answer['sites'])} sites, so their owners approve it again"
     lines = [first, again] if answer["asks_again"] else [first]
     return "\n".join([*lines, *_next(answer)])
 

@@ -107,7 +107,7 @@ def add_flags(parser: Any) -> None:
     add(
         "--approve",
         action="store_true",
-        help="let the network's job train on your data without asking; later jobs wait for you",
+        help="approve the first job that asks for your data, unseen; later ones wait for you",
     )
     add("--datasets", metavar="DIR", help="folder with torchvision data sets")
     add("--part", metavar="K/N", help="this peer's part of a shared data set; default: a free one")

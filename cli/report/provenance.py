@@ -57,7 +57,7 @@ def earlier_runs(record: Json, version: int) -> list[Block]:
     ]
     if len(rows) < version - 1:
         others = counted(version - 1 - len(rows), "earlier version")
-        text += f" This site has stored no run of {others}."
+        text += f" {others} did not run at this site, or left nothing stored."
     if not rows:
         return [Paragraph(text)]
     note = "If an earlier answer has shaped this plan, p values and intervals are too optimistic."

@@ -19,7 +19,7 @@ import msgspec
 
 from gossipd.messages import NO_MESSAGE
 from gossipd.messages import Message as OwnerMessage
-from learner.protocol.records import CompareRecords, RecordsCompared
+from learner.protocol.records import CompareRecords, Difference, RecordsCompared
 from learner.protocol.sums import DescribeJoint, SumCommand, SumReply
 
 
@@ -601,6 +601,7 @@ class Compute:
     own: int
     least_records: int
     checks_parts: bool = True
+    earlier_tables: tuple[tuple[int, ...], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -648,12 +649,13 @@ Message = Command | Reply
 LOOKS = (Snapshot, Evaluate, Export, HashModel, SaveCheckpoint, TellScript, DescribeJoint)
 
 _KINDS: dict[str, type[Any]] = {cls.__name__: cls for cls in get_args(Message)}
-# The fields that hold an OwnerMessage, which msgpack delivers as a map.
-_OWNER_MESSAGES: dict[type[Any], str] = {
-    Failed: "message",
-    Configured: "device_warning",
-    LocalDone: "outlier",
-    PrivacyPlanned: "reason",
+# The fields that hold dataclasses, which msgpack delivers as maps, and their types.
+_NESTED: dict[type[Any], tuple[str, Any]] = {
+    Failed: ("message", OwnerMessage),
+    Configured: ("device_warning", OwnerMessage),
+    LocalDone: ("outlier", OwnerMessage),
+    PrivacyPlanned: ("reason", OwnerMessage),
+    RecordsCompared: ("differences", tuple[Difference | None, ...]),
 }
 
 
@@ -677,8 +679,9 @@ def decode(data: bytes) -> Message:
         raise ValueError(f"unknown learner message {kind!r}")
     try:
         message: Message = _KINDS[kind](*fields)
-        if name := _OWNER_MESSAGES.get(type(message)):
-            value: Any = msgspec.convert(getattr(message, name), OwnerMessage)
+        if type(message) in _NESTED:
+            name, field_type = _NESTED[type(message)]
+            value: Any = msgspec.convert(getattr(message, name), field_type)
             message = dataclasses.replace(message, **{name: value})
     except (TypeError, msgspec.ValidationError) as error:
         raise ValueError(f"malformed learner message {kind}: {error}") from None

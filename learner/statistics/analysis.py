@@ -28,6 +28,7 @@ from learner.statistics.arms import rows_of_shown_arms
 from learner.statistics.categories import with_common_levels
 from learner.statistics.computation import Computation, Group
 from learner.statistics.disclosure import must_withhold, too_few
+from learner.statistics.earlier_tables import safe_division
 from learner.statistics.kaplan_meier import curves
 from learner.statistics.regression import regression
 from learner.statistics.regression_checks import check_regression
@@ -71,7 +72,7 @@ def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistic
     if is_grouped:
         text = f"The {records:,} records are of {patients:,} ids; the tables count records."
         notes.append(Message(text))
-    notes += yield from _warn_of_outliers(rows)
+    notes += yield from _warn_of_outliers(rows, analysis)
     rows = yield from with_common_levels(rows, analysis, group, notes)
     table_by = settings.compare or analysis.outcome
     curves_by = analysis.curves_by
@@ -94,15 +95,13 @@ def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistic
             described = rows.only(checked.is_complete)
             text = "Table 1 is coarser: it has only the regression's complete records"
             notes.append(Message(f"{text}. Otherwise {too_few(min_records)}."))
-        table = yield from table_one(
-            described,
-            _described_columns(rows, analysis),
-            group,
-            notes,
-            by=table_by,
-            is_grouped=is_grouped,
-        )
-        result = replace(result, table_one=table)
+        by = yield from safe_division(described, table_by, group, notes)
+        if by is not None:
+            names = _described_columns(rows, analysis)
+            table = yield from table_one(
+                described, names, group, notes, by=by, is_grouped=is_grouped
+            )
+            result = replace(result, table_one=table)
     failure = Message()
     if checked:
         terms, fit, failure = yield from regression(checked, analysis, group, notes)
@@ -152,13 +151,15 @@ def _described_columns(rows: Rows, analysis: Analysis) -> list[str]:
     return [name for name in rows.variables if name not in omitted]
 
 
-def _warn_of_outliers(rows: Rows) -> Computation[list[Message]]:
+def _warn_of_outliers(rows: Rows, analysis: Analysis) -> Computation[list[Message]]:
     """Return a warning if any site has numbers so extreme that training would clip them.
 
     The statistics do not clip, so a single code such as 999 can spoil a mean."""
     has_outlier = {}
     for name, variable in sorted(rows.variables.items()):
         column = variable.column
+        if name in (analysis.settings.entry, analysis.settings.exposure):
+            continue  # no mean is taken of these, and they differ widely by nature
         if column.kind == "number" and column.spread and not variable.levels:
             # The job's typical value and spread are on a log scale if the column is skewed.
             distances = abs(logarithms(variable.values, column.log_around) - column.typical)

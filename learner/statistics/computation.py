@@ -41,6 +41,8 @@ class Group:
     checks_parts: bool = True
     # Whether a cell to which three sites contribute needs the minimum only in its total.
     trusts_masks: bool = False
+    # Of each Table 1 that this site has computed with other sites: its records, then each group's.
+    earlier_tables: tuple[tuple[int, ...], ...] = ()
 
     @property
     def is_masked(self) -> bool:

@@ -43,7 +43,7 @@ NO_IDS = "the ids are missing, so each row counts as a patient"
 UNCONFIRMED = "the matching may be a guess of gossipd 0.3.0, which its owner has not confirmed"
 UNREADABLE = "cells that cannot be read count as missing"
 FAR_SHARES = "the values' shares are far from the founder's, so the codes may mean something else"
-FAR_NUMBERS = "the numbers are far from the founder's, so the unit may differ"
+FAR_NUMBERS = "the numbers are far from the founder's; the site has confirmed their unit"
 NOT_MEASURED = "there are no values"
 
 
@@ -105,7 +105,9 @@ class _Reader:
                     yield SiteNote(name, UNCONFIRMED)
         for note in far_shares(fitted):
             is_known = ~np.isnan(fitted.values[note.column])
-            if not fitted.columns[note.column].predict and self._are_enough(is_known):
+            cells = table.cells.get(table.headings.get(note.column, ""))
+            are_codes = cells is not None and cells.numbers is not None  # words say what they mean
+            if are_codes and not fitted.columns[note.column].predict and self._are_enough(is_known):
                 yield SiteNote(note.column, FAR_SHARES)
 
     def doubts_on(self, name: str) -> Iterator[str]:

@@ -76,7 +76,11 @@ class StudyCommands:
         try:
             if isinstance(command, Compute):
                 group = Group(
-                    command.sites, command.own, command.least_records, command.checks_parts
+                    command.sites,
+                    command.own,
+                    command.least_records,
+                    command.checks_parts,
+                    earlier_tables=command.earlier_tables,
                 )
                 self._computation = self._answer(group)
                 terms = next(self._computation)

@@ -38,6 +38,8 @@ from learner.protocol.messages import (
     RunLocal,
     Snapshot,
     Working,
+    decode,
+    encode,
 )
 from learner.session import PAUSE_EVERY_S
 from overlay.addresses import split_address
@@ -249,6 +251,7 @@ class InlineLearner:
             if (fault := self._peer.faults.pop(type(command), None)) is not None:
                 raise fault
             reply, data = self.learner.answer(command, bytearray(b"".join(payload)))
+            reply = decode(encode(reply))  # as it comes from a learner's process
             if isinstance(reply, Failed):
                 raise LearnerFailed(reply.kind, reply.message, told=reply.told)
             assert isinstance(reply, answer), reply

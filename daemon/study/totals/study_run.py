@@ -43,6 +43,8 @@ from overlay.topology.mixing_graph import Choice
 
 log = logging.getLogger("gossipd.train")
 
+TABLES_KEY = "table_sizes"  # in the store: the sites and the sizes of each Table 1 of the job
+MAX_TABLES = 256  # overflow rule: the oldest are forgotten
 AGAIN = Remedy(
     "to try again: gossipctl train stop, then gossipctl train start",
     page="to try again, stop gossipd and open it again",
@@ -235,7 +237,7 @@ class StudyRun:
             await self.totals.join()
             own = group.sites.index(group.own)
             threshold = await threshold_for_totals(local, self.job, self.run)
-            first = Compute(group.sites, own, threshold, group.checks_parts)
+            first = Compute(group.sites, own, threshold, group.checks_parts, self._earlier_tables())
             (reply, terms), number = await learner.call(first, Computed), 0
             while not reply.answer:
                 total = await self.totals.add(number, bytes(terms))
@@ -246,6 +248,11 @@ class StudyRun:
             self._fail(Message.of(error))
         except (LearnerFailed, StoreFailed, OSError) as error:
             self._fail(Message.of(error).with_remedies(AGAIN))
+
+    def _earlier_tables(self) -> tuple[tuple[int, ...], ...]:
+        """Return the sizes of each Table 1 that this site has computed with other sites."""
+        tables = json.loads(self._local.store.get(TABLES_KEY, "[]"))
+        return tuple(tuple(sizes) for sites, sizes in tables if set(sites) != set(self.group.sites))
 
     @property
     def _is_due(self) -> bool:
@@ -271,6 +278,10 @@ class StudyRun:
         count = self.totals.count
         answer = answer | {"sites": list(sites), "masked": len(sites) > 2, "totals": count}
         kept = {} if self.job.trains else {job_key(self.run): self.job.to_json()}
+        if table := answer.get("table_one"):
+            tables = json.loads(store.get(TABLES_KEY, "[]"))
+            tables.append([sites, [size for size in table["records"] if size]])
+            kept[TABLES_KEY] = json.dumps(tables[-MAX_TABLES:])
         await store.in_thread(store.put, kept | {_key(self.run): json.dumps(answer)})
         self._take(answer)
         self._sign()

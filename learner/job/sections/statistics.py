@@ -19,12 +19,6 @@ class Statistics:
 
     only: bool = _setting(False, "train no model")
     outcome: str = _setting("", "which of several predicted columns; default: the first by name")
-    compare: str = setting(
-        "",
-        "the input whose values (arms) are compared: Table 1 and curves are by arm, and the crude"
-        " estimate stands beside the adjusted one",
-        since=QUESTIONS_SINCE,
-    )
     table_one: bool = _setting(False, "describe the input columns by outcome, with tests")
     regression: str = _setting(
         "none",
@@ -41,18 +35,6 @@ class Statistics:
         " its first",
         since=STUDIES_SINCE,
     )
-    exposure: str = setting(
-        "",
-        "for poisson, the numeric input with each row's time at risk or expected count; it is an"
-        " offset, and no term",
-        since=QUESTIONS_SINCE,
-    )
-    entry: str = setting(
-        "",
-        "for cox, the numeric input with the time from which a row is at risk (late entry, or the"
-        " start of start/stop rows); it is no term",
-        since=QUESTIONS_SINCE,
-    )
     site_effects: bool = _setting(
         True, "an intercept for each site; cox is stratified by site in any case"
     )
@@ -68,6 +50,28 @@ class Statistics:
         minimum=0,
         maximum=1e15,
     )
+    script: bool = _setting(
+        False,
+        "the owners' script computes totals of its own with gossipd.total (gossipd manual scripts)",
+    )
+    compare: str = setting(
+        "",
+        "the input whose values (arms) are compared: Table 1 and curves are by arm, and the crude"
+        " estimate stands beside the adjusted one",
+        since=QUESTIONS_SINCE,
+    )
+    exposure: str = setting(
+        "",
+        "for poisson, the numeric input with each row's time at risk or expected count; it is an"
+        " offset, and no term",
+        since=QUESTIONS_SINCE,
+    )
+    entry: str = setting(
+        "",
+        "for cox, the numeric input with the time from which a row is at risk (late entry, or the"
+        " start of start/stop rows); it is no term",
+        since=QUESTIONS_SINCE,
+    )
     least_records: int = setting(
         0,
         "ask the sites for a lower threshold than their share.least_records, 1 for exact figures;"
@@ -75,8 +79,4 @@ class Statistics:
         minimum=0,
         maximum=1_000_000,
         since=QUESTIONS_SINCE,
-    )
-    script: bool = _setting(
-        False,
-        "the owners' script computes totals of its own with gossipd.total (gossipd manual scripts)",
     )

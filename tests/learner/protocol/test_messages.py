@@ -3,7 +3,7 @@ import typing
 
 import msgpack
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gossipd.messages import Message, Remedy
@@ -47,11 +47,14 @@ BY_TYPE[tuple[Difference | None, ...]] = st.lists(st.none() | instances(Differen
 BY_TYPE[messages.Scores | None] = st.none() | instances(messages.Scores)
 BY_TYPE[tuple[sums.Term, ...]] = st.lists(instances(sums.Term), max_size=3).map(tuple)
 BY_TYPE[Message] = st.builds(Message, TEXT, instances(Remedy), page=TEXT)
-MESSAGES = st.one_of([instances(cls) for cls in CLASSES])
+BY_TYPE[tuple[tuple[int, ...], ...]] = st.lists(BY_TYPE[tuple[int, ...]], max_size=3).map(tuple)
 
 
-@given(MESSAGES)
-def test_an_encoded_message_is_decoded_again(message):
+@pytest.mark.parametrize("kind", CLASSES)
+@settings(max_examples=8)
+@given(data=st.data())
+def test_an_encoded_message_is_decoded_again(kind, data):
+    message = data.draw(instances(kind))
     assert messages.decode(messages.encode(message)) == message
 
 

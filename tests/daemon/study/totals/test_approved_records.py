@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 import trio
 
+from cli.results.study import shown
 from daemon.catalogue import Terms
 from daemon.study.extension import study_run
 from daemon.study.totals import record_states
@@ -267,3 +268,31 @@ async def test_a_change_that_was_taken_back_is_not_approved_for_later(peers, tmp
             write_ward(tmp_path / "south.csv", 60)
             await south.call("job.approve", run=south.job.run)
             assert (await answered(north, south))["records"] == 120
+
+
+@pytest.mark.parametrize("is_added", [False, True], ids=["withdraws", "is added"])
+@pytest.mark.parametrize("survivors", [4, 40])
+async def test_a_sites_only_death_is_not_the_difference_of_two_tables(
+    peers, tmp_path, is_added, survivors
+):
+    rosters = [["North", "South", "West"], ["North", "South"]]
+    west = write_ward(tmp_path / "west.csv", survivors)
+    table = tmp_path / "west.csv"
+    table.write_text(table.read_text().replace("yes", "no") + "\n47,103.6,yes")
+    sources = {name: write_ward(tmp_path / f"{name}.csv", 60) for name in rosters[1]}
+    async with peers() as start:
+        north, *_ = [
+            await start(name, data=data, learner={"approve": "never"})
+            for name, data in (sources | {"West": west}).items()
+        ]
+        tables = []
+        for sites in reversed(rosters) if is_added else rosters:
+            study = {"sites": sites, "closed": True}
+            statistics = {"only": True, "table_one": True}
+            await north.job.submit(study_job(study=study, statistics=statistics))
+            tables.append((await answered(north))["table_one"])
+        assert "an earlier run with other sites" in shown(await north.call("job.results")).replace(
+            "\n", " "
+        )
+    assert len(tables[0]["groups"]) == 3
+    assert (tables[1] and len(tables[1]["groups"])) == (1 if survivors == 40 else None)
