@@ -16,6 +16,7 @@ from gossipd.messages import Message
 from learner.statistics.computation import Computation, Group, all_agree
 from learner.statistics.disclosure import exposed
 from learner.statistics.rows import Rows
+from learner.statistics.table_one import for_counting
 
 REASON = "it would differ by under {} records from that of an earlier run with other sites"
 
@@ -33,11 +34,11 @@ def safe_division(
     if not (yield from all_agree(not is_near)):
         notes.append(Message(f"There is no Table 1: {reason}."))
         return None
-    if not by or not rows.variables[by].levels:
+    if not by:
         return by
 
-    variable = rows.variables[by]
-    counts, patients = rows.count_by_cell(variable.level_indices(), len(variable.levels) + 1)
+    variable = for_counting(rows.variables[by])
+    counts, patients = rows.count_by_cell(variable.level_indices(), len(variable.levels))
     if (yield from exposed([patients], group)).any():
         return by  # `table_one` finds that too, and says so
     totals = yield counts

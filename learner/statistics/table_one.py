@@ -96,7 +96,7 @@ def table_one(
         if name in numeric:
             column = _describe_numbers(name, variable.unit, counts[name], summaries[name], sites)
         else:
-            column = _describe_levels(name, _for_counting(variable), counts[name], min_records)
+            column = _describe_levels(name, for_counting(variable), counts[name], min_records)
         if is_grouped or (variable.column.predict and is_by_outcome):
             column = replace(column, test="", p=None)
         columns.append(column)
@@ -116,7 +116,7 @@ def _split(
     if not by:
         total = yield np.array([len(rows)])
         return ["all"], total.tolist(), [rows]
-    variable = _for_counting(rows.variables[by])
+    variable = for_counting(rows.variables[by])
     own_counts = rows.count_by_cell(variable.level_indices(), len(variable.levels))
     min_records = sites.least_records
     (is_exposed,) = yield from must_withhold([own_counts[1]], sites)
@@ -139,7 +139,7 @@ def _split(
     return names, sizes, groups
 
 
-def _for_counting(variable: Variable) -> Variable:
+def for_counting(variable: Variable) -> Variable:
     """Give a column the levels by which it is counted.
 
     If the job lists only one or two usual numbers for a numeric column, such as 0 and 1, these
@@ -169,7 +169,7 @@ def _count_levels(
     if not names:
         return {}
     everyone, *by_group = (
-        replace(group, variables={name: _for_counting(group.variables[name]) for name in names})
+        replace(group, variables={name: for_counting(group.variables[name]) for name in names})
         for group in groups
     )
     overall_pools = no_pools(everyone, names)

@@ -305,7 +305,8 @@ async def _run(job: LocalJob, patience_s: float = LEARNER_START_S) -> Run:
     progress = job.local.progress
     with trio.move_on_after(patience_s):
         # A job that has just arrived is idle until the supervisor has read its checkpoints.
-        while job.posted and progress.state in ("idle", "starting") and not progress.is_ready:
+        will_start = job.posted and not job.local.is_outside
+        while will_start and progress.state in ("idle", "starting") and not progress.is_ready:
             await job.local.changed()
     return job.running()
 
