@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections.abc import Callable
 from typing import Any
@@ -39,6 +40,12 @@ TO_DECLINE = "to tell the others no: gossipctl job decline"
 MEMBERS = f"{ASKS_MEMBERS} Type the letter here [y/N]:\n"
 
 
+def approve_command(target: Target) -> str:
+    """Return the command that approves the job which this one is about."""
+    job = ["--job", target.job] if target.job else []
+    return shlex.join(["gossipctl", *job, "job", "approve"])
+
+
 def approve(target: Target, arguments: Arguments) -> None:
     """`gossipctl job approve`, and what `job join` asks."""
     answer = call(target, "job.show")
@@ -74,7 +81,7 @@ def approve(target: Target, arguments: Arguments) -> None:
             if request:
                 how += f"; to lower your threshold too, add --least-records {request['asked']}"
             raise ControlError(
-                USAGE, f"--full shows all details; to approve it: gossipctl job approve {how}"
+                USAGE, f"--full shows all details; to approve it: {approve_command(target)} {how}"
             )
         said = ask_owner(target, answer, input, is_full=is_full)
         if said not in (*YES, *LATER):

@@ -39,6 +39,8 @@ WHAT = (
 KINDS = {
     "records": "how many records this site has, not the records themselves",
     "statement": "this site's signed account of its part in the run",
+    "terms": "this site's part of a study's totals, masked from three sites on",
+    "total": "a slice of the sum of all sites' terms",
     "sketch": "a few numbers that tell whether two models are equal",
 }
 WHAT_IS_SUMMED = (

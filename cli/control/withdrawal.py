@@ -6,7 +6,7 @@ import sys
 from functools import partial
 from typing import Any
 
-from cli.control.approval import YES
+from cli.control.approval import YES, approve_command
 from cli.control.command import Arguments, Commands, present
 from cli.printable import printable
 from cli.without_daemon import also_without_daemon
@@ -45,7 +45,7 @@ def add_withdrawal_actions(group: Commands) -> None:
 def _withdraw(action: str, target: Target, arguments: Arguments) -> None:
     """Withdraw first and ask about the copies afterwards, so that nothing leaves meanwhile."""
     answer = call(target, f"job.{action}", {"delete": arguments.delete})
-    present(lambda: answer, withdrawn, arguments)
+    present(lambda: answer, partial(withdrawn, until=approve_command(target)), arguments)
     if arguments.json or not answer["copies"]:
         return
     if sys.stdin.isatty() and _wants_deletion():
@@ -62,11 +62,11 @@ def _wants_deletion() -> bool:
         return False
 
 
-def withdrawn(answer: dict[str, Any]) -> str:
+def withdrawn(answer: dict[str, Any], until: str = "gossipctl job approve") -> str:
     """Format the answer of `gossipctl job decline` and `job withdraw`."""
     verb = "declined" if answer["withdrawal"] == "declined" else "withdrawn from"
     lines = [
-        f"this site has {verb} {answer['name']}; that holds until: gossipctl job approve",
+        f"this site has {verb} {answer['name']}; that holds until: {until}",
         "the others are told" if answer["is_sent"] else NOT_SENT,
     ]
     if "warning" in answer:

@@ -168,7 +168,7 @@ def test_a_table_that_fits_without_the_proposal_passes(check):
     status, output = check()
     assert status == 0
     assert "proposed:" in output
-    assert "links (1 row) is not in the job, and taken as other" in output
+    assert "links (1 row) is not in the job, and kept apart from its values" in output
     assert not start().config.data.matchings
 
 

@@ -270,9 +270,9 @@ class Conversion:
             if is_answered:
                 remedies = []
             self._note(
-                f"{shown} in the job, and taken as other",
+                f"{shown} in the job, and kept apart from its values",
                 *remedies,
-                page=f"{shown} in the study, and taken as other",
+                page=f"{shown} in the study, and kept apart from its values",
             )
             return
         if not remedies:

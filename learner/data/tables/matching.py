@@ -13,6 +13,7 @@ Rules kept here:
 from __future__ import annotations
 
 import difflib
+import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -362,6 +363,10 @@ def _absent(name: str, chosen: str, table: Table, pairs: Mapping[str, str]) -> P
             Remedy("", page="choose another column"),
             page=f"{finding}, which your matching names",
         )
+        if renamed := rules.matched([chosen], table.columns).get(chosen):  # in another unit
+            argument = shlex.quote(f"{name}={renamed}")
+            advice = f"if it is {renamed!r} now: data check --match {argument}"
+            message = message.with_remedies(terminal_only(advice))
         if name in table.columns:  # not taken: the owner's factors and values may not be for it
             advice = "if this table is written as the job says, use --config with an empty file"
             message = message.with_remedies(terminal_only(advice))

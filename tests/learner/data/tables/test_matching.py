@@ -89,7 +89,7 @@ def test_few_odd_cells_are_missing_values_with_a_note(fitted):
     notes = " ".join(map(str, found.notes))
     assert "1 cell is no number: see notes (line 22)" in notes
     assert "spreadsheet errors are missing values: #N/A (line 23)" in notes
-    assert "east (1 row) is not in the job, and taken as other" in notes
+    assert "east (1 row) is not in the job, and kept apart from its values" in notes
 
 
 def test_an_owner_may_have_one_class(fitted):
