@@ -10,7 +10,14 @@ from typing import Any
 
 from cli.report.document import Block, Paragraph, Table
 from cli.report.number_formats import WITHHELD, format_interval, format_number, format_p
-from learner.metadata.effects import adjustments, effect_of, effect_title, percent
+from learner.metadata.effects import (
+    ARMS_ARE_SITES,
+    IGNORES_SITES,
+    adjustments,
+    effect_of,
+    effect_title,
+    percent,
+)
 
 Json = dict[str, Any]
 
@@ -20,6 +27,8 @@ NO_ESTIMATE = "no estimate"
 def arm_blocks(fit: Json, terms: list[Json]) -> Iterator[Block]:
     """Yield the table of the arms' outcomes, and that of their estimates."""
     comparison = fit["comparison"]
+    if ARMS_ARE_SITES in fit["not_estimated"].values():
+        yield Paragraph(IGNORES_SITES, is_warning=True)
     if comparison["arms"]:
         rows = [_outcome_cells(arm, fit) for arm in comparison["arms"]]
         note = "These figures are not adjusted."

@@ -117,16 +117,22 @@ def survival_svg(plot: Survival) -> str:
             curve.append(f"{x(time)},{y(survival)}")
             lower_edge.append(f"{x(time)},{y(low)}")
             upper_edge.append(f"{x(time)},{y(high)}")
-            dots.append(f'<circle cx="{x(time)}" cy="{y(survival)}" r="2"/>')
-        band = lower_edge + upper_edge[::-1]
+            dots.append(f'<circle cx="{x(time)}" cy="{y(survival)}" r="3"/>')
+            dots.append(f'<polyline class="bar" points="{lower_edge[-1]} {upper_edge[-1]}"/>')
+        if plot.has_marks:  # nothing is known between the points
+            drawing = [f'<polyline class="line faint" points="{" ".join(curve)}"/>', *dots]
+        else:
+            band = lower_edge + upper_edge[::-1]
+            drawing = [
+                f'<polygon points="{" ".join(band)}"/>',
+                f'<polyline class="line" points="{" ".join(curve)}"/>',
+            ]
         at_risk = zip(plot.times, plot.at_risk[name], strict=True)
         top = at_risk_top + LINE_HEIGHT * (number + 1)
         short_name = name if len(name) <= MAX_NAME_LENGTH else f"{name[: MAX_NAME_LENGTH - 1]}…"
         parts += [
             f'<g class="{line_style(number)}">',
-            f'<polygon points="{" ".join(band)}"/>',
-            f'<polyline class="line" points="{" ".join(curve)}"/>',
-            *(dots if plot.has_marks else ()),
+            *drawing,
             text(0, top, short_name, "start"),
             *(text(x(time), top, count) for time, count in at_risk),
             "</g>",

@@ -17,7 +17,10 @@ MIN_P = 0.001  # smaller p values are shown only as below this
 
 def withheld_note(min_records: int) -> str:
     """Return the sentence that explains the star."""
-    return f"A {WITHHELD} withholds a figure of under {min_records} records, or one that tells it."
+    return (
+        f"A {WITHHELD} withholds a figure of under {min_records} records, or a larger one from"
+        " which a reader or a site could work out such a figure."
+    )
 
 
 def format_count(count: int | None, total: int = 0) -> str:

@@ -101,6 +101,7 @@ svg .null { stroke: var(--quiet); }
 svg .diagonal { stroke: var(--quiet); stroke-dasharray: 4 4; }
 svg.square { max-width: 19rem; }
 svg .line { fill: none; stroke: currentColor; stroke-width: 1.8; stroke-linejoin: round; }
+svg .faint { opacity: 0.4; } svg .bar { stroke: currentColor; stroke-dasharray: none; }
 svg circle, svg g text, svg polygon { fill: currentColor; stroke-dasharray: none; }
 svg polygon { opacity: .12; }
 .line-0 { color: var(--first); } .line-1 { color: var(--second); }

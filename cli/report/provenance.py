@@ -26,7 +26,11 @@ def inputs(settings: Json) -> list[Block]:
     ]
     if len(names) > MAX_INPUTS:
         names[MAX_INPUTS:] = [f"and {len(names) - MAX_INPUTS:,} more"]
-    return [Paragraph(f"The inputs are: {', '.join(names)}.")] if names else []
+    text = f"The inputs are: {', '.join(names)}."
+    statistics = settings.get("statistics", {})
+    if statistics.get("terms") and statistics.get("regression") != "none":
+        text += " The regression uses only the terms in its table."
+    return [Paragraph(text)] if names else []
 
 
 def recodings(answer: Json) -> list[Block]:

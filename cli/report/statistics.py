@@ -114,7 +114,8 @@ def _regression_methods(fit: Json, terms: list[Json], sites: list[str]) -> Itera
         yield "It has no offset, so it compares counts per record, and not rates."
     if fit["kind"] == "cox" or (fit["site_effects"] and fit["kind"] != "linear"):
         which = "other site" if sharing else "site"
-        yield f"Any {which} without different outcomes to compare adds nothing to the estimates."
+        lack = "with only one outcome" if fit["kind"] == "logistic" else "without events"
+        yield f"Any {which} {lack} adds nothing to the regression's estimates."
     if fit["is_firth"]:
         yield "Because of separation, the regression has Firth's correction."
     yield f"Intervals and tests are Wald's, from {ERRORS[fit['errors']]}."

@@ -27,7 +27,11 @@ def whose_records(answer: dict[str, Any]) -> str:
     is_held_out = (answer.get("evaluation") or {}).get("method") == "held-out"
     has_statistics = "least_records" in answer  # then "records" counts all records
     kind = "held-out records" if is_held_out and not has_statistics else "records"
-    return f"The results rest on {answer['records']:,} {kind} at {', '.join(answer['sites'])}."
+    text = f"The results rest on {answer['records']:,} {kind} at {', '.join(answer['sites'])}."
+    fit = answer.get("regression_fit")
+    if fit and not fit["failure"] and fit["records"] < answer["records"]:
+        text += f" The regression has {fit['records']:,} of them."
+    return text
 
 
 def findings(answer: dict[str, Any], local_results: Sequence[Block] = ()) -> list[Section]:

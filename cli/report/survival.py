@@ -54,7 +54,10 @@ def _survival_blocks(survival: Json, min_records: int) -> Iterator[Block]:
     head = [grouping, "records", "events", f"median {survival['time']} (95 % interval)"]
     yield Table(head, overview)
 
-    for key, title in (("log_rank", "Log-rank test"), ("log_rank_within_sites", "Within sites")):
+    for key, title in (
+        ("log_rank", "Log-rank test"),
+        ("log_rank_within_sites", "Stratified by site"),
+    ):
         test = survival[key]
         if test:
             equals = mark or "="
@@ -141,7 +144,10 @@ def _survival_plot(survival: Json, min_records: int) -> Survival:
         points = curve["points"][: len(ticks)]
         at_risk[curve["value"]] = [format_count(point["at_risk"]) for point in points]
 
-    note = "Points are Kaplan-Meier estimates, joined by straight lines; bands are 95 % intervals."
+    note = (
+        "Points are Kaplan-Meier estimates, and bars their 95 % intervals. The faint lines only"
+        " join the points: read neither a value nor the median from them."
+    )
     if not is_coarsened:
         note = "Kaplan-Meier estimates with every step; bands are 95 % intervals."
     if min_records > 1:

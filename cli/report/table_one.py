@@ -81,7 +81,8 @@ def table_one(answer: Json) -> list[Block]:
     if coarse:
         note += (
             f" Means and SDs of {', '.join(coarse)} are rounded ({ABOUT}) at the SD's second digit,"
-            " because more digits would tell the number of missing values."
+            " because more digits would tell the number of missing values. A regression's count of"
+            " complete records can still tell it."
         )
     rounded = [column["column"] for column in columns if column.get("has_rounded_quartiles")]
     if rounded:

@@ -14,6 +14,7 @@ from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobRejected
 from daemon.node import Node
 from daemon.storage.store import StoreFailed
+from learner.metadata.answer import asked_threshold
 from overlay.identity.certificates import read_chain, site_of
 from overlay.identity.ids import Mistyped, read_id, spelled
 from overlay.membership.revocations import MAX_REVOCATIONS
@@ -89,6 +90,8 @@ async def _submit_again(node: Node, revoked: str) -> dict[str, str]:
         return {"submitted": ""}
     if first.posted.job.privacy.active:
         return {"submitted": "", "warning": NEW_BUDGET}
+    if first.board.unapproved or asked_threshold(first.posted.job):  # submitting would approve it
+        return {"submitted": "", "warning": JOBLESS.format(error="that needs your approval")}
     try:
         return {"submitted": (await first.spreader.submit(first.posted.job)).run}
     except (NotAnAuthor, JobRejected, StoreFailed) as error:

@@ -23,7 +23,7 @@ Mistake = tuple[str, str, str]  # the key, what is wrong, and what would be righ
 def without_complete_rows(*, is_secure: bool) -> str:
     """What follows for the regression if each row of a site lacks one of its columns."""
     if is_secure:
-        return "your site is left out, and the study gets no regression unless three others remain"
+        return "your site is left out, and the study may get no regression"
     return "your whole site is left out of the regression"
 
 

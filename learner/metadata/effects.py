@@ -14,6 +14,10 @@ from learner.metadata.statistics import KINDS, is_of_column
 
 Json = Mapping[str, Any]
 
+ARMS_ARE_SITES = "the arms cannot be told apart from the sites"  # why a term is not estimated
+IGNORES_SITES = (
+    "Crude figures mix the arms' effect with the sites', and their intervals are too narrow."
+)
 MAX_NAMED = 3  # terms or columns in a sentence
 SIGNIFICANT = 0.05  # a p value below this goes with a 95 % interval that excludes no effect
 MAX_DECIMALS = 8  # beyond these, a number is written with an exponent
@@ -90,6 +94,8 @@ def effects_sentence(answer: Json) -> str:
         sentence += f", in a regression with {columns} terms"
         if terms[0]["p"] >= SIGNIFICANT:
             sentence += " of which none is clearer"
+    if comparison and fit["kind"] == "cox":
+        sentence += ", stratified by site"
     if len(terms) > MAX_NAMED:
         sentence += f"; the report has {len(terms) - MAX_NAMED} more"
         sentence += "" if comparison else f" with p < {SIGNIFICANT}"
@@ -103,6 +109,8 @@ def crude_sentence(fit: Json) -> str:
     comparison = fit.get("comparison")
     if not comparison:
         return ""
+    if ARMS_ARE_SITES in fit["not_estimated"].values():
+        return IGNORES_SITES
     if fit["kind"] == "logistic" and comparison["arms"]:
         reference, *others = comparison["arms"]
         risks = [f"{percent(arm['mean'])} % with {arm['value']}" for arm in others]
@@ -141,7 +149,7 @@ def _subject(fit: Json) -> str:
         case "cox":
             return f"The hazard of {outcome} is"
         case "poisson" if fit.get("exposure"):
-            return f"The rate of {outcome} per {fit['exposure']} is"
+            return f"The rate of {outcome} per unit of {fit['exposure']} is"
         case "poisson":
             return f"The count of {outcome} per record, whatever its time at risk, is"
         case _:

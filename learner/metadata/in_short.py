@@ -224,6 +224,8 @@ def _of_statistics(answer: Json, sites: int, *, on_page: bool) -> InShort:
         tone = "attention"
     elif fit:
         regression = _of_regression(answer)
+        if fit.get("comparison") and fit["records"] < answer["records"]:
+            sentences = [f"This rests on {fit['records']:,} of {records} records at {sites} sites."]
         tone = regression.tone
         if fit.get("comparison"):
             sentences = [*regression.sentences, *sentences]
@@ -234,7 +236,9 @@ def _of_statistics(answer: Json, sites: int, *, on_page: bool) -> InShort:
         figures.append(KeyFigure("In the regression", f"{fit['records']:,}", events))
     if (curves := answer.get("curves")) and (test := curves["log_rank_within_sites"]):
         differ = "differ" if test["p"] < 0.05 else "do not differ clearly"
-        sentences.append(f"Within sites, the survival curves {differ} by {curves['by']}.")
+        sentences.append(
+            f"The survival curves {differ} by {curves['by']} (log-rank test, stratified by site)."
+        )
     return InShort(sentences[:MAX_SENTENCES], figures, tone)
 
 

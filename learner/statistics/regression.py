@@ -29,6 +29,7 @@ import numpy as np
 
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.job.analysis import Analysis
+from learner.metadata.effects import ARMS_ARE_SITES
 from learner.metadata.follow_up import follow_up_doubt
 from learner.metadata.statistics import Comparison, RegressionFit, Term
 from learner.statistics import design, firth, regression_arms, uncertainty
@@ -127,7 +128,8 @@ def _compare_arms(sample: Sample, checked: Checked, outcome: Moments) -> Computa
     elif kind != "cox":  # the outcomes by arm would follow from the crude estimate
         text = "The outcomes by arm and the crude estimate are withheld"
         reason = too_few(sample.group.least_records)
-        sample.notes.append(Message(f"{text}: {reason}.", regression_arms.MORE_RECORDS))
+        limit = "With very few terms, they can still follow from the regression."
+        sample.notes.append(Message(f"{text}: {reason}. {limit}", regression_arms.MORE_RECORDS))
         return comparison
 
     try:
@@ -262,7 +264,7 @@ def _finite_estimates(
     estimates = []
     for index, term in enumerate(sample.terms, first_term):
         if term.column == compared and lacks_arm:
-            not_estimated[term.name] = "the arms cannot be told apart from the sites"
+            not_estimated[term.name] = ARMS_ARE_SITES
         elif not state.solution.kept[index]:
             has_one_intercept = sample.sharing == sample.group.sites
             constant = "constant" if has_one_intercept else "constant within each site"

@@ -55,7 +55,7 @@ def choose_arms(
     name = analysis.settings.compare
     levels = complete.variables[name].levels
     patients = [part.patients for part in split_by_arm(used, analysis).values()]
-    are_exposed = yield from exposed(patients, replace(group, trusts_masks=True))
+    are_exposed = yield from exposed(patients, group)
     own_flags = [len(part) > 0 for part in split_by_arm(complete, analysis).values()]
     sites = yield np.array(own_flags, np.int64)
     using_sites = yield np.minimum(patients, 1)

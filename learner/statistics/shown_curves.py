@@ -78,8 +78,9 @@ def shown_curve(
     if low is not None and not _may_show_median_interval(table, min_rows):
         low = None
         high = None
-        text = f"The median of {level.name} has no interval: too few records bound it."
-        notes.append(Message(text))
+        if median is not None:
+            text = f"The median of {level.name} has no interval: too few records bound it."
+            notes.append(Message(text))
 
     # Numbers at risk, many digits and many points would each reveal a withheld size.
     digits = COARSE_DIGITS if level.hides_rows else FULL_DIGITS

@@ -42,7 +42,7 @@ REPEATED = "patients have several rows, which count as independent, so intervals
 NO_IDS = "the ids are missing, so each row counts as a patient"
 UNCONFIRMED = "the matching may be a guess of gossipd 0.3.0, which its owner has not confirmed"
 UNREADABLE = "cells that cannot be read count as missing"
-FAR_SHARES = "the values' shares are far from the founder's, so the codes may mean something else"
+FAR_SHARES = "the values' shares are far from the founder's, so the patients or the codes differ"
 FAR_NUMBERS = "the numbers are far from the founder's; the site has confirmed their unit"
 NOT_MEASURED = "there are no values"
 

@@ -44,6 +44,12 @@ from learner.statistics.site_table import SiteTable
 Evaluate = Callable[[Group], Computation[StudyEvaluation]]
 
 
+NOT_EVALUATED = (
+    "The model is not evaluated over all sites: that would reveal the outcomes of the records in no"
+    " shown arm. For an evaluation, remove those records and repeat the study."
+)
+
+
 class StudyCommands:
     """Handles the daemon's commands for one site's part in a study."""
 
@@ -125,6 +131,7 @@ class StudyCommands:
             raise LearnerError("job", "Compute came before Configure")
         job = _job_of(self._table)
         answer: dict[str, Any] = {}
+        evaluates = job.study.evaluation != "none"
         if job.has_statistics:
             from learner.statistics.analysis import statistics  # loads scipy
 
@@ -133,7 +140,12 @@ class StudyCommands:
             answer = asdict(result)
             if not result.page_wording:
                 del answer[PAGE_WORDING]
-        if self._evaluate is not None and job.study.evaluation != "none":
+            if evaluates and job.statistics.compare:
+                (records,) = yield np.array([len(rows)], np.int64)
+                if records > result.records:
+                    evaluates = False
+                    answer["notes"].append(NOT_EVALUATED)
+        if self._evaluate is not None and evaluates:
             evaluation = yield from self._evaluate(group)
             answer.setdefault("records", evaluation.records)
             answer["evaluation"] = evaluation.to_json()

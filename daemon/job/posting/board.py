@@ -240,11 +240,12 @@ class JobBoard:
         """Return the approval of a job that this peer's owner submits, before it is posted.
 
         To ask for a lower threshold is to approve it. But an owner that only repeats the current
-        job's request, and has not approved that, keeps its own threshold."""
+        job's request, and has not approved that for these sites, keeps its own threshold."""
         asked = asked_threshold(posted.job)
         lowers = bool(asked)
         if asked and self.posted is not None and asked_threshold(self.posted.job) == asked:
-            lowers = self.approval.lowered_for == self.posted.run
+            has_no_new_site = set(posted.job.study.sites) <= set(self.posted.job.study.sites)
+            lowers = self.approval.lowered_for == self.posted.run and has_no_new_site
         return Approval(posted.run, posted.text, lowered_for=posted.run if lowers else "")
 
     def post(self, posted: PostedJob) -> bool:

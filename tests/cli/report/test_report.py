@@ -434,7 +434,7 @@ def test_a_study_is_reported_like_a_paper(answers, report, ctl, data_dir, tmp_pa
     page = ctl("--data-dir", data_dir, "report", "--output", "-")[1]
     assert "<script" not in page
     assert page.count("<table") == page.count("Save as CSV")
-    assert (page.count('<td class="forest"'), page.count("<polygon")) == (
+    assert (page.count('<td class="forest"'), page.count("line faint")) == (
         len(found["regression"]),
         3,
     )

@@ -1,10 +1,11 @@
 """Table 1 and curves by arm. Arms are never merged."""
 
-from dataclasses import replace
+from dataclasses import asdict, replace
 
 import numpy as np
 import pytest
 
+from learner.metadata.effects import IGNORES_SITES, crude_sentence
 from tests.learner.statistics.site_tables import answer, cohort
 
 ARM = {"arm": {"kind": "category", "values": ["placebo", "drug"]}}
@@ -64,3 +65,17 @@ def test_a_dose_that_only_a_partner_has_is_an_arm(tmp_path):
     columns = {"dose": {"levels": [0, 10], "typical": 5, "spread": 10}}
     result = answer(tmp_path, data, columns=columns, table_one=True, compare="dose")
     assert result.table_one.groups == ["all", "0", "10", "15", "20"]
+
+
+def test_an_arm_that_table_one_withholds_gets_no_estimate(tmp_path):
+    others = [row for row in range(80, 240) if row not in (81, 161)]
+    _, result = trial(tmp_path, {"placebo": others}, compare="arm")
+    assert "arm drug of arm is withheld" in " ".join(result.notes)
+    assert "arm=drug" not in [term.term for term in result.regression]
+
+
+def test_arms_that_are_whole_sites_get_no_crude_headline(tmp_path):
+    data = cohort((80, 80, 80, 80))
+    data["arm"] = np.array(["placebo"] * 160 + ["drug"] * 160, object)
+    result = answer(tmp_path, data, "logistic", columns=ARM, compare="arm")
+    assert crude_sentence(asdict(result.regression_fit)) == IGNORES_SITES
