@@ -144,6 +144,8 @@ def _described_columns(rows: Rows, analysis: Analysis) -> list[str]:
     the regression and the curves, if there are any."""
     settings = analysis.settings
     omitted = {settings.compare, settings.entry}
+    if settings.compare:
+        omitted.add(settings.exposure)  # the arms' rates have it, of the complete rows only
     if not settings.compare and rows.variables[analysis.outcome].levels:
         omitted.add(analysis.outcome)  # the table's groups describe it
     if settings.compare and (settings.regression != "none" or settings.curves):

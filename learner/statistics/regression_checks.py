@@ -124,6 +124,10 @@ def check_regression(rows: Rows, analysis: Analysis, group: Group) -> Computatio
     if compared:
         (is_exposed,) = yield from exposed([arm_cells(complete, analysis, checked.arms)], group)
         checked.shows_arms = not is_exposed
+        # Without other terms, the estimate gives the outcomes by arm, and so the other site's.
+        is_crude = list(checked.columns) == [compared] and analysis.settings.regression != "cox"
+        if is_exposed and is_crude and not group.is_masked:
+            return replace(checked, refusal=too_few_outcomes(group))
     yield from _check_incomplete_rows(checked, analysis, group)
     return checked
 
