@@ -27,7 +27,7 @@ WORDS = {
     "job.decline": "declined the job",
     "job.withdraw": "withdrew from the job",
     "data.used": "began to use this site's data",
-    "totals.data_changed": "went on with changed records",
+    "totals.data_changed": "found changed records",
     "job.results": "read the results",
     "steps.status": "saw the answer",
     "job.record": "read the run's record, as for a report",

@@ -101,8 +101,8 @@ def _approve_unasked(target: Target, answer: dict[str, Any]) -> None:
     if change := answer.get("data_change"):
         print(f"ATTENTION: {printable_lines(change['text'])}", flush=True)
         if change["needs_owner"]:
-            arguments["data_digest"] = ""
             print("this change waits for you: gossipctl job approve", flush=True)
+            return
     if request := answer.get("lower_threshold"):
         print(f"--approve lowers no threshold: your site keeps {request['own']}", flush=True)
     _approve(target, answer, arguments)

@@ -239,8 +239,9 @@ def _interrupted(job: LocalJob) -> Headline:
     if progress.state == "paused" and local.paused:
         return Headline("quiet", Message("Training is paused.", "Resume it when you like."))
     if progress.state == "stopped" and job.board.unapproved:
+        program = f"gossipctl --job {shlex.quote(job.name)}" if job.id else "gossipctl"
         approve = Remedy(
-            "look at it and approve it: gossipctl job approve", page="look at it and approve it"
+            f"look at it and approve it: {program} job approve", page="look at it and approve it"
         )
         return Headline("attention", as_sentences(Message(job.board.unapproved, approve)))
     if local.paused_for_all or local.stopped_for_all:

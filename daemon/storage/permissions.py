@@ -1,6 +1,6 @@
 """Close the data directory to the other users of this machine.
 
-Only the directory's own mode changes. That covers all files in it, whoever has made them, and
+Only the directory's own mode changes. That covers all files in it, of any owner, and
 disables the entries of a POSIX access control list too.
 
 A directory that cannot be closed is still used, with a warning: a container's volume often belongs

@@ -94,9 +94,11 @@ class StudyExtension:
         study = self.current()
         posted = self._board.posted
         if study is not None and posted is not None and study.will_compute:
-            await study.records.check(learner)
-            warning = study.records.warning
-            await record_change(self._local, self._board, self._config, posted, warning)
+            try:
+                await study.records.check(learner)
+            finally:  # also if the run has to wait for its owner
+                decision = study.records.decision
+                await record_change(self._local, self._board, self._config, posted, decision)
 
     async def compute(self, learner: Learner) -> None:
         study = self.current()

@@ -88,14 +88,14 @@ def test_the_flag_does_not_end_a_withdrawal(daemon, waiting, capsys):
     assert "to take part after all" in capsys.readouterr().out
 
 
-@pytest.mark.parametrize(("needs_owner", "digest"), [(True, ""), (False, "abc")])
+@pytest.mark.parametrize(("needs_owner", "digest"), [(True, None), (False, "abc")])
 def test_the_flag_covers_changed_data_like_a_standing_approval(
     daemon, waiting, capsys, needs_owner, digest
 ):
     change = {"text": "Records differ.", "digest": "abc", "needs_owner": needs_owner}
     daemon.results["job.show"]["data_change"] = change
     _watch_job(waiting, approves=True, asks=False)
-    assert dict(daemon.calls)["job.approve"]["data_digest"] == digest
+    assert dict(daemon.calls).get("job.approve", {}).get("data_digest") == digest
     assert "Records differ." in capsys.readouterr().out
 
 

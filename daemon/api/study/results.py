@@ -118,7 +118,9 @@ async def total(
         try:
             if not study.totals.count and (posted := job.posted) is not None:
                 await record_use(job.local, job.board, job.config, posted)
-                await record_change(job.local, job.board, job.config, posted, study.records.warning)
+                await record_change(
+                    job.local, job.board, job.config, posted, study.records.decision
+                )
             found = await study.total_for_script(number, data, label)
         except (LearnerFailed, TotalFailed) as error:
             raise refused(str(error)) from None

@@ -44,12 +44,11 @@ async def record_use(local: LocalPeer, board: JobBoard, config: Config, posted: 
 
 
 async def record_change(
-    local: LocalPeer, board: JobBoard, config: Config, posted: PostedJob, warning: str
+    local: LocalPeer, board: JobBoard, config: Config, posted: PostedJob, decision: str
 ) -> None:
-    """Record that a standing approval covers changed records, if the run has a `warning` that
-    says so. Raises LearnerFailed."""
-    if warning:
-        details = {"change": warning, **_approval_of(board, posted)}
+    """Record the `decision` on a run's changed records, if there is one. Raises LearnerFailed."""
+    if decision:
+        details = {"change": decision, **_approval_of(board, posted)}
         await _record(local, config, CHANGED, posted, details)
 
 

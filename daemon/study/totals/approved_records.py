@@ -69,6 +69,7 @@ class ApprovedRecords:
         self._posted = posted
         self._states = states
         self._question: Change | None = None
+        self.decision = ""  # on the last change, for the audit log
         self._previewing = trio.Lock()
 
     # Finding a change.
@@ -142,12 +143,15 @@ class ApprovedRecords:
 
     def _decide(self, change: Change) -> None:
         if self._local.store.get(APPROVED_KEY) == f"{self._posted.run} {change.digest}":
+            self.decision = f"{change.text} The owner has approved this."
             return
         is_standing = self._board.is_standing(self._posted)
         if not is_standing or self._needs_owner(change):
+            self.decision = f"{change.text} The run waits for the owner, and sends no total."
             self._ask(change)
             return
         warning = f"{change.text} Your standing approval has covered this."
+        self.decision = warning
         if warning != self.warning:
             run = self._posted.run
             self._local.remember({WARNING_KEY: f"{run} {warning}"})
@@ -168,6 +172,7 @@ class ApprovedRecords:
     def forget_question(self) -> None:
         """Let the next learner compare the records again: the owner may have restored them."""
         if self._question is not None and self._question.digest != NO_DIGEST:
+            self.decision = ""
             self._end_question()
 
     def _end_question(self) -> None:
@@ -208,6 +213,7 @@ class ApprovedRecords:
         if change is None or digest not in (None, change.digest):
             return
         self._local.remember({APPROVED_KEY: f"{self._posted.run} {change.digest}"})
+        self._decide(change)
         self._end_question()
 
 

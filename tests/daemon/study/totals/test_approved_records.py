@@ -11,6 +11,8 @@ import trio
 
 from cli.results.study import shown
 from daemon.catalogue import Terms
+from daemon.job.training.data_use import CHANGED
+from daemon.storage import audit
 from daemon.study.extension import study_run
 from daemon.study.totals import record_states
 from daemon.study.totals.record_states import FOLDER, RecordStates
@@ -92,6 +94,10 @@ async def test_one_new_record_waits_for_its_owner_also_after_a_restart(peers, tm
         assert await question(south) == change, "this approval was given without reading it"
         await south.call("job.approve", run=south.job.run, data_digest=change["digest"])
         assert (await answered(north, south))["records"] == 121
+    entries, _ = audit.read(south.config.data_dir)
+    held, approved = [e["details"]["change"] for e in entries if e["action"] == CHANGED]
+    assert "waits for the owner" in held
+    assert "The owner has approved" in approved
 
 
 async def test_a_repeat_asks_once_for_the_job_and_the_data(peers, tmp_path):
