@@ -109,8 +109,15 @@ class Reader:
         elif step.endswith("# repeat until training is finished"):
             wait_until(lambda: is_finished(self.ask("train.status")), COMMAND_S, step)
             self._run(self._command(step))
+        elif step == "gossipctl doctor":  # a peer that has just joined may have no link yet
+            wait_until(self._has_all_links, START_S, "the links of the new peers")
+            self._run(self._command(step))
         else:
             self._run(self._command(step))
+
+    def _has_all_links(self) -> bool:
+        status = self.ask("node.status")
+        return bool(status["neighbours"]) and set(status["wanted"]) <= set(status["neighbours"])
 
     def ask(self, method: str, **params: object) -> Any:
         """The control API of the daemon at home."""
