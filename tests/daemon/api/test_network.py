@@ -205,16 +205,23 @@ async def test_who_may_revoke_does_by_name_or_id(world, by, whom):
         assert (revocation.chain, revocation.subject) == shown
 
 
-async def test_a_revocation_says_if_the_job_cannot_be_submitted_again(world):
+@pytest.mark.parametrize(
+    ("unapproved", "reason"),
+    [("", "only the founder submits jobs"), ("it is new", "that needs your approval")],
+)
+async def test_a_revocation_says_if_the_job_cannot_be_submitted_again(world, unapproved, reason):
     async def submit(_):
         raise NotAnAuthor("only the founder submits jobs")
 
     node = world.node("i")
     posted = SimpleNamespace(brief=lambda: {"author": world.id("m")}, job=Job())
-    node.catalogue.first = SimpleNamespace(posted=posted, spreader=SimpleNamespace(submit=submit))
+    board = SimpleNamespace(unapproved=unapproved)
+    node.catalogue.first = SimpleNamespace(
+        posted=posted, board=board, spreader=SimpleNamespace(submit=submit)
+    )
     answer = await Methods(network_api, node).revoke("m1")
     assert answer["submitted"] == ""
-    assert "only the founder submits jobs; let somebody who may" in answer["warning"]
+    assert f"{reason}; let somebody who may" in answer["warning"]
 
 
 @pytest.mark.parametrize(

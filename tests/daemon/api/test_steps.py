@@ -301,7 +301,7 @@ async def test_a_partner_answers_all_doubts_for_each_file(peers):
 async def test_a_site_without_a_column_is_told_that_the_regression_leaves_it_out(peers, is_marked):
     async with peers(certified=True) as start:
         await founder(start, statistics=True, secure_aggregation=is_marked)
-        follows = "study gets no regression" if is_marked else "whole site is left out"
+        follows = "study may get no regression" if is_marked else "whole site is left out"
         b = await start("b", site="South")
         await b.until(lambda: b.job.posted)
         await choose(b, ward() if is_marked else re.sub(r"\n\d+", "\n", ward()))
