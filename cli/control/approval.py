@@ -83,10 +83,10 @@ def approve(target: Target, arguments: Arguments) -> None:
             raise ControlError(
                 USAGE, f"--full shows all details; to approve it: {approve_command(target)} {how}"
             )
-        said = ask_owner(target, answer, input, is_full=is_full)
-        if said not in (*YES, *LATER):
+        reply = ask_owner(target, answer, input, is_full=is_full)
+        if reply not in (*YES, *LATER):
             raise ControlError(REFUSED, f"not approved; {what_stays(answer)}")
-        later = later or said in LATER
+        later = later or reply in LATER
         ask |= what_was_read(answer)
         if not least_records:
             ask |= ask_about_threshold(answer, input)

@@ -114,10 +114,10 @@ def _unseen(answer: dict[str, Any]) -> dict[str, Any]:
 
 
 def _ask(target: Target, answer: dict[str, Any]) -> None:
-    said = ask_owner(target, answer, _answer)
-    if said in (*YES, *LATER):
+    reply = ask_owner(target, answer, _answer)
+    if reply in (*YES, *LATER):
         arguments = what_was_read(answer) | ask_about_threshold(answer, _answer)
-        _approve(target, answer, arguments | ({"later": True} if said in LATER else {}))
+        _approve(target, answer, arguments | ({"later": True} if reply in LATER else {}))
         if changed := with_further_change(target, answer):
             _ask(target, changed)
     else:
