@@ -48,7 +48,7 @@ function drawVerdict(match, open, activity) {
   const title = wrong ? `Match ${plural(wrong, "more column")}` : !match.fits ? "Your data do not fit yet" :
     open ? `Answer ${plural(open, "question")} about your data` : "Your data fit the study";
   const lead = [match.summary,
-    Boolean(study.status.data) && " These data replace your earlier ones, and an approval that you gave holds for them too."];
+    Boolean(study.status.data) && " These data replace your earlier ones. Your approval holds for them too, but a study with statistics or a joint evaluation may ask you again."];
   const accept = () => study.act("steps.match", { reading: { brightness: true } });
   return [
     heading(title, lead),
