@@ -16,6 +16,7 @@ are in files named gpu_*.py, which tests/test_on_fake_gpu.py runs. To run one of
 
 import contextlib
 import functools
+import gc
 import math
 import os
 import types
@@ -72,6 +73,7 @@ def pytest_configure():
 def gpu(monkeypatch):
     """The `Card`, with new counts. `learner.device = "auto"` chooses it."""
     monkeypatch.setattr("learner.training.device.ACCELERATORS", (NAME,))
+    gc.collect()  # tensors of earlier tests would count towards the peak
     vars(card).update(vars(Card(used_bytes=card.used_bytes, peak_bytes=card.used_bytes)))
     return card
 
