@@ -1,0 +1,13 @@
+"""The types of the control API's results, errors and events, in a module for each subject.
+
+The daemon builds them, clients read them, and `rpc.discover` and the reference are made from them.
+
+Rules kept here:
+- these modules import only the standard library and each other;
+- an object is a `TypedDict` with a docstring and a name that no other one has;
+- each key is `Annotated` with its meaning and unit;
+- a key that can be missing is `NotRequired`;
+- a number that can be NaN or infinite is `float | None`, because JSON has null in their place;
+- a released key keeps its name, type and meaning. Later releases add keys, so a `Literal` is only
+  for values to which none will be added.
+"""
