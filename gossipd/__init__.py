@@ -6,6 +6,7 @@ gossipd's own programs, and is not for scripts.)
 
     peer = gossipd.attach(model)          # then peer.step(loss=loss) after each optimizer step
     daemon = gossipd.connect()            # then daemon.call("train.status")
+    daemon = gossipd.start("alice")       # the same, for a new daemon with this data directory
     gossipd.load("model.safetensors").predict({"age": 61, "smoker": "yes"})
 """
 
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from gossipd.inputs.model_file import Model
     from gossipd.peer import Peer
     from gossipd.script.protocol import NotRunning, Refused
+    from gossipd.starting import StartedDaemon, start
     from gossipd.totals import total
 
 __all__ = [
@@ -31,9 +33,11 @@ __all__ = [
     "NotRunning",
     "Peer",
     "Refused",
+    "StartedDaemon",
     "attach",
     "connect",
     "load",
+    "start",
     "total",
 ]
 
@@ -45,9 +49,11 @@ _MODULES = {
     "NotRunning": "script.protocol",
     "Peer": "peer",
     "Refused": "script.protocol",
+    "StartedDaemon": "starting",
     "attach": "attaching",
     "connect": "daemon",
     "load": "exports.loading",
+    "start": "starting",
     "total": "totals",
 }
 

@@ -1,0 +1,292 @@
+"""Start a daemon from a Python program or a notebook.
+
+Rules kept here:
+- the daemon has its own session, so Ctrl-C and an interrupted cell do not reach it;
+- it ends with the program, however that ends (`cli.peer.child`), unless it is detached;
+- its flags pass through a pipe. Other users could read a ticket on its command line, and a job's
+  code could read it in the environment;
+- only the process that has started a daemon stops it, and a `with` block only stops a daemon that
+  did not run before;
+- a start that fails or is interrupted leaves no process.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import json
+import logging
+import os
+import signal
+import subprocess
+import time
+import warnings
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Self
+
+from gossipd.client import (
+    REFUSED,
+    TIMED_OUT,
+    UNREACHABLE,
+    USAGE,
+    ControlError,
+    Target,
+    call,
+    data_dir_of,
+    locate,
+)
+from gossipd.daemon import Daemon
+from gossipd.launch import module_command
+from gossipd.messages import Message
+
+log = logging.getLogger("gossipd")
+
+LOG_NAME = "daemon.log"  # the daemon limits the size of this file
+# A daemon waits a minute for readers of its directory, and one for a ticket's issuer. Then it ends
+# with a reason, which is worth waiting for.
+START_S = 180.0
+STOP_S = 60.0  # enough to save a large model
+POLL_S = 0.02  # a small part of the fastest start
+SHOWN_LINES = 20  # of the log of a failed start: enough for a traceback
+
+
+@dataclass(frozen=True, slots=True)
+class _Child:
+    """A daemon that the process `parent` has started. A fork inherits this, but not the daemon."""
+
+    process: subprocess.Popen[bytes]
+    target: Target
+    flags: Sequence[str]
+    parent: int
+
+    def stop(self) -> None:
+        if self.parent == os.getpid() and not stop_daemon(self.process, self.target):
+            log.warning(
+                "the daemon has not stopped within %g s, and was killed; gossipctl model list"
+                " shows its last checkpoint",
+                STOP_S,
+            )
+
+
+_children: dict[Path, _Child] = {}  # the newest of each data directory
+
+
+class StartedDaemon(Daemon):
+    """The daemon that `start` returns. `is_new` is false if it ran before that call."""
+
+    def __init__(self, target: Target, child: _Child | None, *, is_new: bool) -> None:
+        super().__init__(target)
+        self.data_dir = target.socket_path.parent
+        self.is_new = is_new
+        self._child = child
+
+    def __repr__(self) -> str:
+        return f"<gossipd daemon in {self.data_dir}>"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self.is_new:
+            self.stop()
+
+    def stop(self) -> None:
+        """Stop the daemon, and wait until it has saved its model and ended. It may have ended
+        before. Raises ControlError if another program has started it."""
+        if self._child is None:
+            message = Message(
+                f"another program has started the daemon in {self.data_dir}",
+                'to stop it anyway: daemon.call("node.stop")',
+            )
+            raise ControlError(REFUSED, message)
+        self._child.stop()
+
+
+def start(
+    data_dir: str | os.PathLike[str] | None = None,
+    *,
+    join: str | Sequence[str] | None = None,
+    listen: str | None = None,
+    name: str | None = None,
+    learner: bool = True,
+    job: str | os.PathLike[str] | None = None,
+    data: str | os.PathLike[str] | None = None,
+    config: str | os.PathLike[str] | None = None,
+    flags: Sequence[str] = (),
+    detach: bool = False,
+    timeout_s: float | None = None,
+) -> StartedDaemon:
+    """Start a daemon, and return it when it takes calls (docs/scripting.md).
+
+    The arguments are the flags of `gossipd start`; `flags` has further ones, such as
+    ["--threads", "1"]. Without a ticket in `join`, a new data directory founds a network. With
+    `detach`, the daemon outlives this program. `timeout_s` limits each later call.
+
+    If a daemon runs in `data_dir`, it is returned, and joins with `join`. Other arguments that it
+    may not have cause a warning. Raises ControlError with the reason why the daemon cannot start.
+    """
+    if isinstance(flags, str):
+        raise ControlError(USAGE, 'flags must be a list, such as ["--threads", "1"]')
+    tickets = [join] if isinstance(join, str) else list(join or ())
+    if isinstance(join, dict) or not all(tickets):
+        raise ControlError(USAGE, 'join must be a ticket: daemon.call("network.invite")["ticket"]')
+    options = {"listen": listen, "name": name, "job": job, "data": data, "config": config}
+    given = [f"--{key}={value}" for key, value in options.items() if value is not None]
+    if not learner:
+        given.append("--no-learner")
+    given.extend(map(str, flags))
+
+    folder = data_dir_of(data_dir).expanduser().absolute()
+    # GOSSIPD_URL and GOSSIPD_JOB are about another daemon.
+    target = locate(data_dir=folder, timeout_s=timeout_s, job="")._replace(url="")
+    if is_running(target):
+        return _reuse(target, given, tickets)
+
+    if previous := _children.get(folder.resolve()):
+        previous.stop()  # it still runs if a cell has deleted its directory
+    process = _launch(target, [*given, *(f"--join={ticket}" for ticket in tickets)], detach=detach)
+    child = _Child(process, target, given, os.getpid())
+    _children[folder.resolve()] = child
+    if not detach:
+        atexit.register(child.stop)
+    return StartedDaemon(target, child, is_new=True)
+
+
+def is_running(target: Target) -> bool:
+    """Check whether a daemon answers. Raises ControlError if one is there but refuses."""
+    try:
+        call(target, "node.info")
+    except ControlError as error:
+        if error.exit_code != UNREACHABLE:
+            raise
+        return False
+    return True
+
+
+def stop_daemon(process: subprocess.Popen[bytes], target: Target) -> bool:
+    """Stop a daemon and wait for it. Returns False if it had to be killed."""
+    if process.poll() is not None:
+        return True
+    process.send_signal(signal.SIGCONT)
+    if not ask_to_stop(process.pid, target):
+        process.terminate()
+    try:
+        process.wait(STOP_S)
+    except subprocess.TimeoutExpired:
+        process.kill()
+        process.wait()
+        return False
+    return True
+
+
+def ask_to_stop(pid: int, target: Target) -> bool:
+    """Ask the daemon with this process id to stop. Returns False if it is not at `target`, as when
+    its directory was deleted.
+
+    This is better than SIGTERM: a scheduler may have sent one, and after two nothing is saved."""
+    with contextlib.suppress(ControlError):
+        if call(target, "node.info")["pid"] == pid:
+            call(target, "node.stop")
+            return True
+    return False
+
+
+def _reuse(target: Target, flags: Sequence[str], tickets: Sequence[str]) -> StartedDaemon:
+    """Return the daemon that runs already, as when a cell is run again."""
+    folder = target.socket_path.parent
+    child = _children.get(folder.resolve())
+    if child is not None and (child.parent != os.getpid() or child.process.poll() is not None):
+        child = None
+    unused = [flag for flag in flags if child is None or flag not in child.flags]
+    if unused:
+        warnings.warn(
+            f"the daemon in {folder} runs already and keeps its settings; to apply"
+            f" {' '.join(unused)}, stop it first",
+            stacklevel=3,
+        )
+    for ticket in tickets:
+        call(target, "overlay.join", {"address": ticket})
+    return StartedDaemon(target, child, is_new=False)
+
+
+def _launch(target: Target, flags: Sequence[str], *, detach: bool) -> subprocess.Popen[bytes]:
+    """Start the process, and wait until it is ready. Raises ControlError."""
+    folder = target.socket_path.parent
+    log_file = folder / LOG_NAME
+    environment = {**os.environ, "GOSSIPD_CONTROL_SOCKET": str(target.socket_path)}
+    environment.pop("GOSSIPD_SOCKET", None)
+    request = {
+        "flags": ["--log-format=text", *flags, "--json", f"--data-dir={folder}"],
+        "socket": str(target.socket_path),
+        "parent": None if detach else os.getpid(),
+    }
+    try:
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        log_file.touch(mode=0o600)
+        output = log_file.open("ab")
+    except OSError as error:
+        message = Message(f"cannot write {log_file}: {error.strerror}", "name another data_dir")
+        raise ControlError(REFUSED, message) from None
+    with output:
+        offset = output.tell()
+        process = subprocess.Popen(
+            [*module_command("cli.peer.child"), str(folder)],
+            stdin=subprocess.PIPE,
+            stdout=output,
+            stderr=output,
+            env=environment,
+            start_new_session=True,
+        )
+    assert process.stdin is not None
+    try:
+        with contextlib.suppress(BrokenPipeError), process.stdin:  # then its log has the reason
+            process.stdin.write(json.dumps(request).encode())
+        _await_ready(process, log_file, offset)
+    except BaseException:
+        process.kill()  # it has nothing to save yet
+        process.wait()
+        raise
+    return process
+
+
+def _await_ready(process: subprocess.Popen[bytes], log_file: Path, offset: int) -> None:
+    """Read the log from `offset` until the daemon is ready, and pass its warnings on.
+
+    Its socket answers earlier, before the job is posted. Raises ControlError."""
+    deadline = time.monotonic() + START_S
+    lines: list[str] = []
+    while True:
+        exit_code = process.poll()
+        with log_file.open("rb") as file:
+            if file.seek(0, os.SEEK_END) < offset:  # the daemon has shortened it
+                offset = 0
+            file.seek(offset)
+            complete = [line for line in file if line.endswith(b"\n")]
+        for raw in complete:
+            offset += len(raw)
+            line = raw.decode(errors="replace").rstrip()
+            if _announces(line, process.pid):
+                return
+            if warning := line.partition(" WARNING ")[2]:
+                log.warning("%s", warning)
+            elif " INFO " not in line:
+                lines.append(line.removeprefix("gossipd: "))
+        if exit_code is not None:
+            reason = "\n".join(lines[-SHOWN_LINES:])
+            unexplained = f"the daemon has ended with code {exit_code}; see {log_file}"
+            raise ControlError(USAGE if exit_code == USAGE else REFUSED, reason or unexplained)
+        if time.monotonic() > deadline:
+            message = Message(f"the daemon was not ready within {START_S:g} s", f"see {log_file}")
+            raise ControlError(TIMED_OUT, message)
+        time.sleep(POLL_S)
+
+
+def _announces(line: str, pid: int) -> bool:
+    """Check whether a line is the output of `gossipd start --json` in this process."""
+    try:
+        facts = json.loads(line)
+    except ValueError:
+        return False
+    return isinstance(facts, dict) and facts.get("pid") == pid
