@@ -27,6 +27,9 @@ from typing import Any
 
 import trio
 
+from daemon.averaging.arithmetic import SCOPE
+from daemon.averaging.averages import Averages
+from daemon.averaging.partners import Partners
 from daemon.config.settings import Config, DataSettings
 from daemon.events import EventLog
 from daemon.job.added_group import AddedGroup, AddedPeer
@@ -38,6 +41,7 @@ from daemon.job.posting.attachments import STREAM as ATTACHMENTS
 from daemon.job.posting.board import JobRejected
 from daemon.job.posting.member_versions import MemberVersions
 from daemon.job.posting.participation import Part, Participation
+from daemon.job.state.average_notes import AverageNote
 from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import JOBS_SINCE, NOTES, InJob, JobOffer, JobRequest, JobState
 from daemon.job.training.launcher import StartLearner
@@ -84,7 +88,7 @@ class _Added:
 
 
 class Catalogue:
-    """All jobs of the network. Implements the overlay's Listener."""
+    """All jobs of the network, and the averages beside them. Implements the overlay's Listener."""
 
     def __init__(
         self,
@@ -116,6 +120,8 @@ class Catalogue:
         self.notices = self.first.notices
         self.versions = MemberVersions(self._local, self.notices, self._touch)
         self.name_of, self.news = self._local.name_of, self._local.news
+        partners = Partners(overlay, self._local, self.notices)
+        self.averages = Averages(partners, start_learner(config))
         self._participation = Participation(self.notices, overlay.members)
         self._nursery: trio.Nursery | None = None
         self._lock = trio.Lock()  # one change of terms at a time
@@ -158,7 +164,7 @@ class Catalogue:
                 if added.job.config.learner.enabled and not added.job.is_trained:
                     self._participation.tell(job, Part())  # under another key than before
                 self._nursery.start_soon(self._run, added)
-            for task in (self.sent.run, self.versions.tell, self._places.run):
+            for task in (self.sent.run, self.versions.tell, self._places.run, self.averages.run):
                 self._nursery.start_soon(task)
             while True:
                 self._follow()
@@ -291,12 +297,15 @@ class Catalogue:
     def note(self, peer: str, body: bytes) -> None:
         """A message from a neighbour. Raises WireError if it is invalid."""
         note = NOTES.decode(body)
+        if isinstance(note, AverageNote):
+            self.averages.on_note(peer, note)
+            return
         if not isinstance(note, InJob):
             self.first.dispatcher.on_note(peer, note)
             return
         inner = NOTES.decode(note.body)
-        if isinstance(inner, InJob):
-            raise WireError("a job within a job")
+        if isinstance(inner, InJob | AverageNote):
+            raise WireError("a job or an average within a job")
         if (added := self._added.get(note.job)) is not None:
             added.job.dispatcher.on_note(peer, inner)
             if isinstance(inner, JobRequest) and not added.peer.trust.blocks(peer):
@@ -327,6 +336,7 @@ class Catalogue:
     def linked(self, peer: str) -> None:
         """A control link to `peer` is up."""
         self.first.dispatcher.linked(peer)
+        self.averages.follow_links(peer)
         if self._overlay.version_of(peer) >= JOBS_SINCE:
             for added in self._added.values():
                 added.job.dispatcher.linked(peer)
@@ -344,6 +354,8 @@ class Catalogue:
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """The blob that a neighbour requests. Raises FetchFailed."""
+        if want.scope.startswith(f"{SCOPE} "):
+            return await self.averages.provide(peer, want)
         jobs = self.jobs()
         if is_piece(want):
             return await provide_piece([job.base for job in self.shown()], peer, want)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from gossipd.attaching import attach
+    from gossipd.averaging import Average, AverageFailed
     from gossipd.client import ControlError
     from gossipd.daemon import Daemon, connect
     from gossipd.exports.loading import load
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
     from gossipd.totals import total
 
 __all__ = [
+    "Average",
+    "AverageFailed",
     "ControlError",
     "Daemon",
     "Model",
@@ -43,6 +46,8 @@ __all__ = [
 
 # Imported when first used, because `gossipctl` uses the client only.
 _MODULES = {
+    "Average": "averaging",
+    "AverageFailed": "averaging",
     "ControlError": "client",
     "Daemon": "daemon",
     "Model": "inputs.model_file",

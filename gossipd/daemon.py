@@ -8,10 +8,13 @@ for event in daemon.events("member."): ...
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Iterable, Iterator
+from typing import Any, TypeVar
 
+from gossipd import averaging
 from gossipd.client import Target, call, locate
+
+T = TypeVar("T")
 
 
 class Daemon:
@@ -30,6 +33,41 @@ class Daemon:
         from gossipd.events import follow  # needs wsproto, which other environments may lack
 
         return follow(self.target, prefix=prefix, since=since)
+
+    def average(
+        self,
+        x: T,
+        *,
+        key: str,
+        weight: float = 1,
+        min_peers: int = 2,
+        timeout: float = averaging.TIMEOUT_S,
+        grace: float = averaging.GRACE_S,
+        peers: Iterable[str] | None = None,
+        masked: bool = False,
+    ) -> averaging.Average[T]:
+        """Return the weighted mean of `x` over the members that call with the same `key`.
+
+        `x` is a numpy array, a PyTorch tensor, or a dictionary of them. Once `min_peers` have
+        called, this one included, others have `grace` seconds. `timeout` is in seconds too.
+
+        Those in a mean can learn each other's tensors, unless it is `masked`. `peers` has the names
+        or ids of those that may be in it; without it, any member may (docs/average.md).
+
+        Raises AverageFailed, another ControlError, or TypeError for an `x` of another kind."""
+        parameters = {
+            "key": str(key),
+            "weight": float(weight),
+            "min_peers": min_peers,
+            "timeout": float(timeout),
+            "grace": float(grace),
+            "masked": "true" if masked else "false",
+        }
+        if peers is not None:
+            names = [peers] if isinstance(peers, str) else list(peers)
+            # An empty list would vanish from the URL, and so admit all members.
+            parameters["peers"] = names or [self.call("node.info")["peer"]]
+        return averaging.average(self.target, x, parameters)
 
 
 def connect(

@@ -21,11 +21,14 @@ import signal
 import socket
 import threading
 import time
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, get_args
 
 from learner.protocol.channel import Channel, ChannelClosed
 from learner.protocol.libraries import NO_TORCH, lacks_torch
+from learner.protocol.means import MeanCommand
 from learner.protocol.messages import Failed, GoOn, ReadRows, Working
+from learner.protocol.shared_memory import Pool
 
 if TYPE_CHECKING:
     from learner.learner import Learner
@@ -51,6 +54,8 @@ def main() -> int:
     with socket.socket(fileno=arguments.fd) as sock:
         if Channel(sock).next_is(ReadRows):
             _serve_statistics(sock)
+        elif any(map(Channel(sock).next_is, get_args(MeanCommand))):
+            _serve_averages(sock)
         elif lacks_torch():
             _refuse_all(sock, Failed("library", NO_TORCH))
         else:
@@ -67,6 +72,18 @@ def _serve_statistics(sock: socket.socket) -> None:
     with contextlib.suppress(ChannelClosed):
         while True:
             channel.send(*reply_to(*channel.receive(), study.answer))
+
+
+def _serve_averages(sock: socket.socket) -> None:
+    """Compute for `average`, which needs no PyTorch either."""
+    from learner.replies import reply_to
+    from learner.sums import means
+
+    channel = Channel(sock)
+    pool = Pool()
+    with pool.opened(), contextlib.suppress(ChannelClosed):
+        while True:
+            channel.send(*reply_to(*channel.receive(), partial(means.answer, pool)))
 
 
 def _refuse_all(sock: socket.socket, failure: Failed) -> None:

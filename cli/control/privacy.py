@@ -41,6 +41,9 @@ KINDS = {
     "statement": "this site's signed account of its part in the run",
     "terms": "this site's part of a study's totals, masked from three sites on",
     "total": "a slice of the sum of all sites' terms",
+    "tensor": "a part of what a program here gave to average",
+    "masked tensor": "a masked part of what a program here gave to average",
+    "mean": "the result of an average, or a part of it",
     "sketch": "a few numbers that tell whether two models are equal",
 }
 WHAT_IS_SUMMED = (

@@ -159,7 +159,7 @@ def _id_in(word: str) -> tuple[str, ...]:
         return ()
 
 
-def peer_named(node: Node, word: str, *, besides: Iterable[str] = ()) -> str:
+def peer_named(node: Node, word: str, *, besides: Iterable[str] = (), min_prefix: int = 1) -> str:
     """The id of the one known peer with this id (also in words), beginning of an id, or name.
     `besides` are further ids that may not be in the member table. Raises RpcError
     (unknown_peer)."""
@@ -173,7 +173,8 @@ def peer_named(node: Node, word: str, *, besides: Iterable[str] = ()) -> str:
         pass  # a name, or the beginning of an id
     # An id has priority over a name, because any peer can choose any name.
     named = [p for p, name in known.items() if word and word in (name, name.rpartition(":")[0])]
-    begun = [peer for peer in known if word and peer.startswith(word) and peer not in named]
+    is_prefix = len(word) >= min_prefix
+    begun = [peer for peer in known if is_prefix and peer.startswith(word) and peer not in named]
     kinds = [[word]] if word in known else [named, begun]
     # So has a site, which only an issuer can give.
     of_site = [r.peer_id for r in records if word and site_of(r.chain) == word]

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
 import trio
 
-from daemon.api import methods, prometheus
+from daemon.api import average, methods, prometheus
 from daemon.api.catalogue import named
 from daemon.api.dashboard import Dashboard
 from daemon.config.settings import Config
@@ -17,6 +18,7 @@ from daemon.control.jsonrpc import Method
 from daemon.control.listener import Tls, serve
 from daemon.control.named_tokens import NamedTokens
 from daemon.control.refusals import Refusals
+from daemon.control.responses import Receive, Send
 from daemon.control.transfers import Transfers
 from daemon.events import EventLog
 from daemon.job.local_job import LocalJob
@@ -95,8 +97,16 @@ class ControlApi:
 
     def _app(self, access: Gate) -> ControlApp:
         return ControlApp(
-            self, self.events, access=access, transfers=self._transfers, refusals=self._refusals
+            self,
+            self.events,
+            access=access,
+            transfers=self._transfers,
+            refusals=self._refusals,
+            average=self._average,
         )
+
+    async def _average(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
+        await average.serve(await self._current(), self._auditor, scope, receive, send)
 
     async def _current(self) -> Node:
         while self._node is None or self._node.wants_restart:

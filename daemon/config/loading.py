@@ -38,6 +38,7 @@ RELOADED = (
     "learner.jobs_from",
     "learner.approve",
     "learner.code",
+    "control.average_mb",
     "bases.max_gb",
     "bases.folders",
     "bases.hub",

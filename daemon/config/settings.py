@@ -127,6 +127,11 @@ class ControlSettings:
     hosts: tuple[str, ...] = setting(
         (), "host names by which clients reach control.tcp; default: the host of control.tcp"
     )
+    average_mb: float = setting(
+        1000.0,
+        "the most megabytes in one call of average, which needs three to five times that memory",
+        minimum=0,
+    )
 
 
 @dataclass(frozen=True, slots=True)

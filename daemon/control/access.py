@@ -4,7 +4,7 @@ Rules kept here:
 - the Unix socket belongs to the owner and needs no token. TCP needs a named token or one of two
   shared ones; every request is compared with both of these, in constant time;
 - requests with a header that only browsers send are refused everywhere. Over TCP, unknown host
-  names are refused too (DNS rebinding), and so are bodies that are not declared as JSON (which a
+  names are refused too (DNS rebinding), and so are bodies of another media type (some of which a
   web page can send without a CORS preflight);
 - a token is only in its file and in requests, never in logs or errors.
 """
@@ -115,8 +115,10 @@ class Access:
             raise TokenRefused(401, hint, NO_TOKEN)
         if scope["type"] == "http" and scope["method"] == "POST":
             media_type = headers.get(b"content-type", b"").partition(b";")[0].strip().lower()
-            if media_type != b"application/json":
-                raise NotAdmitted(415, "send the header 'Content-Type: application/json'\n")
+            is_average = scope.get("path") == "/average"
+            wanted = "application/octet-stream" if is_average else "application/json"
+            if media_type != wanted.encode():
+                raise NotAdmitted(415, f"send the header 'Content-Type: {wanted}'\n")
         return caller
 
     def _is_own_name(self, host_header: bytes) -> bool:

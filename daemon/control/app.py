@@ -1,6 +1,8 @@
 """The control API over HTTP and websocket, as an ASGI application.
 
-POST /rpc, websocket /rpc, GET /metrics, GET /healthz, and the paths of `control.transfers`.
+POST /rpc, websocket /rpc, GET /metrics, GET /healthz, POST /average, and the paths of
+`control.transfers`.
+
 /rpc/NAME is about another job than the one that this peer trains. `control.listener` serves it,
 `control.access` decides who may call.
 
@@ -12,7 +14,7 @@ Rules kept here:
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Protocol
 
 import trio
@@ -32,6 +34,9 @@ MAX_SUBSCRIPTIONS = 8
 
 # A browser's websocket names the protocols it speaks, and closes if none is accepted.
 SUBPROTOCOL = "gossipd"
+
+
+Application = Callable[[dict[str, Any], Receive, Send], Awaitable[None]]
 
 
 class Service(Protocol):
@@ -65,8 +70,10 @@ class ControlApp:
         access: Gate,
         transfers: Transfers | None = None,
         refusals: Refusals | None = None,
+        average: Application | None = None,
     ) -> None:
-        """Without `transfers`, the listener has no paths for models."""
+        """Without `transfers`, the listener has no paths for models. `average` serves that path."""
+        self._average = average
         self._refusals = refusals or Refusals()
         self._transfers = transfers
         self._service = service
@@ -127,6 +134,13 @@ class ControlApp:
                 await reply(send, 200, "ok\n")
             case _, "/rpc":
                 await reply(send, 405, "POST a JSON-RPC request, or open a websocket\n")
+            case verb, "/average" if self._average is not None:
+                if right is not Right.ADMIN:
+                    raise TokenRefused(403, "average needs the admin token\n", ONLY_READS)
+                if verb != "POST":
+                    raise NotAdmitted(405, "POST a safetensors file\n")
+                with scope["state"]["large_reads"]():
+                    await self._average(scope, receive_if_admitted, send)
             case _ if path in PATHS and self._transfers is not None:
                 methods = await self._methods(job)
                 source = receive_if_admitted if scope["method"] == "PUT" else receive
@@ -135,7 +149,9 @@ class ControlApp:
                 )
             case _:
                 await reply(
-                    send, 404, "the paths are /rpc, /model, /models, /metrics and /healthz\n"
+                    send,
+                    404,
+                    "the paths are /rpc, /average, /model, /models, /metrics and /healthz\n",
                 )
 
     async def _websocket(

@@ -36,6 +36,7 @@ class Code(IntEnum):
     UNKNOWN_RUN = -32012
     RUN_IN_FORCE = -32013
     BAD_NAME = -32015
+    AVERAGE_FAILED = -32017
     NOT_ALLOWED = -32020
     TOO_MANY_SUBSCRIPTIONS = -32021
 
@@ -60,6 +61,7 @@ MEANINGS = {
     Code.UNKNOWN_RUN: "the run has no readable checkpoint",
     Code.RUN_IN_FORCE: "the current run cannot be deleted",
     Code.BAD_NAME: "a token's name is invalid, taken or unknown",
+    Code.AVERAGE_FAILED: "`POST /average` has no mean; see `data.why` and `data.peers`",
     Code.NOT_ALLOWED: "the method needs the admin token",
     Code.TOO_MANY_SUBSCRIPTIONS: "more than 8 on this websocket",
 }

@@ -21,6 +21,8 @@ import math
 import socket
 import ssl
 import struct
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -42,6 +44,8 @@ HEAD_LIMIT_S = 5.0
 SEND_LIMIT_S = 30.0
 # Small, because a compressed websocket frame grows a thousandfold before its size is known.
 RECEIVE_BYTES = 8192
+# For the tensors of an admitted request: each read costs Hypercorn several task switches.
+LARGE_READ_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,7 +167,11 @@ class _Connections:
                     self._app if is_served else _too_many,
                     self._config,
                     self._secured(stream),
-                    state={"clock": clock, "user": _user_at(socket_stream)},
+                    state={
+                        "clock": clock,
+                        "user": _user_at(socket_stream),
+                        "large_reads": stream.large_reads,
+                    },
                     too_big=clock.cut,
                 ).run()
         except* Exception as errors:
@@ -205,7 +213,17 @@ class _BoundedStream(trio.abc.HalfCloseableStream):
         self._stream = stream
         self._sending: trio.CancelScope | None = None
         self._aborted = False
+        self._has_large_reads = False
         self.socket = stream.socket
+
+    @contextmanager
+    def large_reads(self) -> Iterator[None]:
+        """Read large pieces during this block. Hypercorn takes more than it asks for."""
+        self._has_large_reads = True
+        try:
+            yield
+        finally:
+            self._has_large_reads = False
 
     def abort(self) -> None:
         """Cancel the current send and refuse further ones."""
@@ -226,6 +244,8 @@ class _BoundedStream(trio.abc.HalfCloseableStream):
         await self._stream.wait_send_all_might_not_block()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
+        if self._has_large_reads:
+            return await self._stream.receive_some(LARGE_READ_BYTES)
         return await self._stream.receive_some(min(max_bytes or RECEIVE_BYTES, RECEIVE_BYTES))
 
     async def send_eof(self) -> None:

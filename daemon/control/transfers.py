@@ -6,7 +6,7 @@ in the data directory. Inside JSON, a whole model would have to be held in memor
 
 Rules kept here:
 - the caller needs the admin token, because a model tells about the records that trained it;
-- a file passes in pieces of PIECE_BYTES, and at most MAX_TRANSFERS at a time; others wait;
+- a file passes in pieces (`bodies`), and at most MAX_TRANSFERS at a time; others wait;
 - temporary files end with their request. After a crash, the next start deletes them;
 - a method's error is answered with its JSON-RPC error object and the status REFUSED.
 """
@@ -19,7 +19,7 @@ import json
 import secrets
 import shutil
 import tarfile
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl
@@ -27,15 +27,14 @@ from urllib.parse import parse_qsl
 import trio
 
 from daemon.control.access import ONLY_READS, NotAdmitted, Right, TokenRefused
+from daemon.control.bodies import Upload, content_length, send_parts
 from daemon.control.errors import Code, RpcError
 from daemon.control.jsonrpc import Method, answer
-from daemon.control.responses import Header, Receive, Send, reply
+from daemon.control.responses import Receive, Send, reply
 
 ARCHIVES = {"/models": "model.gather", "/folder": "model.export_folder"}
 PATHS = ("/model", *ARCHIVES)
 MAX_TRANSFERS = 4
-PIECE_BYTES = 1 << 18
-PAUSE_LIMIT_S = 30.0  # between two pieces of an upload
 # An upload must leave this much of the disk to the database and the next checkpoint.
 RESERVE_BYTES = 100_000_000
 REFUSED = 422
@@ -128,7 +127,8 @@ class Transfers:
     async def received(self, scope: dict[str, Any], receive: Receive) -> AsyncIterator[Path | None]:
         """A request's body as a temporary file; None if the client has gone. Raises TransferFailed,
         NotAdmitted."""
-        size, body = _length(scope), _Upload(receive)
+        size = content_length(scope)
+        body = Upload(receive)
         try:
             async with self.temporary() as file:
                 with disk_errors():
@@ -139,8 +139,7 @@ class Transfers:
                             await opened.write(piece)
                 yield file if body.is_whole else None
         except TransferFailed:
-            while await body.piece():  # a client that is still sending would lose the reason
-                pass
+            await body.discard()
             raise
 
     @contextlib.asynccontextmanager
@@ -156,36 +155,6 @@ class Transfers:
             finally:
                 with trio.CancelScope(shield=True):  # in a thread: large files take long
                     await trio.to_thread.run_sync(shutil.rmtree, folder, True)
-
-
-class _Upload:
-    """The body of a request, in pieces."""
-
-    def __init__(self, receive: Receive) -> None:
-        self._receive = receive
-        self._has_ended = False
-        self.is_whole = False
-
-    async def piece(self) -> bytearray:
-        """The next piece, empty at the end. Raises NotAdmitted if the client pauses for long."""
-        piece = bytearray()
-        while not self._has_ended and len(piece) < PIECE_BYTES:
-            with trio.move_on_after(PAUSE_LIMIT_S) as scope:
-                message = await self._receive()
-            if scope.cancelled_caught:
-                raise NotAdmitted(408, f"an upload must not pause for {PAUSE_LIMIT_S:g} s\n")
-            piece += message.get("body", b"")
-            self._has_ended = not message.get("more_body")
-            self.is_whole = self._has_ended and message["type"] == "http.request"
-        return piece
-
-
-def _length(scope: dict[str, Any]) -> int:
-    """The size of a request's body, which Hypercorn enforces. Raises NotAdmitted."""
-    headers = dict(scope["headers"])
-    if b"content-length" not in headers or b"transfer-encoding" in headers:
-        raise NotAdmitted(411, "send the header Content-Length\n")
-    return int(headers[b"content-length"])
 
 
 def _typed(query: dict[str, str]) -> dict[str, Any]:
@@ -228,40 +197,3 @@ def _archive(folder: Path) -> list[bytes | Path]:
         member.size = file.stat().st_size
         parts += [member.tobuf(), file, bytes(-member.size % tarfile.BLOCKSIZE)]
     return [*parts, bytes(2 * tarfile.BLOCKSIZE)]
-
-
-def _size(part: bytes | Path) -> int:
-    return len(part) if isinstance(part, bytes) else part.stat().st_size
-
-
-async def send_parts(
-    parts: Sequence[bytes | Path],
-    content_type: str,
-    receive: Receive,
-    send: Send,
-    more: Sequence[Header] = (),
-) -> None:
-    """Send bytes and files as one response, or until the client has gone."""
-    size = sum(map(_size, parts))
-    headers = [(b"content-type", content_type.encode()), (b"content-length", b"%d" % size), *more]
-    await send({"type": "http.response.start", "status": 200, "headers": headers})
-
-    async def watch(scope: trio.CancelScope) -> None:
-        while (await receive())["type"] != "http.disconnect":
-            pass
-        scope.cancel()
-
-    is_whole = False
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watch, nursery.cancel_scope)
-        for part in parts:
-            if isinstance(part, bytes):
-                await send({"type": "http.response.body", "body": part, "more_body": True})
-                continue
-            async with await trio.open_file(part, "rb") as file:
-                while piece := await file.read(PIECE_BYTES):
-                    await send({"type": "http.response.body", "body": piece, "more_body": True})
-        is_whole = True
-        nursery.cancel_scope.cancel()
-    if is_whole:
-        await send({"type": "http.response.body", "body": b""})

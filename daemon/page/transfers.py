@@ -17,9 +17,10 @@ import trio
 
 from daemon.control.access import Caller, NotAdmitted, Right
 from daemon.control.auditing import WHO, Auditor
+from daemon.control.bodies import send_parts
 from daemon.control.errors import RpcError
 from daemon.control.responses import Receive, Send, reply
-from daemon.control.transfers import REFUSED, TransferFailed, Transfers, disk_errors, send_parts
+from daemon.control.transfers import REFUSED, TransferFailed, Transfers, disk_errors
 from daemon.page.downloads import Downloads, NotMade
 from daemon.page.steps.state import Steps
 from daemon.page.steps.uploads import NoUpload, Uploads

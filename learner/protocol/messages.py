@@ -19,8 +19,9 @@ import msgspec
 
 from gossipd.messages import NO_MESSAGE
 from gossipd.messages import Message as OwnerMessage
+from learner.protocol.means import MaskValues, MeanCommand, MeanStepDone, OpenMean, ReduceShares
 from learner.protocol.records import CompareRecords, Difference, RecordsCompared
-from learner.protocol.sums import DescribeJoint, SumCommand, SumReply
+from learner.protocol.sums import DescribeJoint, SumCommand, SumReply, Term
 
 
 @dataclass(frozen=True, slots=True)
@@ -635,13 +636,13 @@ Command = (
     Configure | RunLocal | GoOn | Mix | Meet | Bootstrap | Snapshot | Evaluate | Export | Import
     | SaveCheckpoint | AwaitScript | TellScript | PlanPrivacy | Attack | OfferMerge | Merge | Judge
     | RunAhead | Finish | HashModel | CountPrivacy | SumCommand | ReadRows | Compute | TakeTotal
-    | CompareRecords
+    | CompareRecords | MeanCommand
 )  # fmt: skip
 Reply = (
     Configured | LocalDone | Working | Mixed | Met | Bootstrapped | SnapshotTaken | Evaluated
     | Exported | Imported | CheckpointSaved | ScriptAttached | ScriptTold | PrivacyPlanned
     | Attacked | MergeOffered | Merged | Judged | RanAhead | Finished | Failed | ModelHashed
-    | PrivacyCounted | SumReply | RowsRead | Computed | RecordsCompared
+    | PrivacyCounted | SumReply | RowsRead | Computed | RecordsCompared | MeanStepDone
 )  # fmt: skip
 Message = Command | Reply
 
@@ -651,6 +652,7 @@ LOOKS = (Snapshot, Evaluate, Export, HashModel, SaveCheckpoint, TellScript, Desc
 _KINDS: dict[str, type[Any]] = {cls.__name__: cls for cls in get_args(Message)}
 # The fields that hold dataclasses, which msgpack delivers as maps, and their types.
 _NESTED: dict[type[Any], tuple[str, Any]] = {
+    **dict.fromkeys((MaskValues, ReduceShares, OpenMean), ("group", tuple[Term, ...])),
     Failed: ("message", OwnerMessage),
     Configured: ("device_warning", OwnerMessage),
     LocalDone: ("outlier", OwnerMessage),

@@ -118,12 +118,15 @@ class Update:
     """A member's `message` minus the `joint` model, with its own key. Both vectors have to stay as
     they are until it is masked."""
 
-    def __init__(self, message: Values, joint: Values, words: Words) -> None:
-        """Raises SumFailed if a value is not finite, or beyond 2**MOST_EXPONENT."""
+    def __init__(
+        self, message: Values, joint: Values, words: Words, secret: X25519PrivateKey | None = None
+    ) -> None:
+        """A given `secret` must mask nothing else. Raises SumFailed if a value is not finite, or
+        beyond 2**MOST_EXPONENT."""
         self._message, self._joint, self._words = message, joint, words
         weights = words.values - words.exact
         self.exponents = self._exponent(0, weights), self._exponent(weights, words.values)
-        self._secret: X25519PrivateKey | None = X25519PrivateKey.generate()
+        self._secret: X25519PrivateKey | None = secret or X25519PrivateKey.generate()
         self.key = self._secret.public_key().public_bytes_raw()
 
     def term(self, member: str, weight: float = 1.0) -> Term:

@@ -13,6 +13,7 @@ from typing import Annotated
 
 import msgspec
 
+from daemon.job.state.average_notes import AverageNote
 from daemon.job.state.sum_notes import GroupTerms, SumState
 from gossipd.inputs.preparation import AS_SEEN, AS_STORED, BY_RECORD, SAME_INPUTS, WHOLE
 from gossipd.script.frozen import agree
@@ -349,7 +350,7 @@ Note = (
     | Notice | MergeStep | Fetched | InJob | GroupTerms | SumState
 )  # fmt: skip
 
-NOTES = Codec(Note, max_bytes=MAX_NOTE_BYTES)
+NOTES = Codec(Note | AverageNote, max_bytes=MAX_NOTE_BYTES)
 
 
 def _only_preparation(protocol_version: int) -> int:

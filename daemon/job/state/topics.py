@@ -64,6 +64,8 @@ READY = _declare("ready", Topic())
 TOTALS = _declare("totals", Topic(is_stored=True, needs_exchange=True))
 # Which sites an issuer has invited, and which have joined.
 SITES = _declare("sites", Topic(is_stored=True))
+# That a member has called `average` lately, and so wants links to the others that have.
+AVERAGES = _declare("averages", Topic())
 # The version of gossipd that a member runs.
 PROGRAM = _declare("program", Topic())
 

@@ -108,6 +108,11 @@ class Agreement:
         return min([report_at, *(time for time in times if time > self._now)])
 
     @property
+    def members(self) -> Mapping[str, Member]:
+        """The other members that have sent notes, and are not gone."""
+        return self._members
+
+    @property
     def donors(self) -> tuple[str, ...]:
         """The members that have the best joint model, if it wins over this peer's."""
         later = {

@@ -32,8 +32,9 @@ from daemon.job.sums import events
 from daemon.job.sums.driver import Driver
 from daemon.job.sums.events import Cause, Mask, Waiting
 from daemon.job.sums.facts import Facts
-from daemon.job.sums.transfers import SHARE, SLICE, Incoming, Served
+from daemon.job.sums.transfers import SHARE, SLICE, Incoming, Served, all_reduce
 from daemon.storage.store import StoreFailed
+from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
 from learner.job.sizes import weighs_records
 from learner.protocol import sums as commands
 from learner.protocol.channel import Buffer
@@ -156,8 +157,12 @@ class SumExchange:
             run=self._setup.run,
             number=number,
             key=offered.key,
-            message_bytes=self._setup.ready.message_bytes,
+            sizes={
+                members: commands.slice_bytes(self._setup.ready.message_bytes, members)
+                for members in range(LEAST_MEMBERS, MOST_MEMBERS + 1)
+            },
             tell=driver.handle,
+            wake=self._local.touch_round,
         )
         try:
             self._offer(number, offered)
@@ -174,6 +179,7 @@ class SumExchange:
             raise
         finally:
             incoming.close()
+            self._local.bytes_received += incoming.received_bytes
             self._served.end_sum()
         return await self._discard(trained, mix, problem, has_work=offered.counts)
 
@@ -230,18 +236,18 @@ class SumExchange:
         masked, shares = await self._call(command, commands.Masked)
         if masked.problem or driver.given_up:
             return masked.problem
-        self._served.put_shares(mask, shares)
-        if not await self._wait(lambda: not incoming.lacking(SHARE), incoming.awaited):
-            return ""
 
-        adding = commands.AddShares(number)
-        added, own = await self._call(adding, commands.SharesAdded, incoming.take(SHARE))
-        if added.problem or driver.given_up:
-            return added.problem
-        self._served.put_slice(mask, own)
-        if not await self._wait(lambda: not incoming.lacking(SLICE), incoming.awaited):
-            return ""
+        async def add(others: list[Payload]) -> Buffer:
+            nonlocal problem
+            added, own = await self._call(commands.AddShares(number), commands.SharesAdded, others)
+            problem = added.problem
+            return own
 
+        async def wait(is_done: Callable[[], bool]) -> bool:
+            return not problem and await self._wait(is_done, incoming.awaited)
+
+        if await all_reduce(mask, shares, self._served, incoming, add=add, wait=wait) is None:
+            return problem
         opening = commands.OpenSum(number)
         opened, _ = await self._call(opening, commands.SumOpened, incoming.take(SLICE))
         return opened.problem

@@ -1,4 +1,6 @@
-"""Move the shares and slices of a masked sum: fetch the other members', and serve this peer's.
+"""Move the shares and slices of a group sum: fetch the other members', and serve this peer's.
+
+Training with secure aggregation and `daemon.averaging` both use it, so it knows no model.
 
 Rules kept here:
 - a request names the key of the requester's update. A key is in one sum at most, and is known
@@ -15,7 +17,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, field
 
 import trio
@@ -25,10 +27,8 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.trust import SIZE
 from daemon.job.state.waiting import max_duration_s
 from daemon.job.sums.events import Arrived, Awaited, Event, Failed, Mask, Waiting
-from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
 from learner.protocol.channel import Buffer
 from learner.protocol.shared_memory import Payload
-from learner.protocol.sums import slice_bytes
 from overlay.identity.ids import short
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.transfer.uploads import STALLED_S
@@ -115,16 +115,18 @@ class Incoming:
         run: str,
         number: int,
         key: bytes,
-        message_bytes: int,
+        sizes: Mapping[int, int],
         tell: Callable[[Event], None],
+        wake: Callable[[], None],
     ) -> None:
-        """`number`: the round. `tell` gets `Arrived` and `Failed`, once the group is known."""
+        """`number`: the round. `sizes`: of a slice in bytes, by the possible numbers of members.
+        `tell` gets `Arrived` and `Failed`, once the group is known. `wake` is called when all
+        shares or all slices are here."""
         self._local, self._nursery, self._tell = local, nursery, tell
         self._run, self._number, self._key = run, number, key
-        self._sizes = {
-            members: slice_bytes(message_bytes, members)
-            for members in range(LEAST_MEMBERS, MOST_MEMBERS + 1)
-        }
+        self._sizes = sizes
+        self._wake = wake
+        self.received_bytes = 0  # complete after `close`
         self._mask: Mask | None = None
         self._pieces: dict[str, dict[str, Piece]] = {SHARE: {}, SLICE: {}}  # by member
 
@@ -182,7 +184,7 @@ class Incoming:
         for pieces in self._pieces.values():
             for piece in pieces.values():
                 piece.scope.cancel()
-                self._local.bytes_received += piece.received_bytes
+                self.received_bytes += piece.received_bytes
             pieces.clear()
 
     async def _fetch(self, peer: str, kind: str, piece: Piece) -> None:
@@ -217,7 +219,7 @@ class Incoming:
             piece.ended_at = trio.current_time()
             self._judge(peer)
             if not self.lacking(kind):
-                local.touch_round()
+                self._wake()
 
     def _check(self, offer: Offer) -> None:
         """Raises Unfit. Until the group is known, the size of any group will do."""
@@ -236,7 +238,7 @@ class Incoming:
             self._local.trust.refuse(peer, error.cause, str(error))
             return True
         piece.starts += bool(piece.received_bytes)
-        self._local.bytes_received += piece.received_bytes
+        self.received_bytes += piece.received_bytes
         piece.received_bytes, piece.failing_since = 0, min(piece.failing_since, now)
         return piece.starts >= MOST_STARTS or now >= piece.failing_since + STALLED_S
 
@@ -250,3 +252,27 @@ class Incoming:
             self._tell(Failed((peer,)))
         elif len(offers) == len(self._pieces):
             self._tell(Arrived(peer))
+
+
+async def all_reduce(
+    mask: Mask,
+    shares: Buffer,
+    served: Served,
+    incoming: Incoming,
+    *,
+    add: Callable[[list[Payload]], Awaitable[Buffer]],
+    wait: Callable[[Callable[[], bool]], Awaitable[bool]],
+) -> Buffer | None:
+    """Exchange shares with a group (reduce-scatter), and then slices (all-gather).
+
+    `add` makes this peer's slice from the others' shares. `wait` waits for a condition, and returns
+    False if the sum is given up. Returns this peer's slice once `incoming` has all others, or None
+    if the sum is given up."""
+    served.put_shares(mask, shares)
+    if not await wait(lambda: not incoming.lacking(SHARE)):
+        return None
+    own = await add(incoming.take(SHARE))
+    if not await wait(lambda: True):  # the slice of a sum that was given up meanwhile stays here
+        return None
+    served.put_slice(mask, own)
+    return own if await wait(lambda: not incoming.lacking(SLICE)) else None

@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from cli.transfers import export_model, gather_models, import_model
-from daemon.control import listener, transfers
+from daemon.control import bodies, listener, transfers
 from daemon.control.access import Tokens, access_over_tcp
 from daemon.control.app import ControlApp
 from daemon.control.errors import Code, RpcError
@@ -23,7 +23,7 @@ from gossipd.client import NOT_ALLOWED, REFUSED, UNREACHABLE, ControlError, Targ
 from gossipd.events import follow
 from tests.daemon.control_server import READ_TOKEN, TOKEN
 
-MODEL = random.Random(1).randbytes(3 * transfers.PIECE_BYTES + 5)
+MODEL = random.Random(1).randbytes(3 * bodies.PIECE_BYTES + 5)
 HEAD = f"Host: localhost\r\nAuthorization: Bearer {TOKEN}\r\n"
 
 
@@ -181,7 +181,7 @@ async def test_an_upload_does_not_fill_the_disk(served, monkeypatch):
 
 @pytest.mark.parametrize("pauses", [False, True])
 async def test_half_an_upload_is_not_imported(served, monkeypatch, pauses):
-    monkeypatch.setattr(transfers, "PAUSE_LIMIT_S", 0.05 if pauses else 30)
+    monkeypatch.setattr(bodies, "PAUSE_LIMIT_S", 0.05 if pauses else 30)
     async with served() as daemon:
         async with await daemon.connect() as stream:
             head = f"PUT /model HTTP/1.1\r\n{HEAD}Content-Length: 2000\r\n\r\n"

@@ -1,0 +1,205 @@
+"""`POST /average`: check the caller's parameters and the owner's limits, and move the tensors.
+
+Rules kept here:
+- a call is in the audit log before any member hears of it;
+- a client that disconnects ends its call;
+- an error is answered as those of `daemon.control.transfers` are.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from typing import Annotated, Any
+from urllib.parse import parse_qs
+
+import msgspec
+import trio
+
+from daemon.api.network import peer_named
+from daemon.averaging.layout import LENGTH_BYTES, MAX_HEADER_BYTES, Layout, malformed
+from daemon.averaging.partners import LINKING_S
+from daemon.averaging.request import AverageFailed, Request
+from daemon.control.auditing import Auditor
+from daemon.control.bodies import Upload, cancel_on_disconnect, content_length, send_parts
+from daemon.control.errors import Code, RpcError
+from daemon.control.responses import Receive, Send, reply
+from daemon.control.transfers import REFUSED
+from daemon.node import Node
+from gossipd.averaging import GRACE_S, TIMEOUT_S
+from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
+from learner.protocol.shared_memory import Payload
+from overlay.transport.websocket import open_unwrapping_nursery
+
+WEEK_S = 7 * 86400
+MIN_PREFIX = 8  # of an id, as tables show it. A short name could begin another member's id.
+
+
+class Parameters(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Those of `Daemon.average`, as the query of a URL gives them."""
+
+    key: Annotated[str, msgspec.Meta(min_length=1, max_length=256)]
+    weight: Annotated[float, msgspec.Meta(ge=0, le=1e18)] = 1.0
+    min_peers: Annotated[int, msgspec.Meta(ge=1, le=MOST_MEMBERS)] = 2
+    timeout: Annotated[float, msgspec.Meta(gt=0, le=WEEK_S)] = TIMEOUT_S
+    grace: Annotated[float, msgspec.Meta(ge=0, le=WEEK_S)] = GRACE_S
+    peers: list[str] | None = None
+    masked: bool = False
+
+
+async def serve(
+    node: Node, auditor: Auditor, scope: dict[str, Any], receive: Receive, send: Send
+) -> None:
+    """Answer a request of the admin. Raises NotAdmitted."""
+    size_bytes = content_length(scope)
+    body = Upload(receive)
+    try:
+        parameters = _parameters(scope["query_string"])
+        shown = {"members": parameters.peers, "masked": parameters.masked}
+        async with auditor.recorded("average", "", shown):
+            parts = await _answer(node, parameters, body, size_bytes, receive)
+    except RpcError as error:
+        await body.discard()
+        answer = {"error": {"code": error.code, "message": str(error), "data": error.data}}
+        await reply(send, REFUSED, json.dumps(answer), "application/json")
+    else:
+        if parts:
+            await send_parts(parts, "application/octet-stream", receive, send)
+
+
+def _parameters(query: bytes) -> Parameters:
+    """Read a URL's query. Raises RpcError."""
+    try:
+        lists = parse_qs(query.decode(), keep_blank_values=True, errors="strict")
+        given = {name: texts if name == "peers" else texts[-1] for name, texts in lists.items()}
+        return msgspec.convert(given, Parameters, strict=False)
+    except (msgspec.ValidationError, ValueError) as error:
+        reason = str(error).replace(" - at `$.", " for `")[:200]
+        message = f"average has a wrong parameter: {reason}; see: gossipd manual average"
+        raise RpcError(Code.AVERAGE_FAILED, message, why="invalid", peers=[]) from None
+
+
+async def _answer(
+    node: Node, parameters: Parameters, body: Upload, size_bytes: int, receive: Receive
+) -> list[Payload]:
+    """Return the parts of the response, or none if the client has gone. Raises RpcError."""
+    name_of = node.catalogue.name_of
+    parts: list[Payload] = []
+
+    async def fill(values: memoryview) -> None:
+        for place in layout.places_in_file_order:
+            await body.read_into(values[place])
+        await body.discard()  # only the message that ends it is left
+        nursery.start_soon(cancel_on_disconnect, receive, nursery.cancel_scope)
+
+    try:
+        _check_owners_limits(node, parameters, size_bytes)
+        request = await _request(node, parameters)
+        layout = await _read_layout(body, size_bytes)
+        async with open_unwrapping_nursery() as nursery:
+            mean = await node.catalogue.averages.average(request, layout, fill)
+            ids = sorted(mean.weights, key=name_of)
+            metadata = {
+                "peers": json.dumps([name_of(peer) for peer in ids]),
+                "ids": json.dumps(ids),
+                "weights": json.dumps([mean.weights[peer] for peer in ids]),
+            }
+            parts = [layout.header(metadata), *mean.parts]
+            nursery.cancel_scope.cancel()
+    except AverageFailed as error:
+        data = {"key": parameters.key, "reason": str(error), "peers": error.peers}
+        node.report("average.failed", data)
+        names = sorted(map(name_of, error.peers))
+        raise RpcError(Code.AVERAGE_FAILED, str(error), why=error.why, peers=names) from None
+    return parts
+
+
+def _check_owners_limits(node: Node, parameters: Parameters, size_bytes: int) -> None:
+    """Raises AverageFailed."""
+    config = node.config
+    if config.privacy.require:
+        text = "the owner has set privacy.require, and an average has no differential privacy"
+        raise AverageFailed("refused", text, "train a private job instead")
+    if config.privacy.secure_aggregation and not parameters.masked:
+        text = "the owner has set privacy.secure_aggregation, which allows only masked averages"
+        raise AverageFailed("refused", text, "give masked=True, and name the members with peers=")
+    for job in node.catalogue.shown():
+        if job.local.closed_group.is_closed and parameters.peers is None:
+            text = f"this daemon has the closed study {job.name!r}, and any member could call too"
+            raise AverageFailed("refused", text, "name the members of the mean with peers=")
+    if size_bytes > config.control.average_mb * 1e6:
+        text = (
+            f"the tensors have {size_bytes:,} bytes, and the limit is"
+            f" {config.control.average_mb:g} MB"
+        )
+        raise AverageFailed("too_large", text, "use several calls, or raise control.average_mb")
+
+
+async def _request(node: Node, parameters: Parameters) -> Request:
+    """Resolve the members' names, and check that a mean is possible. Raises AverageFailed."""
+    min_peers = parameters.min_peers
+    peers = None
+    if parameters.peers is not None:
+        peers = await _ids(node, parameters.peers, within_s=min(parameters.timeout, LINKING_S))
+    if parameters.masked:
+        if peers is None or not LEAST_MEMBERS <= len(peers) <= MOST_MEMBERS:
+            text = f"a masked average needs {LEAST_MEMBERS} to {MOST_MEMBERS} named members"
+            raise AverageFailed("invalid", text, "name them with peers=; this peer counts too")
+        if not parameters.weight:
+            text = "a member with the weight 0 hides no other member in a masked average"
+            raise AverageFailed("invalid", text, "give a positive weight")
+        min_peers = max(min_peers, len(peers))
+    if peers is not None:
+        local = node.catalogue.first.local
+        if len(peers) < min_peers:
+            text = f"min_peers is {min_peers}, but peers= admits only {len(peers)}, with this peer"
+            raise AverageFailed("invalid", text, "name more members")
+        blocked = set(filter(local.trust.blocks, peers))
+        if len(peers - blocked) < min_peers:
+            text = f"the owner has blocked {local.names_of(blocked)}, so too few members are left"
+            raise AverageFailed("refused", text, "name others, or use gossipctl unblock", blocked)
+    return Request(
+        key=parameters.key,
+        weight=parameters.weight,
+        min_peers=min_peers,
+        peers=peers,
+        is_masked=parameters.masked,
+        timeout_s=parameters.timeout,
+        # A mean of those who have called is better than a timeout.
+        grace_s=min(parameters.grace, parameters.timeout / 2),
+    )
+
+
+async def _ids(node: Node, names: Iterable[str], *, within_s: float) -> frozenset[str]:
+    """Return the ids of named members and of this peer. It waits, because a daemon that has just
+    joined may not know all members yet. Raises AverageFailed."""
+    with trio.move_on_after(within_s):
+        while True:
+            try:
+                ids = [peer_named(node, name, min_prefix=MIN_PREFIX) for name in names]
+                return frozenset({node.overlay.my_id, *ids})
+            except RpcError as error:
+                reason = str(error)
+            await node.catalogue.news()
+    raise AverageFailed("invalid", reason, "gossipctl wait can wait until all have joined")
+
+
+async def _read_layout(body: Upload, size_bytes: int) -> Layout:
+    """Read the header of a body of `size_bytes`. Raises AverageFailed, NotAdmitted."""
+    if size_bytes < LENGTH_BYTES:
+        raise malformed(f"it has only {size_bytes} bytes")
+    length = bytearray(LENGTH_BYTES)
+    await body.read_into(memoryview(length))
+    header_bytes = int.from_bytes(length, "little")
+    data_bytes = size_bytes - LENGTH_BYTES - header_bytes
+    if data_bytes < 0:
+        raise malformed("its first 8 bytes are not the length of a header")
+    if header_bytes > MAX_HEADER_BYTES:
+        text = f"the tensors' names and shapes have more than {MAX_HEADER_BYTES:,} bytes"
+        raise AverageFailed("too_large", text, "use fewer and larger tensors")
+    header = bytearray(header_bytes)
+    await body.read_into(memoryview(header))
+    layout = Layout(header)
+    if layout.size_bytes != data_bytes:
+        raise malformed(f"its tensors need {layout.size_bytes:,} bytes, and it has {data_bytes:,}")
+    return layout

@@ -1,0 +1,308 @@
+"""One call of `average`: gather the callers, and sum with them until a sum succeeds.
+
+Rules kept here:
+- an unmasked sum that fails is repeated by those who are left. A masked one is never repeated,
+  because two sums that differ by a member reveal that member's values;
+- if a member is lost when only some have its slice, those complete the sum. The others then fetch
+  the mean from them, so that the group does not end with two means;
+- a call that has its mean stays until the others have theirs, because its daemon may end with it;
+- blobs go only to the members of their sum, and each is in the record of what was sent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+import trio
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
+from daemon.averaging.arithmetic import SCOPE, Arithmetic
+from daemon.averaging.callers import Callers, digest
+from daemon.averaging.layout import Layout
+from daemon.averaging.partners import Partners
+from daemon.averaging.request import AverageFailed, Mean, Request
+from daemon.job.state.sum_notes import Joint, Ready
+from daemon.job.sums import events
+from daemon.job.sums.events import Mask
+from daemon.job.sums.transfers import RETRY_S, SHARE, SLICE, Incoming, Served, all_reduce
+from learner.job.secure_sums import MOST_MEMBERS
+from learner.protocol import means
+from learner.protocol.channel import Buffer
+from learner.protocol.shared_memory import Payload
+from learner.protocol.sums import MOST_EXPONENT, Term
+from overlay.transfer.data_link import Blob, FetchFailed
+from overlay.transport.websocket import open_unwrapping_nursery
+from overlay.wire.messages import Offer, Want
+
+WHOLE = "mean"  # the stream of a whole mean; in the record of what was sent, also of a slice
+BAD_NUMBER = "NaN, an infinity or an integer beyond 2**53"
+
+
+class Call:
+    """This peer's part in the mean with this `number` of a key. `next_number` is for the next call
+    with that key."""
+
+    def __init__(
+        self,
+        partners: Partners,
+        arithmetic: Arithmetic,
+        *,
+        request: Request,
+        layout: Layout,
+        values: memoryview,
+        number: int,
+    ) -> None:
+        self._local = partners.local
+        self._partners = partners
+        self._arithmetic = arithmetic
+        self._layout = layout
+        self._values = values
+        self.request = request
+        self.number = number
+        self.next_number = number
+        self.scope = f"{SCOPE} {digest((request.key, number))}"
+        self.callers = Callers(partners, request, layout, number)
+        self._served = Served()
+        self._attempts: dict[str, Mask] = {}  # by the digests of their groups
+        self._awaited: Iterable[str] = ()  # whose data were missing when the last attempt ended
+        self._mean: Mean | None = None
+
+    async def run(self, deadline: float) -> Mean:
+        """Return the mean by the `deadline` on Trio's clock. Raises AverageFailed."""
+        callers = self.callers
+        try:
+            with trio.move_on_at(deadline):
+                async with open_unwrapping_nursery() as nursery:
+                    exponents = await self._check_values()
+                    nursery.start_soon(callers.keep_time)
+                    await callers.gather()
+                    while self._mean is None:
+                        if callers.is_over:
+                            await self._fetch_mean()
+                        else:
+                            await self._attempt(exponents, nursery)
+                    await callers.until(lambda: not self._still_summing())
+                    nursery.cancel_scope.cancel()
+            if self._mean is None:
+                raise callers.mismatch() or self._timed_out()
+            return self._mean
+        finally:
+            callers.handle(events.TakesPart(False))
+
+    async def provide(self, peer: str, want: Want) -> Blob:
+        """Return a share, a slice or the whole mean for a member. Raises FetchFailed."""
+        kind = want.stream.partition(" ")[0]
+        if kind in (SHARE, SLICE):
+            blob = await self._served.find(peer, want)
+        elif self._mean is not None and peer in self._mean.weights:
+            data = await trio.to_thread.run_sync(b"".join, self._mean.parts)
+            blob = Blob(1, self.callers.agreement.joint.digest, 0, data)
+        else:
+            raise FetchFailed("you are in no mean of this peer with that key")
+        if self._local.trust.blocks(peer):
+            raise FetchFailed("this peer's owner has blocked you")
+        share = "masked tensor" if self.request.is_masked else "tensor"
+        what = share if kind == SHARE else WHOLE
+        self._local.sent.add(peer, "", what, round=0, size=len(blob.data))
+        return blob
+
+    # The steps.
+
+    async def _check_values(self) -> tuple[int, int]:
+        """Refuse values that cannot be averaged. Returns the exponents for `Ready`."""
+        command = means.CheckValues(self._layout.runs, self.request.is_masked)
+        checked, _ = await self._arithmetic.compute(command, self._values)
+        me = [self._local.overlay.my_id]
+        if checked.invalid is not None:
+            name = self._layout.name_at(checked.invalid)[:200]
+            text = f"the tensor {name!r} of this peer, {self._names(me)}, has {BAD_NUMBER}"
+            raise AverageFailed("values", text, "nothing was sent; replace such numbers", me)
+        if checked.problem:
+            text = f"a masked average takes only numbers below 2**{MOST_EXPONENT}"
+            raise AverageFailed("values", text, "nothing was sent; scale them down", me)
+        return checked.exponents
+
+    async def _attempt(self, exponents: tuple[int, int], nursery: trio.Nursery) -> None:
+        """Agree on a group and sum with it, until there is a mean or the agreement gives up."""
+        callers = self.callers
+        secret = X25519PrivateKey.generate()  # without masks, its public key only names transfers
+        key = secret.public_key().public_bytes_raw()
+        callers.handle(events.Offered(Joint(), Ready(key, self.request.weight, exponents)))
+        await self._wait(lambda: callers.mask is not None or callers.is_over)
+        mask = callers.mask
+        if mask is None:
+            callers.handle(events.Holds(Joint()))  # takes the offer back
+            return
+
+        self._attempts[mask.group] = mask
+        incoming = Incoming(
+            self._local,
+            nursery,
+            run=self.scope,
+            number=1,
+            key=key,
+            sizes={len(mask.members): self._slice_bytes(mask)},
+            tell=callers.handle,
+            wake=callers.wake,
+        )
+        try:
+            incoming.on_group(mask)
+            parts = await self._sum(mask, secret, incoming)
+            if parts is not None:
+                self._served.keep_slice()
+                self._keep_mean(mask, parts)
+                return
+        finally:
+            self._awaited = incoming.awaited().awaited
+            incoming.close()
+            self._served.end_sum()
+
+        given_up = callers.given_up
+        assert given_up is not None
+        reason = given_up.cause.value.replace("{}", self._names(given_up.peers))
+        if self.request.is_masked and not callers.is_over:
+            remedy = "a masked average is not repeated with fewer members; call again with all"
+            raise AverageFailed("lost", reason, remedy, given_up.peers)
+        data = {"key": self.request.key, "reason": reason, "peers": list(given_up.peers)}
+        self._local.report("average.retry", data)
+        await trio.sleep(RETRY_S)
+
+    async def _sum(
+        self, mask: Mask, secret: X25519PrivateKey, incoming: Incoming
+    ) -> Sequence[Payload] | None:
+        """Return the parts of a group's mean, or None if the agreement has given up."""
+        runs = self._layout.runs
+        is_masked = self.request.is_masked
+        group = _terms(mask, is_masked=is_masked)
+        place = list(mask.members).index(self._local.overlay.my_id)
+        own: Buffer = self._values
+        if is_masked:
+            masking = means.MaskValues(runs, group, secret.private_bytes_raw(), mask.group.encode())
+            own = await self._compute(mask, masking, own)
+
+        async def add(shares: list[Payload]) -> Buffer:
+            command = means.ReduceShares(runs, group, is_masked, place)
+            return await self._compute(mask, command, own, *shares)
+
+        shares = memoryview(own)[: len(group) * self._slice_bytes(mask)]
+        own_slice = await all_reduce(mask, shares, self._served, incoming, add=add, wait=self._wait)
+        if own_slice is None:
+            return None
+        slices = incoming.take(SLICE)
+        slices.insert(place, own_slice)
+        mean = await self._compute(mask, means.OpenMean(runs, group, is_masked), *slices)
+        if is_masked:
+            return [mean]
+        size = self._slice_bytes(mask)
+        left = (max(0, self._layout.size_bytes - at * size) for at in range(len(slices)))
+        return [memoryview(data)[:count] for data, count in zip(slices, left, strict=True)]
+
+    async def _fetch_mean(self) -> None:
+        """Fetch the mean from a member that has completed a sum with this peer. Raises
+        AverageFailed if the mean was made without this peer."""
+        callers = self.callers
+        donors = callers.agreement.donors
+        standing = callers.agreement.members[donors[0]].standing if donors else None
+        mask = self._attempts.get(standing.joint.digest) if standing else None
+        if mask is None:
+            self.next_number = max([self.number + 1, *callers.next_numbers.values()])
+            raise self._late({*donors, *callers.next_numbers})
+
+        def check(offer: Offer) -> None:
+            if (offer.layout, offer.size_bytes) != (mask.group, self._layout.size_bytes):
+                raise FetchFailed("it offers another mean")
+
+        try:
+            _, mean = await self._local.overlay.fetch(donors[0], self.scope, WHOLE, 1, check=check)
+        except FetchFailed:
+            callers.handle(events.NotGiven(donors[0]))
+            return
+        checked, _ = await self._arithmetic.compute(
+            means.CheckValues(self._layout.runs, is_masked=False), mean
+        )
+        if checked.invalid is not None:
+            raise self._bad_number_from(donors[0])
+        self._keep_mean(mask, [mean])
+
+    def _keep_mean(self, mask: Mask, parts: Sequence[Payload]) -> None:
+        self._mean = Mean(parts, {peer: ready.weight for peer, ready in mask.members.items()})
+        self.next_number = self.number + 1
+        self.callers.handle(events.Summed(Joint(1, digest=mask.group)))
+        self.callers.handle(events.TakesPart(False))
+
+    def _still_summing(self) -> set[str]:
+        assert self._mean is not None
+        return self.callers.others().keys() & self._mean.weights.keys()
+
+    async def _wait(self, is_done: Callable[[], bool]) -> bool:
+        """Wait for other members. Returns False if the agreement has given up."""
+        await self.callers.until(lambda: self.callers.given_up or is_done())
+        return self.callers.given_up is None
+
+    async def _compute(self, mask: Mask, command: means.MeanCommand, *payload: Payload) -> Buffer:
+        reply, data = await self._arithmetic.compute(command, *payload)
+        if reply.invalid is not None:
+            raise self._bad_number_from(list(mask.members)[reply.invalid])
+        if reply.problem:
+            remedy = "check that all run the same gossipd, with weights within a factor of 2**40"
+            raise AverageFailed("values", reply.problem, remedy)
+        return data
+
+    def _slice_bytes(self, mask: Mask) -> int:
+        is_masked = self.request.is_masked
+        return means.slice_bytes(self._layout.runs, len(mask.members), is_masked=is_masked)
+
+    # Errors.
+
+    def _bad_number_from(self, peer: str) -> AverageFailed:
+        text = f"{self._names([peer])} has sent {BAD_NUMBER}"
+        return AverageFailed("values", text, "leave it out with peers=, or block it", [peer])
+
+    def _late(self, peers: set[str]) -> AverageFailed:
+        text = (
+            f"this call is late: the mean with the key {self.request.key!r} is already complete at"
+            f" {self._names(peers)}"
+        )
+        remedy = "go on with the next mean; others wait longer with a higher min_peers or grace"
+        if len(self.callers.agreement.members) >= MOST_MEMBERS:
+            remedy = f"a mean has at most {MOST_MEMBERS} members; use several keys"
+        return AverageFailed("late", text, remedy, peers)
+
+    def _timed_out(self) -> AverageFailed:
+        request = self.request
+        callers = self.callers
+        others = callers.others()
+        remedy = "raise the timeout"
+        if callers.mask is not None and callers.given_up is None and self._awaited:
+            peers = set(self._awaited)
+            reason = f"the data of {self._names(peers)} have not arrived"
+        elif len(others) + 1 < request.min_peers:
+            peers = callers.absent() | callers.agreement.members.keys() - others.keys()
+            reason = f"only {len(others) + 1} of the {request.min_peers} needed members called"
+            if peers:
+                reason += f" (missing: {self._names(peers)})"
+            remedy = f"check the others' key and peers=, and gossipctl members, or {remedy}"
+            if too_old := [*filter(self._partners.is_too_old, peers)]:
+                remedy = f"gossipd must be upgraded at {self._names(too_old)}"
+        else:
+            peers = set(others)
+            reason = f"no group was agreed with {self._names(peers) or 'other members'}"
+            remedy = f"give all the same min_peers and peers=, lower the grace, or {remedy}"
+        text = f"no mean with the key {request.key!r} within {request.timeout_s:g} s: {reason}"
+        return AverageFailed("timeout", text, remedy, peers)
+
+    def _names(self, peers: Iterable[str]) -> str:
+        return self._local.names_of(peers)
+
+
+def _terms(mask: Mask, *, is_masked: bool) -> tuple[Term, ...]:
+    """Return a group for the learner. Raises AverageFailed if its weights give no mean."""
+    weights = [ready.weight for ready in mask.members.values()]
+    unit = min(weights) if is_masked else max(weights)  # a masked sum's least weight is 1
+    if not unit:
+        text = "a weight of a masked average is 0" if is_masked else "all weights are 0"
+        raise AverageFailed("values", text, "give a positive weight")
+    return tuple(
+        Term(peer, ready.key, ready.weight / unit, (ready.exponents[0], ready.exponents[1]))
+        for peer, ready in mask.members.items()
+    )

@@ -1,0 +1,40 @@
+"""What a caller of `average` asks for, what it gets, and how its call can fail."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+from gossipd.api.average import Why
+from gossipd.messages import Message
+from learner.protocol.shared_memory import Payload
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """`peers` has the ids of those that may be in the mean, this peer included; None admits all."""
+
+    key: str
+    weight: float
+    min_peers: int
+    peers: frozenset[str] | None
+    is_masked: bool
+    timeout_s: float
+    grace_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class Mean:
+    """The `parts` in a row are the mean's bytes, without padding. `weights` are by member."""
+
+    parts: Sequence[Payload]
+    weights: Mapping[str, float]
+
+
+class AverageFailed(Exception):
+    """A call has no mean. `peers` are the ids of the members that the message names."""
+
+    def __init__(self, why: Why, text: str, remedy: str, peers: Iterable[str] = ()) -> None:
+        super().__init__(Message(text, remedy))
+        self.why = why
+        self.peers = sorted(peers)

@@ -1,0 +1,111 @@
+"""Large bodies of HTTP requests and responses, which pass in pieces."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from daemon.control.access import NotAdmitted
+from daemon.control.responses import Header, Receive, Send
+from learner.protocol.shared_memory import Payload
+
+PIECE_BYTES = 1 << 18
+PAUSE_LIMIT_S = 30.0  # between two pieces of an upload
+
+
+def content_length(scope: dict[str, Any]) -> int:
+    """The size of a request's body, which Hypercorn enforces. Raises NotAdmitted."""
+    headers = dict(scope["headers"])
+    if b"content-length" not in headers or b"transfer-encoding" in headers:
+        raise NotAdmitted(411, "send the header Content-Length\n")
+    return int(headers[b"content-length"])
+
+
+class Upload:
+    """The body of a request. All methods raise NotAdmitted if the client pauses for long."""
+
+    def __init__(self, receive: Receive) -> None:
+        self._receive = receive
+        self._unread = memoryview(b"")
+        self._has_ended = False
+        self.is_whole = False
+
+    async def piece(self) -> bytearray:
+        """Return about PIECE_BYTES, and nothing at the end."""
+        piece = bytearray()
+        while len(piece) < PIECE_BYTES and (data := await self._take(PIECE_BYTES)):
+            piece += data
+        return piece
+
+    async def read_into(self, memory: memoryview) -> None:
+        """Fill `memory`. Raises NotAdmitted if the body ends before."""
+        while memory:
+            data = await self._take(len(memory))
+            if not data:
+                raise NotAdmitted(400, "the body is shorter than its Content-Length\n")
+            memory[: len(data)] = data
+            memory = memory[len(data) :]
+
+    async def discard(self) -> None:
+        """Read the rest, because a client that is still sending would lose the response."""
+        while await self._take(PIECE_BYTES):
+            pass
+
+    async def _take(self, max_bytes: int) -> memoryview:
+        while not self._unread and not self._has_ended:
+            with trio.move_on_after(PAUSE_LIMIT_S) as scope:
+                message = await self._receive()
+            if scope.cancelled_caught:
+                raise NotAdmitted(408, f"an upload must not pause for {PAUSE_LIMIT_S:g} s\n")
+            self._unread = memoryview(message.get("body", b""))
+            self._has_ended = not message.get("more_body")
+            self.is_whole = self._has_ended and message["type"] == "http.request"
+        data = self._unread[:max_bytes]
+        self._unread = self._unread[max_bytes:]
+        return data
+
+
+async def cancel_on_disconnect(receive: Receive, scope: trio.CancelScope) -> None:
+    """Cancel a scope as soon as the client has gone."""
+    while (await receive())["type"] != "http.disconnect":
+        pass
+    scope.cancel()
+
+
+async def send_parts(
+    parts: Sequence[Payload | Path],
+    content_type: str,
+    receive: Receive,
+    send: Send,
+    more: Sequence[Header] = (),
+) -> None:
+    """Send bytes and files as one response, or until the client has gone."""
+    size = sum(map(_size, parts))
+    headers = [(b"content-type", content_type.encode()), (b"content-length", b"%d" % size), *more]
+    await send({"type": "http.response.start", "status": 200, "headers": headers})
+
+    async def send_piece(piece: Payload) -> None:
+        await send({"type": "http.response.body", "body": piece, "more_body": True})
+
+    is_whole = False
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(cancel_on_disconnect, receive, nursery.cancel_scope)
+        for part in parts:
+            if isinstance(part, Path):
+                async with await trio.open_file(part, "rb") as file:
+                    while piece := await file.read(PIECE_BYTES):
+                        await send_piece(piece)
+            else:
+                for at in range(0, len(part), PIECE_BYTES):
+                    await send_piece(part[at : at + PIECE_BYTES])
+        is_whole = True
+        nursery.cancel_scope.cancel()
+    if is_whole:
+        await send({"type": "http.response.body", "body": b""})
+
+
+def _size(part: Payload | Path) -> int:
+    return part.stat().st_size if isinstance(part, Path) else len(part)

@@ -1,0 +1,100 @@
+"""The learner's commands for `average`: the arithmetic of a group sum without a model. No torch.
+
+    CheckValues, MaskValues (only with masks), ReduceShares, OpenMean
+
+The *values* are a caller's tensors in a row, widest type first, and then PADDING_BYTES zeros. So a
+cut at a multiple of 8 bytes divides no number, and unmasked shares are views of the values.
+
+The learner keeps nothing between these commands, so several averages can use one process. Each
+command is answered by MeanStepDone.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from learner.job.secure_sums import MOST_MEMBERS
+from learner.protocol import sums
+from learner.protocol.sums import Term
+
+# The types that can be averaged, by their names in safetensors.
+ITEM_BYTES = {
+    "F64": 8,
+    "I64": 8,
+    "F32": 4,
+    "I32": 4,
+    "F16": 2,
+    "BF16": 2,
+    "I16": 2,
+    "I8": 1,
+    "U8": 1,
+    "BOOL": 1,
+}
+PADDING_BYTES = 8 * MOST_MEMBERS  # so that the last share is as long as the others
+
+Runs = tuple[tuple[str, int], ...]  # the types in the values, each with its number of items
+
+
+def values_bytes(runs: Runs) -> int:
+    """Return the size of the values, without their padding."""
+    return sum(ITEM_BYTES[dtype] * count for dtype, count in runs)
+
+
+def slice_bytes(runs: Runs, members: int, *, is_masked: bool) -> int:
+    """Return the size of each share and each slice. A masked number has 32 bits."""
+    if is_masked:
+        return sums.slice_bytes(4 * sum(count for _, count in runs), members)
+    return 8 * -(-values_bytes(runs) // (8 * members))
+
+
+@dataclass(frozen=True, slots=True)
+class CheckValues:
+    """Check the values in the payload. The reply's `invalid` is the offset of a bad number."""
+
+    runs: Runs
+    is_masked: bool
+
+
+@dataclass(frozen=True, slots=True)
+class MaskValues:
+    """Mask the values in the payload with an X25519 `secret`, which the daemon uses only once. The
+    reply's payload has a share for each member."""
+
+    runs: Runs
+    group: tuple[Term, ...]
+    secret: bytes
+    context: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class ReduceShares:
+    """Compute the slice of the member at `place`. Payload: its values or all its masked shares, and
+    then a share of each other member. The reply's `invalid` is the place of a bad share."""
+
+    runs: Runs
+    group: tuple[Term, ...]
+    is_masked: bool
+    place: int
+
+
+@dataclass(frozen=True, slots=True)
+class OpenMean:
+    """Check all members' slices. The reply's `invalid` is the place of a bad one. With masks, its
+    payload is the mean. Without masks, the slices are the mean already."""
+
+    runs: Runs
+    group: tuple[Term, ...]
+    is_masked: bool
+
+
+@dataclass(frozen=True, slots=True)
+class MeanStepDone:
+    """`problem` says why a masked sum cannot be completed. `exponents` answer CheckValues with
+    masks: no float reaches 2 to the power of the first, and no integer 2 to that of the second."""
+
+    invalid: int | None = None
+    problem: str = ""
+    exponents: tuple[int, int] = (0, 0)
+
+
+MeanCommand = CheckValues | MaskValues | ReduceShares | OpenMean

@@ -1,0 +1,211 @@
+"""Carry out the commands of `learner.protocol.means`, with numpy alone.
+
+Without masks, numbers travel in their own types. The member that owns a slice computes its mean in
+float64 and rounds once, so all members get the same bits. With masks, they go through `masked_sum`
+as float32. Integers take the place of a model's buffers there, so that a large count does not
+coarsen the floats.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import numpy as np
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+from numpy.typing import NDArray
+
+from learner.protocol import means
+from learner.protocol.channel import Received
+from learner.protocol.means import ITEM_BYTES, MeanStepDone, Runs
+from learner.protocol.messages import Message
+from learner.protocol.shared_memory import Pool
+from learner.sums import masked_sum
+from learner.sums.masked_sum import PIECE, Bytes, SumFailed, Update, Words
+
+# numpy has no bfloat16, which is the upper half of a float32.
+FLOATS = {"F64": "<f8", "F32": "<f4", "F16": "<f2", "BF16": "<u2"}
+STORED_AS = {
+    **FLOATS,
+    "I64": "<i8",
+    "I32": "<i4",
+    "I16": "<i2",
+    "I8": "i1",
+    "U8": "u1",
+    "BOOL": "?",
+}
+MAX_INTEGER = 2**53  # float64 has all integers up to this one
+NO_PAYLOAD = memoryview(b"")
+
+Answer = tuple[MeanStepDone, memoryview]
+
+
+def answer(pool: Pool, command: Message, payload: Received) -> Answer:
+    """Carry out a command. The reply's payload is memory of the `pool`."""
+    try:
+        match command:
+            case means.CheckValues():
+                return _check(command, *_parts(payload)), NO_PAYLOAD
+            case means.MaskValues():
+                return _mask(command, _parts(payload)[0], pool)
+            case means.ReduceShares():
+                return _reduce(command, payload, pool)
+            case means.OpenMean():
+                return _open(command, payload, pool)
+    except SumFailed as error:
+        return MeanStepDone(problem=str(error)), NO_PAYLOAD
+    raise TypeError(f"{type(command).__name__} is no step of an average")
+
+
+def _check(command: means.CheckValues, values: Bytes) -> MeanStepDone:
+    invalid = _first_invalid(command.runs, values)
+    if invalid is not None or not command.is_masked:
+        return MeanStepDone(invalid)
+    return MeanStepDone(exponents=_update(command.runs, values).exponents)
+
+
+def _mask(command: means.MaskValues, values: Bytes, pool: Pool) -> Answer:
+    members = len(command.group)
+    update = _update(command.runs, values, X25519PrivateKey.from_private_bytes(command.secret))
+    shares = pool.allocate(members * means.slice_bytes(command.runs, members, is_masked=True))
+    rows = np.frombuffer(shares, np.uint8).reshape(members, -1)
+    update.mask(command.group, command.context, rows)
+    return MeanStepDone(), shares
+
+
+def _reduce(command: means.ReduceShares, payload: Received, pool: Pool) -> Answer:
+    members = len(command.group)
+    size = means.slice_bytes(command.runs, members, is_masked=command.is_masked)
+    offset = command.place * size
+    own, *shares = _parts(payload, further=members - 1, size=size)
+    shares.insert(command.place, own[offset : offset + size])
+    result = pool.allocate(size)
+    out = np.frombuffer(result, np.uint8)
+    if command.is_masked:
+        masked_sum.add_shares(shares, command.place, _words(command.runs), out)
+        return MeanStepDone(), result
+
+    total_weight = math.fsum(term.weight for term in command.group)
+    out[-means.PADDING_BYTES :] = 0  # the pool's memory may hold an earlier mean
+    for dtype, piece in _pieces(command.runs, offset, size):
+        mean = np.zeros((piece.stop - piece.start) // ITEM_BYTES[dtype])
+        for place, share in enumerate(shares):
+            numbers = _read(share[piece], dtype)
+            if not _is_valid(numbers).all():
+                return MeanStepDone(invalid=place), NO_PAYLOAD
+            weighted = numbers.astype(np.float64)
+            weighted *= command.group[place].weight / total_weight
+            mean += weighted
+        _write(mean, out[piece], dtype)
+    return MeanStepDone(), result
+
+
+def _open(command: means.OpenMean, payload: Received, pool: Pool) -> Answer:
+    runs = command.runs
+    members = len(command.group)
+    size = means.slice_bytes(runs, members, is_masked=command.is_masked)
+    slices = _parts(payload, further=members - 1, size=size)
+    if not command.is_masked:
+        for place, data in enumerate(slices):
+            if _first_invalid(runs, data, place * size) is not None:
+                return MeanStepDone(invalid=place), NO_PAYLOAD
+        return MeanStepDone(), NO_PAYLOAD
+
+    words = _words(runs)
+    mean = np.zeros(words.values, np.float32)
+    masked_sum.add_mean(mean, slices, command.group, words, mean)
+    result = pool.allocate(means.values_bytes(runs))
+    out = np.frombuffer(result, np.uint8)
+    for dtype, piece, positions in _floats_first(runs):
+        _write(mean[positions].astype(np.float64), out[piece], dtype)
+    return MeanStepDone(), result
+
+
+def _parts(payload: Received, *, further: int = 0, size: int = 0) -> Sequence[Bytes]:
+    """Return a payload's first part, and its `further` parts of `size` bytes each."""
+    if isinstance(payload, tuple):
+        return [np.frombuffer(part, np.uint8) for part in payload]
+    joined = np.frombuffer(payload, np.uint8)  # small parts arrive as one
+    return np.split(joined, [len(joined) - left * size for left in range(further, 0, -1)])
+
+
+# Numbers of several types.
+
+
+def _pieces(runs: Runs, offset: int, size: int) -> Iterator[tuple[str, slice]]:
+    """Cut `size` bytes of the values into pieces of one type, which fit into the processor's cache.
+    Their ranges count from `offset`."""
+    start = -offset
+    for dtype, count in runs:
+        stop = start + count * ITEM_BYTES[dtype]
+        step = PIECE * ITEM_BYTES[dtype]
+        for at in range(max(start, 0), min(stop, size), step):
+            yield dtype, slice(at, min(at + step, stop, size))
+        start = stop
+
+
+def _read(data: Bytes, dtype: str) -> NDArray[Any]:
+    numbers = data.view(STORED_AS[dtype])
+    if dtype == "BF16":
+        return (numbers.astype(np.uint32) << 16).view(np.float32)
+    return numbers
+
+
+def _write(numbers: NDArray[np.float64], out: Bytes, dtype: str) -> None:
+    """Store numbers as the nearest ones of a type; a tie goes to the even one."""
+    stored = out.view(STORED_AS[dtype])
+    if dtype == "BF16":
+        bits = numbers.astype(np.float32).view(np.uint32)
+        stored[:] = (bits + 0x7FFF + ((bits >> 16) & 1)) >> 16
+    elif dtype in FLOATS:
+        stored[:] = numbers
+    elif dtype == "BOOL":
+        stored[:] = numbers > 0.5
+    else:
+        limits = np.iinfo(stored.dtype)  # the rounding of a masked sum may pass them
+        stored[:] = np.rint(numbers).clip(limits.min, limits.max)
+
+
+def _is_valid(numbers: NDArray[Any]) -> NDArray[np.bool_]:
+    if numbers.dtype == np.int64:
+        return (numbers >= -MAX_INTEGER) & (numbers <= MAX_INTEGER)
+    is_finite: NDArray[np.bool_] = np.isfinite(numbers)
+    return is_finite
+
+
+def _first_invalid(runs: Runs, data: Bytes, offset: int = 0) -> int | None:
+    """Find a number that cannot be averaged in `data`, which begin at `offset` of the values."""
+    for dtype, piece in _pieces(runs, offset, len(data)):
+        is_valid = _is_valid(_read(data[piece], dtype))
+        if not is_valid.all():
+            return int(piece.start + ITEM_BYTES[dtype] * is_valid.argmin())
+    return None
+
+
+# The values as the message of a masked sum.
+
+
+def _words(runs: Runs) -> Words:
+    integers = sum(count for dtype, count in runs if dtype not in FLOATS)
+    return Words(values=sum(count for _, count in runs), exact=integers)
+
+
+def _floats_first(runs: Runs) -> Iterator[tuple[str, slice, slice]]:
+    """Yield the type and the bytes of each piece of the values, and its positions in a message."""
+    pieces = _pieces(runs, 0, means.values_bytes(runs))
+    position = 0
+    for dtype, piece in sorted(pieces, key=lambda typed: typed[0] not in FLOATS):
+        count = (piece.stop - piece.start) // ITEM_BYTES[dtype]
+        yield dtype, piece, slice(position, position + count)
+        position += count
+
+
+def _update(runs: Runs, values: Bytes, secret: X25519PrivateKey | None = None) -> Update:
+    """Return the values as an update of a model of zeros. Raises SumFailed."""
+    words = _words(runs)
+    message = np.empty(words.values, np.float32)
+    with np.errstate(over="ignore"):  # Update refuses what has become infinite
+        for dtype, piece, positions in _floats_first(runs):
+            message[positions] = _read(values[piece], dtype)
+    return Update(message, np.broadcast_to(np.float32(0), message.shape), words, secret)

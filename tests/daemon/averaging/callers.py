@@ -1,0 +1,84 @@
+"""Call `POST /average` at peers in memory, with files of the safetensors library."""
+
+import json
+from functools import partial
+from types import SimpleNamespace
+from urllib.parse import urlencode
+
+import safetensors.torch
+import torch
+import trio
+
+from daemon.api.average import serve
+from daemon.control.auditing import Auditor
+from learner.protocol.shared_memory import Pool
+from learner.sums import means
+
+
+def with_arithmetic(peer):
+    """Make the peer's learners those that `learner.worker` chooses for an average."""
+
+    def on_started(inline):
+        inline.learner = SimpleNamespace(answer=partial(means.answer, Pool()), close=lambda: None)
+
+    peer.on_started = on_started
+
+
+async def members(start, names, **settings):
+    """Start peers, and wait until they know each other."""
+    started = [await start(name, prepare=with_arithmetic, **settings) for name in names]
+    await started[0].until(lambda: all(p.overlay.members.live_count == len(names) for p in started))
+    await trio.sleep(1)
+    return started
+
+
+async def average(peer, x, *, after_s=0, leaves_after_s=1e9, key="k", **parameters):
+    """Return the answer: `why`, `peers` and `took_s`, and `value` and `bits` or a `message`."""
+    await trio.sleep(after_s)
+    if isinstance(x, int | float):
+        x = torch.full((5,), float(x))
+    tensors = x if isinstance(x, dict) else {"value": x}
+    body = x if isinstance(x, bytes) else safetensors.torch.save(tensors)
+    began = trio.current_time()
+    incoming = [{"type": "http.request", "body": body}]
+    sent = []
+
+    async def receive():
+        if incoming:
+            return incoming.pop()
+        await trio.sleep(leaves_after_s)
+        return {"type": "http.disconnect"}
+
+    async def send(message):
+        sent.append(message)
+
+    scope = {
+        "query_string": urlencode({"key": key, **parameters}, doseq=True).encode(),
+        "headers": [(b"content-length", b"%d" % len(body))],
+    }
+    await serve(peer.node, Auditor(peer.config.data_dir), scope, receive, send)
+    took_s = trio.current_time() - began
+    if not sent:
+        return SimpleNamespace(why="left", took_s=took_s)
+    data = b"".join(message["body"] for message in sent[1:])
+    if sent[0]["status"] != 200:
+        error = json.loads(data)["error"]
+        return SimpleNamespace(message=error["message"], took_s=took_s, **error["data"])
+    end = 8 + int.from_bytes(data[:8], "little")
+    names = json.loads(json.loads(data[8:end])["__metadata__"]["peers"])
+    mean = safetensors.torch.load(data)
+    value = mean if isinstance(x, dict) else mean["value"]
+    return SimpleNamespace(why=None, peers=names, value=value, bits=data[end:], took_s=took_s)
+
+
+async def together(*calls):
+    """Run coroutines at the same time, and return their results."""
+    results = [None] * len(calls)
+
+    async def run(number):
+        results[number] = await calls[number]
+
+    async with trio.open_nursery() as nursery:
+        for number in range(len(calls)):
+            nursery.start_soon(run, number)
+    return results
