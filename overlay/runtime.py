@@ -253,6 +253,7 @@ class Overlay:
                 link = self.links.get(peer)
                 if link is not None and not link.ended.is_set():
                     if link.data is None:
+                        link.data_wanted.set()
                         await link.data_ready.wait()
                     if link.data is not None and not link.data.ended.is_set():
                         return link.data

@@ -264,7 +264,7 @@ class Call:
             f" {self._names(peers)}"
         )
         remedy = "go on with the next mean; others wait longer with a higher min_peers or grace"
-        if len(self.callers.agreement.members) >= MOST_MEMBERS:
+        if len(self.callers.ever_called) >= MOST_MEMBERS:
             remedy = f"a mean has at most {MOST_MEMBERS} members; use several keys"
         return AverageFailed("late", text, remedy, peers)
 
@@ -277,10 +277,13 @@ class Call:
             peers = set(self._awaited)
             reason = f"the data of {self._names(peers)} have not arrived"
         elif len(others) + 1 < request.min_peers:
-            peers = callers.absent() | callers.agreement.members.keys() - others.keys()
-            reason = f"only {len(others) + 1} of the {request.min_peers} needed members called"
-            if peers:
-                reason += f" (missing: {self._names(peers)})"
+            left = callers.ever_called - others.keys()
+            peers = callers.absent() | left
+            reason = f"it needs {request.min_peers} members, and has {len(others) + 1}"
+            if peers - left:
+                reason += f"; no call came from {self._names(peers - left)}"
+            if left:
+                reason += f"; {self._names(left)} called, but gave up or lost the connection"
             remedy = f"check the others' key and peers=, and gossipctl members, or {remedy}"
             if too_old := [*filter(self._partners.is_too_old, peers)]:
                 remedy = f"gossipd must be upgraded at {self._names(too_old)}"

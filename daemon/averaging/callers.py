@@ -124,6 +124,11 @@ class Callers:
         """Whether another member has the mean."""
         return bool(self.next_numbers or self.agreement.donors)
 
+    @property
+    def ever_called(self) -> frozenset[str]:
+        """The other members that have called with this layout, also if they have left since."""
+        return self._approved.members - {self._partners.overlay.my_id}
+
     def others(self) -> dict[str, Member]:
         """Return the members that wait for this mean now."""
         now = trio.current_time()

@@ -2,7 +2,7 @@
 
 Rules kept here:
 - the peer that dialled the control link also dials the data link, and dials it again after a loss,
-  until the control link ends;
+  until the control link ends. If neither peer has a learner, it dials with its first fetch;
 - a protocol error on the data link ends the control link too; a lost data link only ends the
   transfers in progress;
 - a control link has one data link: a newer one replaces the older.
@@ -60,6 +60,7 @@ class DataLinks:
     async def keep_open(self, link: Link, address: str) -> None:
         """Dial the data link of a control link that this peer dialled, again after each loss. The
         control link ends if the way through routers cannot be found again."""
+        await link.data_wanted.wait()
         left = PUNCHES
         while left or way_of(address) != "punched":
             left = max(0, left - 1)

@@ -53,6 +53,7 @@ class Link:
     data: DataLink | None = None
     speeds: Speeds = field(default_factory=Speeds)
     data_ready: trio.Event = field(default_factory=trio.Event)
+    data_wanted: trio.Event = field(default_factory=trio.Event)
     clock: Reading | None = None
     closing: bool = False
     ended: trio.Event = field(default_factory=trio.Event)

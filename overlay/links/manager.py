@@ -173,7 +173,9 @@ class LiveLinks:
                     nursery.start_soon(link.write)
                     nursery.start_soon(_send_clock, link)
                     # A job's author gives its pretrained model also if it does not train.
-                    if address and (record.learner or self.machine.table.me.learner):
+                    if record.learner or self.machine.table.me.learner:
+                        link.data_wanted.set()
+                    if address:
                         nursery.start_soon(self.data.keep_open, link, address)
                     orderly = await self._read(link)
                     nursery.cancel_scope.cancel()
