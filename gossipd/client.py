@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
 REFUSED, USAGE, UNREACHABLE, NOT_ALLOWED, TIMED_OUT = 1, 2, 3, 4, 5
 MAX_TIMEOUT_S = 1e6  # close to the largest timeout that a socket accepts
+SEND_BUFFER_BYTES = 1 << 21  # so that the daemon gets tensors in few reads
 WHY_CLOSED = (
     "it may be ending, or have too many connections: end other clients of its control API, and try"
     " again"
@@ -70,6 +71,7 @@ class Target(NamedTuple):
             sock = socket.socket(socket.AF_UNIX)
             try:
                 sock.settimeout(self.timeout_s)
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
                 sock.connect(str(self.socket_path))
             except BaseException:
                 sock.close()

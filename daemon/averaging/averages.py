@@ -31,7 +31,7 @@ from overlay.wire.messages import Want
 
 MAX_CALLS = MAX_AHEAD // 4  # each has two requests on a link, and jobs keep the other half
 MAX_KEYS = 10_000  # Overflow rule: the key with the oldest call is forgotten.
-NOTES_PER_S = ROUND_ALLOWANCE.rate / 3  # the rest is for repeated notes, and for a job's rounds
+NOTES_PER_S = ROUND_ALLOWANCE.rate / 3  # the rest is for the jobs' rounds
 BURST_S = 2.0
 
 
@@ -122,7 +122,7 @@ class Averages:
         finally:
             del self._calls[key]
             self._remember(key, call)
-            duration_s = call.callers.sent_notes / NOTES_PER_S
+            duration_s = max(call.callers.sent_notes.values(), default=0) / NOTES_PER_S
             self._paced_until = max(self._paced_until, began) + duration_s
 
     def _remember(self, key: str, call: Call) -> None:

@@ -74,7 +74,7 @@ class Call:
             with trio.move_on_at(deadline):
                 async with open_unwrapping_nursery() as nursery:
                     exponents = await self._check_values()
-                    nursery.start_soon(callers.keep_time)
+                    nursery.start_soon(callers.run)
                     await callers.gather()
                     while self._mean is None:
                         if callers.is_over:
@@ -87,7 +87,7 @@ class Call:
                 raise callers.mismatch() or self._timed_out()
             return self._mean
         finally:
-            callers.handle(events.TakesPart(False))
+            callers.leave()
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """Return a share, a slice or the whole mean for a member. Raises FetchFailed."""
@@ -228,7 +228,7 @@ class Call:
         self._mean = Mean(parts, {peer: ready.weight for peer, ready in mask.members.items()})
         self.next_number = self.number + 1
         self.callers.handle(events.Summed(Joint(1, digest=mask.group)))
-        self.callers.handle(events.TakesPart(False))
+        self.callers.leave()
 
     def _still_summing(self) -> set[str]:
         assert self._mean is not None

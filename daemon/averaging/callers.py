@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import hashlib
 import secrets
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -26,7 +27,7 @@ from daemon.averaging.request import AverageFailed, Request
 from daemon.job.state.approved_members import ApprovedMembers
 from daemon.job.state.average_notes import AverageDiffers, AverageNote, AverageOver, AverageStep
 from daemon.job.state.messages import MAX_NOTE_BYTES
-from daemon.job.state.sum_notes import GroupTerms
+from daemon.job.state.sum_notes import GroupTerms, SumState
 from daemon.job.sums import events
 from daemon.job.sums.agreement import Agreement
 from daemon.job.sums.members import Member
@@ -63,7 +64,8 @@ class Callers:
         self.mask: events.Mask | None = None
         self.given_up: events.GiveUp | None = None
         self.next_numbers: dict[str, int] = {}  # by the members that say that this mean is over
-        self.sent_notes = 0  # to each member
+        self.sent_notes = Counter[str]()  # by member
+        self._unsent: dict[str, dict[type, GroupTerms | SumState]] = {}  # by member and kind
         self._differences: dict[str, str] = {}  # by member
         self._linked: set[str] = set()
         self._changed = trio.lowlevel.ParkingLot()
@@ -109,13 +111,19 @@ class Callers:
         """Make waiting tasks check their conditions."""
         self._changed.unpark_all()
 
-    async def keep_time(self) -> None:
-        """Give the agreement its ticks, until cancelled."""
+    async def run(self) -> None:
+        """Send the agreement's notes, and give it its ticks, until cancelled."""
         while True:
+            self._send_notes()
             with trio.move_on_at(self.agreement.wake_at) as timer:
                 await self._changed.park()
             if timer.cancel_called:
                 self.handle(events.Tick())
+
+    def leave(self) -> None:
+        """Tell the others that they need not wait for this peer."""
+        self.handle(events.TakesPart(False))
+        self._send_notes()
 
     # What is known.
 
@@ -159,11 +167,8 @@ class Callers:
         for effect in self.agreement.handle(event, trio.current_time()):
             match effect:
                 case events.Tell(note, to):
-                    if to is None:
-                        self.sent_notes += 1
-                    step = AverageStep(self._key, self._number, self._layout, note)
-                    for peer in sorted(self._linked if to is None else self._linked & {to}):
-                        self._partners.send(peer, step)
+                    for peer in sorted(self._linked) if to is None else [to]:
+                        self._unsent.setdefault(peer, {})[type(note)] = note
                 case events.Mask():
                     self.mask = effect
                 case events.GiveUp():
@@ -210,6 +215,15 @@ class Callers:
                 self.handle(events.Approved(self._approved))
             self.handle(events.Received(peer, note.note))
         self.wake()
+
+    def _send_notes(self) -> None:
+        """Send only the newest note of each kind, because it replaces the earlier ones."""
+        for peer in sorted(self._unsent.keys() & self._linked):
+            notes = self._unsent[peer]
+            self.sent_notes[peer] += len(notes)
+            for note in filter(None, (notes.get(GroupTerms), notes.get(SumState))):
+                self._partners.send(peer, AverageStep(self._key, self._number, self._layout, note))
+        self._unsent.clear()
 
     def _send_description(self, peer: str) -> None:
         note = AverageDiffers(self._key, self._number, _shortened(self._description))

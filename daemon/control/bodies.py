@@ -12,7 +12,7 @@ from daemon.control.access import NotAdmitted
 from daemon.control.responses import Header, Receive, Send
 from learner.protocol.shared_memory import Payload
 
-PIECE_BYTES = 1 << 18
+PIECE_BYTES = 1 << 20
 PAUSE_LIMIT_S = 30.0  # between two pieces of an upload
 
 

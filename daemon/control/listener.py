@@ -218,8 +218,13 @@ class _BoundedStream(trio.abc.HalfCloseableStream):
 
     @contextmanager
     def large_reads(self) -> Iterator[None]:
-        """Read large pieces during this block. Hypercorn takes more than it asks for."""
+        """Move large pieces during this block. Hypercorn takes more than it asks for."""
         self._has_large_reads = True
+        # Hypercorn copies each piece several times. Once glibc has freed a block of this size, it
+        # reuses the memory of such copies (mallopt(3)). New pages took a fifth of the CPU time.
+        bytes(8 * LARGE_READ_BYTES)
+        if self.socket.family == socket.AF_UNIX:  # TCP widens its own
+            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * LARGE_READ_BYTES)
         try:
             yield
         finally:
