@@ -43,6 +43,9 @@ class Schemas:
             return {"type": SCALARS[type(arguments[0])], "enum": list(arguments)}
         if origin in (list, Sequence):
             return {"type": "array", "items": self.of(arguments[0])}
+        if origin is tuple:
+            items = [self.of(argument) for argument in arguments]
+            return {"type": "array", "items": items, "minItems": len(items), "maxItems": len(items)}
         if origin in (dict, Mapping):
             return {"type": "object", "additionalProperties": self.of(arguments[1])}
         if typing.is_typeddict(hint):

@@ -1,0 +1,123 @@
+"""Results of `job.show` and `job.approve`: a job, and what its approval means."""
+
+from typing import Annotated, Any, NotRequired, TypedDict
+
+from gossipd.api.jobs import JobStanding
+
+
+class BroughtCode(TypedDict):
+    """The code that a job brings along."""
+
+    file: Annotated[str, "the name of its file"]
+    text: Annotated[str | None, "the code; null until a neighbour has given it"]
+    hash: Annotated[str, "of the text, for job.approve; '' without one"]
+    before: Annotated[str | None, "the code of the job that the owner approved last"]
+    not_prevented: Annotated[list[str], "what this machine cannot keep it from doing"]
+    reads: Annotated[list[str], "the files and folders that it can read, besides software"]
+
+
+class DataChange(TypedDict):
+    """A change of this site's data, for whose approval a study's totals wait."""
+
+    records: Annotated[int | None, "how many records differ; null if unknown"]
+    text: Annotated[str, "the question for the owner"]
+    digest: Annotated[str, "for job.approve"]
+    needs_owner: Annotated[bool, "whether no standing approval would cover it"]
+
+
+class LowerThreshold(TypedDict):
+    """A job's request for a lower threshold for small numbers."""
+
+    asked: Annotated[int, "the job's threshold, in records"]
+    own: Annotated[int, "the owner's share.least_records"]
+    text: Annotated[str, "what the lower one reveals"]
+    is_approved: Annotated[bool, "whether the owner has approved it"]
+    is_too_late: Annotated[bool, "whether the run has begun with the owner's own"]
+
+
+class BaseDescription(TypedDict):
+    """A job's pretrained model."""
+
+    name: Annotated[str, "its name"]
+    size_bytes: Annotated[int, "its size"]
+    licence: Annotated[str, "its licence, as the job's author gives it"]
+    origin: Annotated[str, "where it is from, as the job's author gives it"]
+    digest: Annotated[str, "the hash of its files"]
+    sources: Annotated[list[str], "whom this peer would ask for it; none if it is here"]
+    lacks: Annotated[str, "what this machine lacks to run it, or ''"]
+
+
+class SumMember(TypedDict):
+    """A member that an approval of secure aggregation would name."""
+
+    peer: Annotated[str, "its id"]
+    name: Annotated[str, "its name"]
+    self: Annotated[bool, "whether it is this peer"]
+    counts: Annotated[bool, "whether it counts towards the smallest group"]
+
+
+class SumGroup(TypedDict):
+    """Among whom secure aggregation hides this peer's updates."""
+
+    smallest: Annotated[int, "the members of the smallest group"]
+    colluders: Annotated[int, "how many members together could see an update"]
+    members: Annotated[list[SumMember], "those that an approval would name"]
+    origin: Annotated[str, "how they were chosen: approved, unasked, or open until the first sum"]
+
+
+class SecureSums(SumGroup):
+    """What secure aggregation hides. Only the current run has the optional keys."""
+
+    sentences: Annotated[list[str], "what it promises"]
+    whom: Annotated[str, "which members count, in words"]
+    question: NotRequired[Annotated[str, "for the owner; '' if no member is new"]]
+    last_group: NotRequired[Annotated[list[str], "the names of the members in the last sum"]]
+    counting: NotRequired[Annotated[int, "how many of them counted"]]
+    slow: NotRequired[Annotated[list[str], "the names of those with slow connections"]]
+    discarded: NotRequired[Annotated[int, "how many rounds' work this peer has lost"]]
+    last_failure: NotRequired[Annotated[str, "why it lost the last of them, or ''"]]
+
+
+class ShownJob(JobStanding):
+    """A job with its settings, and what its owner reads before approving it."""
+
+    job: Annotated[dict[str, Any], "its settings by section, as in job.toml"]
+    data_change: Annotated[DataChange | None, "null unless totals wait for its approval"]
+    lower_threshold: Annotated[LowerThreshold | None, "null unless the job asks for one"]
+    outside: Annotated[bool, "whether it is a closed study without this peer's site"]
+    private_data: Annotated[str, "the source of the owner's data on which it trains, or ''"]
+    unmeasured: Annotated[list[str], "the columns that this site lacks (data.unmeasured)"]
+    changes: Annotated[
+        list[str] | None, "what differs from the job that the owner approved last; null without one"
+    ]
+    changed_keys: Annotated[list[str], "the setting that each of the `changes` is about"]
+    code: Annotated[BroughtCode | None, "null unless it brings code"]
+    base: Annotated[BaseDescription | None, "null unless it has a pretrained model"]
+    sums: Annotated[SecureSums | None, "null without secure aggregation"]
+    budget: Annotated[str, "what earlier runs and the owner's limit mean for its ε, or ''"]
+    totals: Annotated[list[str], "what a study's totals reveal, in sentences"]
+
+
+class NoJob(TypedDict):
+    """The network has no job yet."""
+
+    version: Annotated[int, "always 0"]
+    job: Annotated[None, "always null"]
+
+
+class Approval(TypedDict):
+    """The owner has approved a run."""
+
+    run: Annotated[str, "the run's name"]
+    approved: Annotated[bool, "always true"]
+    warning: NotRequired[Annotated[str, "says that nothing limits the ε of all jobs together"]]
+    page_warning: NotRequired[Annotated[str, "the same in the page's words"]]
+
+
+class ApprovalParams(TypedDict, total=False):
+    """The parameters of job.approve that say what the owner has read."""
+
+    run: Annotated[str, "the run's name"]
+    code: Annotated[str, "the hash of the job's code"]
+    members: Annotated[list[str], "the ids of the members that were shown"]
+    data_digest: Annotated[str, "of the change of the data that was shown, or ''"]

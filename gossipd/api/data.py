@@ -1,0 +1,38 @@
+"""Results of `data.*`: one scale for the numbers of all owners."""
+
+from collections.abc import Mapping, Sequence
+from typing import Annotated, TypedDict
+
+
+class OwnScales(TypedDict):
+    """This owner's scales beside the job's. A scale is a mean and a spread, in the column's unit."""
+
+    run: Annotated[str, "the run's name"]
+    figures: Annotated[Mapping[str, Sequence[float]], "this owner's rounded scales, by column"]
+    in_job: Annotated[dict[str, list[float]], "the job's scales, by column"]
+    logarithms: Annotated[list[str], "the columns whose scales are of their logarithms"]
+    withheld: Annotated[list[str], "the columns with numbers in fewer than `least` rows"]
+    least: Annotated[int, "the fewest rows or groups whose figures may be sent"]
+
+
+class SharedScales(TypedDict):
+    """The owner's scales were sent."""
+
+    run: Annotated[str, "the run's name"]
+    columns: Annotated[int, "of how many columns"]
+
+
+class ScaleChange(TypedDict):
+    """Two scales of a column, each a mean and a spread in its unit."""
+
+    job: Annotated[list[float], "the job's scale"]
+    agreed: Annotated[list[float], "the scale that the owners' figures give"]
+
+
+class AgreedScales(TypedDict):
+    """What the owners' figures would change."""
+
+    run: Annotated[str, "the run's name"]
+    owners: Annotated[list[str], "the ids of the members that have sent figures"]
+    changed: Annotated[dict[str, ScaleChange], "by column"]
+    logarithms: Annotated[list[str], "the columns whose scales are of their logarithms"]

@@ -1,0 +1,36 @@
+"""The `data` of the control API's errors."""
+
+from typing import Annotated, NotRequired, TypedDict
+
+
+class ErrorData(TypedDict):
+    """What every error has for programs."""
+
+    kind: Annotated[str, "the code's name in lower case; for store_failed also disk_full"]
+    page: NotRequired[Annotated[str, "the message in the page's words, if they differ"]]
+    field: NotRequired[
+        Annotated[str, "of `steps.*`: the page's input that the error is about, or ''"]
+    ]
+
+
+class JoinErrorData(ErrorData):
+    """The details of join_failed."""
+
+    outcome: Annotated[str, "refused, unreachable or declined"]
+    why: NotRequired[
+        Annotated[
+            str, "of a ticket: unknown, used, expired, revoked, role, authority, malformed, or ''"
+        ]
+    ]
+
+
+class JobErrorData(ErrorData):
+    """The details of job_invalid."""
+
+    problems: Annotated[list[str], "the mistakes, each as a sentence"]
+
+
+class LearnerErrorData(ErrorData):
+    """The details of learner_failed."""
+
+    cause: Annotated[str, "data, model, disk, layout (the tensors do not match), or another cause"]
