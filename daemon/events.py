@@ -17,11 +17,14 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 
 from overlay.identity.ids import is_id, short
+
+if TYPE_CHECKING:
+    from gossipd.api.events import Event as EventJson
 
 log = logging.getLogger("gossipd.session")
 
@@ -53,7 +56,7 @@ class Event:
     kind: str
     data: dict[str, Any]
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> EventJson:
         """The event as returned by the control API."""
         return {"seq": self.seq, "at": self.at, "kind": self.kind, "data": self.data}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from wsproto import ConnectionType, WSConnection
 from wsproto.events import (
@@ -29,10 +29,13 @@ from gossipd.client import (
     connection_errors,
 )
 
+if TYPE_CHECKING:
+    from gossipd.api.events import Event as DaemonEvent
+
 REASON_BYTES = 500
 
 
-def follow(target: Target, *, prefix: str, since: int | None) -> Iterator[dict[str, Any]]:
+def follow(target: Target, *, prefix: str, since: int | None) -> Iterator[DaemonEvent]:
     """Yield events as they happen, until the daemon stops. Raises ControlError."""
     headers = target.headers()
     host = headers.pop("Host")

@@ -148,7 +148,7 @@ def test_a_daemon_ends_before_its_program():
 def test_a_daemon_stops_cleanly_after_its_program_was_killed():
     pid = run_program("os.kill(os.getpid(), 9)")
     wait_until(lambda: has_ended(pid), 60, "the daemon ends")
-    assert not Path("a/control.sock").exists()
+    assert "member.left" in Path("a/daemon.log").read_text()
 
 
 def test_a_detached_daemon_outlives_its_program():

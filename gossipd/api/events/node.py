@@ -1,0 +1,65 @@
+"""The events about the daemon itself: its storage, its settings and its clock."""
+
+from collections.abc import Mapping
+from typing import Annotated, TypedDict
+
+
+class ReasonEvent(TypedDict):
+    """An event that only has an explanation."""
+
+    reason: Annotated[str, "what has happened and why, in words"]
+
+
+class GapEvent(TypedDict):
+    """The subscriber was too slow, and has lost events."""
+
+    lost: Annotated[int, "how many events"]
+
+
+class OwnerCalledEvent(TypedDict):
+    """The daemon has run the command `node.notify`."""
+
+    occasion: Annotated[str, "the occasion, one of `node.notify_about`"]
+    failed: Annotated[str, "why the command has failed, or ''"]
+
+
+class MetricsLostEvent(TypedDict):
+    """The metrics of rounds could not be stored, and are dropped."""
+
+    round: Annotated[int, "the round in which that was found"]
+    reason: Annotated[str, "why, in words"]
+
+
+class ConfigReloadedEvent(TypedDict):
+    """The configuration was read again after SIGHUP."""
+
+    needs_restart: Annotated[list[str], "the changed settings that only a restart applies"]
+
+
+class ClockWrongEvent(TypedDict):
+    """This machine's clock differs from those of other members."""
+
+    ahead_s: Annotated[
+        float | None, "how far it is ahead, in seconds; negative if behind, null if not known"
+    ]
+    reason: Annotated[str, "the problem, in words"]
+
+
+EVENTS: Mapping[str, object] = {
+    "gap": GapEvent,
+    "owner.called": OwnerCalledEvent,
+    "disk.full": Annotated[
+        ReasonEvent, "The database cannot be written, because the disk is full."
+    ],
+    "store.failed": Annotated[
+        ReasonEvent, "The database has failed for another reason than a full disk."
+    ],
+    "store.recovered": Annotated[ReasonEvent, "The database can be written again."],
+    "store.damaged": Annotated[ReasonEvent, "The database was found damaged."],
+    "metrics.lost": MetricsLostEvent,
+    "config.reloaded": ConfigReloadedEvent,
+    "config.rejected": Annotated[
+        ReasonEvent, "The configuration has mistakes, so the old one stays after SIGHUP."
+    ],
+    "clock.wrong": ClockWrongEvent,
+}
