@@ -11,11 +11,11 @@ from collections.abc import Sequence
 
 from cli.arguments import ShowVersion, complete, is_completing
 from cli.control.command import OLDER, RESTART, Arguments, Commands, Run
+from cli.control.parser import ProgramParser
 from cli.printable import accept_all_text, printable_lines
 from gossipd.client import ControlError, Target, locate
 
-# The modules of cli with their commands, in the order of --help. A command waits for its
-# own module only.
+# The modules of cli with their commands. A command waits for its own module only.
 SUBJECTS = {
     "control.status": ("status", "doctor"),
     "control.pages": ("dashboard", "landscape"),
@@ -43,6 +43,7 @@ SUBJECTS = {
     "results.report": ("report",),
     "control.privacy": ("privacy",),
     "control.audit": ("audit", "token"),
+    "control.waiting": ("wait",),
     "control.scripting": ("rpc", "raw", "completion"),
 }
 
@@ -86,7 +87,7 @@ def _run(given: Sequence[str]) -> int:
 
 def parser(given: Sequence[str] = ()) -> argparse.ArgumentParser:
     """The command line parser: for what is `given` only, if it names a command."""
-    top = argparse.ArgumentParser(
+    top = ProgramParser(
         prog="gossipctl",
         description="Control a running gossipd daemon.",
         epilog="Exit codes: 0 success; 1 the daemon returned an error, or a check found a problem;"
@@ -103,7 +104,9 @@ def parser(given: Sequence[str] = ()) -> argparse.ArgumentParser:
     )
     top.add_argument("--token-file", help="file with the token for --url ($GOSSIPD_TOKEN_FILE)")
     top.add_argument("--ca-file", help="PEM file with certificates to trust ($GOSSIPD_CA_FILE)")
-    top.add_argument("--timeout", type=float, help="seconds; default: 30 ($GOSSIPD_TIMEOUT)")
+    top.add_argument(
+        "--timeout", type=float, help="seconds; default: 30 ($GOSSIPD_TIMEOUT), none for wait"
+    )
     top.add_argument(
         "--job", metavar="NAME", help="the job that the command is about, if the network has"
         " several; default: the one that this peer trains ($GOSSIPD_JOB)",

@@ -1,0 +1,73 @@
+"""The parser of gossipctl: its global flags work anywhere, and its help groups the commands."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Collection, Iterable
+from typing import Any
+
+# The sections of --help. A test checks that each command is in one.
+GROUPS = {
+    "every day": ("status", "doctor", "dashboard", "invite", "join", "job", "stop"),
+    "results": ("results", "report", "model", "predict", "compare", "sites", "verify"),
+    "training": ("train", "metrics", "data", "topology", "landscape"),
+    "the network": ("members", "tickets", "revoke", "deputy", "takeover", "rotate", "leave"),
+    "privacy and access": ("privacy", "audit", "token", "block", "unblock", "allow", "disallow"),
+    "scripts": ("wait", "events", "rpc", "raw", "completion"),
+}
+
+
+class ProgramParser(argparse.ArgumentParser):
+    """The parser of the whole command line. Those of the commands are ordinary ones."""
+
+    def add_subparsers(self, **options: Any) -> Any:
+        self._commands = super().add_subparsers(parser_class=argparse.ArgumentParser, **options)
+        return self._commands
+
+    def parse_args(self, args: Iterable[str] | None = None, namespace: Any = None) -> Any:
+        with_value = [action for action in self._actions if action.nargs is None]
+        flags = [flag for action in with_value for flag in action.option_strings]
+        words = _global_flags_first(sys.argv[1:] if args is None else args, flags)
+        return super().parse_args(words, namespace)
+
+    def format_help(self) -> str:
+        entries = self._commands._get_subactions()  # noqa: SLF001 (argparse has no public way)
+        commands = {action.dest: action for action in entries}
+        sections = {
+            title: [commands[name] for name in names if name in commands]
+            for title, names in GROUPS.items()
+        }
+        options = [action for action in self._actions if action.option_strings]
+        sections["options, before or after the command"] = options
+        formatter = self._get_formatter()
+        formatter.add_usage("%(prog)s [OPTION ...] COMMAND ...", [], [])
+        formatter.add_text(self.description)
+        for title, actions in sections.items():
+            formatter.start_section(title)
+            formatter.add_arguments(actions)
+            formatter.end_section()
+        formatter.add_text(self.epilog)
+        return formatter.format_help()
+
+
+def _global_flags_first(words: Iterable[str], with_value: Collection[str]) -> list[str]:
+    """Move the global flags that are written in full to the front, in their order.
+
+    To declare them in each command would make its abbreviations ambiguous, such as `invite --u`."""
+    front: list[str] = []
+    rest: list[str] = []
+    remaining = iter(words)
+    for word in remaining:
+        if word == "--":
+            rest += [word, *remaining]
+        elif word in with_value:
+            value = next(remaining, None)
+            if value is None:
+                return [word]  # argparse says that its value is missing
+            front += [word, value]
+        elif word in ("--json", "--version") or word.partition("=")[0] in with_value:
+            front.append(word)
+        else:
+            rest.append(word)
+    return front + rest

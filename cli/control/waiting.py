@@ -1,0 +1,200 @@
+"""`gossipctl wait`: block until the daemon has a state, a round, members or a study's answer.
+
+Rules kept here:
+- it asks repeatedly, with methods that a read-only token allows. A state that lasts less than
+  POLL_S may be missed;
+- it gives up when the run has ended or failed without the goal. It goes on through a pause, a stop
+  and a missing approval, which an owner can end at any time;
+- standard error says what it waits for, so that a script's log shows why it hangs.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import math
+import sys
+import time
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from cli.control.command import Arguments, Commands
+from cli.printable import printable_lines
+from gossipd.client import REFUSED, TIMED_OUT, UNREACHABLE, ControlError, Target, call
+from gossipd.messages import NO_MESSAGE, Message, Remedy
+
+if TYPE_CHECKING:
+    from gossipd.api.node import NodeStatus
+
+STATES = (
+    "off",
+    "idle",
+    "starting",
+    "bootstrapping",
+    "waiting",
+    "training",
+    "paused",
+    "stopped",
+    "finished",
+    "finished alone",
+    "failed",
+    "no script",
+)
+POLL_S = 0.2  # little delay for a script, and little work for the daemon
+# An obstacle must last this long. A job that was just submitted elsewhere arrives meanwhile, and a
+# learner that has failed once is tried again.
+SETTLE_S = 3.0
+NOTE_S = 10.0  # between lines on standard error, so that short waits have none
+
+
+@dataclass(frozen=True, slots=True)
+class Unmet:
+    """A condition that does not hold. It has an `obstacle` if waiting will not change that."""
+
+    text: str
+    obstacle: Message = NO_MESSAGE
+
+
+def add_commands(commands: Commands) -> None:
+    """Declare the command."""
+    wait = commands.add(
+        "wait",
+        "wait until the daemon answers and all conditions hold; --timeout limits that",
+        _wait,
+        "gossipctl wait --members 3 --timeout 60",
+        "gossipctl wait --state finished",
+        "gossipctl wait --answer",
+    )
+    wait.add_argument(
+        "--state",
+        action="append",
+        choices=STATES,
+        metavar="STATE",
+        help=f"of training; if repeated, any of them: {', '.join(STATES)}",
+    )
+    wait.add_argument("--round", type=_count, metavar="N", help="at least N rounds are complete")
+    wait.add_argument(
+        "--members", type=_count, metavar="N", help="at least N live members, with this peer"
+    )
+    wait.add_argument("--answer", action="store_true", help="the study has its answer")
+    wait.add_argument(
+        "--keep-waiting",
+        action="store_true",
+        help="also after the run has ended or failed, or the daemon has stopped",
+    )
+
+
+def _count(text: str) -> int:
+    if not text.isdecimal():
+        raise argparse.ArgumentTypeError(f"{text!r} is not a whole number of 0 or more")
+    return int(text)
+
+
+def _wait(target: Target, arguments: Arguments) -> None:
+    began = time.monotonic()
+    deadline = began + (arguments.timeout or math.inf)
+    settle_s = math.inf if arguments.keep_waiting else SETTLE_S
+    answer_due = began + max(target.timeout_s, settle_s)  # the daemon may still be starting
+    unobstructed_at = began
+    note_due = began + NOTE_S
+    last_note = ""
+    while True:
+        call_s = min(target.timeout_s, max(deadline - time.monotonic(), SETTLE_S))
+        bounded = target._replace(timeout_s=call_s)
+        try:
+            status = call(bounded, "node.status")
+            unmet = _unmet(bounded, status, arguments)
+        except ControlError as error:
+            if error.exit_code != UNREACHABLE or time.monotonic() >= min(answer_due, deadline):
+                raise
+            unmet = [Unmet(f"the daemon ({error})")]
+        else:
+            if not unmet:
+                if arguments.json:
+                    print(json.dumps(status, indent=2))
+                return
+            answer_due = time.monotonic() + settle_s
+
+        now = time.monotonic()
+        blocked = next((condition for condition in unmet if condition.obstacle), None)
+        if blocked is None or arguments.keep_waiting:
+            unobstructed_at = now
+        elif now >= min(unobstructed_at + settle_s, deadline):
+            raise ControlError(REFUSED, blocked.obstacle.prefixed(f"gave up on {blocked.text}: "))
+
+        note = "waiting for " + " and ".join(condition.text for condition in unmet)
+        if now >= deadline:
+            message = Message(
+                f"after {arguments.timeout:g} s still {note}",
+                Remedy("see: gossipctl doctor", page=""),
+            )
+            raise ControlError(TIMED_OUT, message)
+        if now >= note_due and note != last_note:
+            print(f"gossipctl: {printable_lines(note)}", file=sys.stderr)
+            last_note = note
+            note_due = now + max(NOTE_S, (now - began) / 2)  # few lines in a run of days
+        time.sleep(min(POLL_S, deadline - now))
+
+
+def _unmet(target: Target, status: NodeStatus, arguments: Arguments) -> list[Unmet]:
+    """List the conditions that do not hold. Raises ControlError."""
+    train = status["train"]
+    state = f"{train['state']}: {train['reason']}" if train["reason"] else train["state"]
+    unmet = []
+    if arguments.members and status["members"] < arguments.members:
+        text = f"{arguments.members} members (now {status['members']})"
+        unmet.append(Unmet(text, _revocation(status)))
+    if arguments.state and train["state"] not in arguments.state:
+        text = f"the state {' or '.join(arguments.state)} (now {state})"
+        unmet.append(Unmet(text, _end_of_training(status)))
+    if arguments.round and train["round"] < arguments.round:
+        obstacle = _end_of_training(status)
+        # Before it trains, a script may still plan another number of rounds.
+        if train["state"] == "training" and 0 < train["rounds"] < arguments.round:
+            obstacle = Message(
+                f"the job has {train['rounds']} rounds", Remedy("use --state finished", page="")
+            )
+        unmet.append(Unmet(f"round {arguments.round} (now {train['round']}, {state})", obstacle))
+    if arguments.answer and (answer := _missing_answer(target, status)):
+        unmet.append(answer)
+    return unmet
+
+
+def _missing_answer(target: Target, status: NodeStatus) -> Unmet | None:
+    """Return why the study has no answer, or None if it has one. Raises ControlError."""
+    if status["job"] is None:
+        return Unmet("the answer (there is no job yet)", _revocation(status))
+    results = call(target, "job.results")
+    if results["state"] == "done":
+        return None
+    if results["state"] in ("none", "failed"):
+        return Unmet("the answer", Message(results["reason"]))
+    text = f"the answer ({results['reason']})"
+    if status["train"]["state"].startswith("finished"):  # the totals follow the training
+        return Unmet(text, _revocation(status))
+    return Unmet(text, _end_of_training(status))
+
+
+def _end_of_training(status: NodeStatus) -> Message:
+    """Return why this peer's training will not go on, or no message."""
+    if status.get("withdrawal"):
+        return Message(
+            "this peer takes no part in the job", Remedy("see: gossipctl job show", page="")
+        )
+    match status["train"]["state"]:
+        case "off":
+            return Message("this daemon has no learner for the job", "wait at a peer that trains")
+        case "failed":
+            return Message("training has failed", Remedy("see: gossipctl doctor", page=""))
+        case "finished" | "finished alone":
+            return Message(
+                "the run has ended", Remedy("to wait for another one, add --keep-waiting", page="")
+            )
+        case _:
+            return _revocation(status)
+
+
+def _revocation(status: NodeStatus) -> Message:
+    if not status.get("revoked"):
+        return NO_MESSAGE
+    return Message(f"this peer was revoked ({status['revoked']})", "ask for a new ticket")
