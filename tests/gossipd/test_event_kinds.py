@@ -43,7 +43,7 @@ def test_the_source_emits_exactly_the_declared_kinds():
     for node in nodes():
         if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) in ("kind", "_KINDS"):
             emitted |= kinds_in(node.value)
-    assert emitted == EVENTS.keys()
+    assert emitted - {"http.response"} == EVENTS.keys()  # that is a kind of ASGI
 
 
 @pytest.mark.long

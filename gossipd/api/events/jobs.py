@@ -37,7 +37,7 @@ class JobWithdrawnEvent(TypedDict):
     """This peer's owner has declined the job, or withdrawn from it."""
 
     run: Annotated[str, "the run's name"]
-    withdrawal: Annotated[str, "'has declined' or 'has withdrawn'"]
+    withdrawal: Annotated[str, "declined or withdrawn"]
 
 
 _JobRejectedFrom = TypedDict(
