@@ -3,7 +3,8 @@ peers.
 
 Rules kept here:
 - two rounds are kept, because neighbours in lockstep are at most one round apart; more if the
-  mixing graph changes (`neighbours.tolerated_lead`);
+  mixing graph changes (`neighbours.tolerated_lead`). The oldest goes before the next is made if all
+  its receivers are past it, so that the next can have its memory;
 - a neighbour that asks ahead gets a message only if it is announced as a partner that mixes it;
 - the model, or the fragment of it that a peer requests, is copied from the learner at the request,
   and kept until another one is requested or the next round is complete;
@@ -63,12 +64,16 @@ class Receivers:
         self._added.set()
         self._added = trio.Event()
 
+    def of(self, number: int) -> Collection[str]:
+        """Return the receivers of a kept round."""
+        return self._by_round.get(number, ())
+
     async def wait_for(self, peer: str, number: int) -> None:
         """Wait until round `number` is announced. Raises FetchFailed if a neighbour is not to mix
         its message."""
         while max(self._by_round, default=0) < number:
             await self._added.wait()
-        if peer not in self._by_round.get(number, ()):
+        if peer not in self.of(number):
             raise FetchFailed(f"you are no partner in round {number}")
 
 
@@ -97,6 +102,11 @@ class Outbox:
         self._is_outdated = False
         for old in sorted(self._rounds)[: -self._kept()]:
             del self._rounds[old], self._lies[old]
+
+    def release(self, number: int) -> None:
+        """Free round `number`'s message, unless it is the newest."""
+        if number in self._rounds and number != max(self._rounds):
+            del self._rounds[number], self._lies[number]
 
     async def find(self, peer: str, want: Want, *, completed: int, has_ended: bool = False) -> Blob:
         """The blob that a neighbour requests, after `completed` rounds here. If the run

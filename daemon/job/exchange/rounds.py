@@ -209,6 +209,9 @@ class RoundExchange:
             if (note := view.announced(peer, number)) is not None:
                 self._pull(peer, note)
         self._ask(number)
+        oldest = number - self.lead - 1  # this round's message would displace it
+        if all(view.round_of(peer) >= oldest for peer in self._receivers.of(oldest)):
+            self._outbox.release(oldest)
         previous = self.epoch
         self.epoch = participants(self._local.overlay)
         return previous not in (0, self.epoch)

@@ -51,6 +51,13 @@ async def test_the_newest_rounds_are_kept(outbox):
             await found(outbox, A, version=version)
 
 
+async def test_the_newest_round_is_never_released(outbox):
+    outbox.put(1, outgoing(1))
+    outbox.release(0)
+    outbox.release(1)
+    assert await found(outbox, A) == (1, b"\1")
+
+
 async def test_before_the_first_round_there_is_no_message(outbox):
     with pytest.raises(FetchFailed, match="is not served"):
         await found(outbox, A)

@@ -19,7 +19,7 @@ from daemon.job.state.waiting import FIRST_GAP_S, MIN_WAIT_S, STALL_GAPS, STALL_
 from daemon.storage.sent import SentLog
 from learner.job.settings import Job, Robust
 from overlay.transfer.data_link import FetchFailed
-from overlay.wire.messages import PROTOCOL_VERSION, Offer
+from overlay.wire.messages import PROTOCOL_VERSION, Offer, Want
 
 RUN, LAYOUT, VALUES = "1-job", "layout", 2
 ME, *PEERS = [letter * 52 for letter in "mabcd"]
@@ -120,6 +120,23 @@ def opened(clock):
             nursery.cancel_scope.cancel()
 
     return opened
+
+
+async def test_a_message_is_freed_early_only_if_all_its_receivers_are_past_it(opened):
+    first = Want(1, RUN, "round", 1)
+    async with opened(0) as rounds:
+        exchange = rounds.exchange
+        await rounds.play()
+        for peer in PEERS[1:]:
+            rounds.local.view.on_announce(peer, Announce(RUN, 2, MIX, 4))
+        exchange._outbox.put(2, Outgoing(bytearray(4 * VALUES)))
+        await exchange.before_training(3)
+        assert (await exchange.provide(PEERS[0], first)).version == 1
+
+        rounds.local.view.on_announce(PEERS[0], Announce(RUN, 2, MIX, 4))
+        await exchange.before_training(3)
+        with pytest.raises(FetchFailed, match="round 1 is not served"):
+            await exchange.provide(PEERS[0], first)
 
 
 async def test_as_many_partners_as_may_be_byzantine_do_not_extend_a_round(opened):
