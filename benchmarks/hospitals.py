@@ -172,7 +172,7 @@ def ask(peer: LocalPeer, into: Path) -> dict[str, Any]:
     own = into / peer.name
     said = gossipctl(peer, "compare", "--json", "--export", str(own), quiet=True)
     found: dict[str, Any] = json.loads(said)
-    print(f"\n{peer.name}$ gossipctl compare\n{comparison(found)}", flush=True)
+    print(f"\n{peer.name}$ gossipctl compare\n{comparison(json.loads(said))}", flush=True)
     gossipctl(peer, "sites", "--show", quiet=True, may_refuse=True)
     gossipctl(peer, "model", "export", str(_file(into, peer.name, "last")))
     gossipctl(peer, "model", "export", "--best", str(_file(into, peer.name, "best")))

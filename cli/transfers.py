@@ -12,7 +12,7 @@ import stat
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO, cast
 from urllib.parse import urlencode
 
 from cli.whole_files import written
@@ -30,6 +30,8 @@ from gossipd.client import (
 if TYPE_CHECKING:
     from http.client import HTTPResponse
 
+    from gossipd.api.models import ExportedModel, ImportedModel
+
 PIECE_BYTES = 1 << 20
 METHOD_REFUSED = 422
 RESULT = "result.json"
@@ -39,7 +41,7 @@ OLDER = (
 )
 
 
-def export_model(target: Target, path: Path, **params: Any) -> dict[str, Any]:
+def export_model(target: Target, path: Path, **params: Any) -> ExportedModel:
     """Write a model to a file; `params` and the result are those of model.export. Raises
     ControlError."""
     path = path.absolute()
@@ -52,7 +54,7 @@ def export_model(target: Target, path: Path, **params: Any) -> dict[str, Any]:
     return {"path": str(path), "size_bytes": size}
 
 
-def import_model(target: Target, path: Path) -> Any:
+def import_model(target: Target, path: Path) -> ImportedModel:
     """Continue from the model of a file; the result is that of model.import. Raises
     ControlError."""
     path = path.absolute()
@@ -64,7 +66,7 @@ def import_model(target: Target, path: Path) -> Any:
         where = _address(target, "/model", {"name": str(path)})
         headers = {"Content-Type": "application/octet-stream", "Content-Length": str(size)}
         with request(target, "PUT", where, _pieces(file, size, path), headers) as response:
-            return result_of(text_of(target, response, also=METHOD_REFUSED))
+            return cast("ImportedModel", result_of(text_of(target, response, also=METHOD_REFUSED)))
 
 
 def gather_models(target: Target, folder: Path, **params: Any) -> Any:
@@ -189,11 +191,11 @@ def write_errors(path: Path) -> Iterator[None]:
         raise ControlError(REFUSED, message, {"kind": "bad_path"}) from None
 
 
-def _export_by_path(target: Target, path: Path, params: dict[str, Any]) -> dict[str, Any]:
+def _export_by_path(target: Target, path: Path, params: dict[str, Any]) -> ExportedModel:
     """Let an older daemon write the file. Raises ControlError, also if it is not here then."""
     before = _version_of(path)
     with _older_paths():
-        result: dict[str, Any] = call(target, "model.export", {"path": str(path), **params})
+        result = call(target, "model.export", {"path": str(path), **params})
     if _version_of(path) in (None, before):
         message = f"the daemon has written {path}, but the file is not here: {OLDER}"
         raise ControlError(REFUSED, message, {"kind": "bad_path"})

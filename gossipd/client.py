@@ -13,7 +13,7 @@ import ipaddress
 import json
 import os
 import socket
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     import ssl
     from http.client import HTTPResponse
 
+    from gossipd.api.calls import CallFunction, Params
     from gossipd.messages import Message
 
 REFUSED, USAGE, UNREACHABLE, NOT_ALLOWED, TIMED_OUT = 1, 2, 3, 4, 5
@@ -36,7 +37,9 @@ WHY_CLOSED = (
 
 
 class ControlError(Exception):
-    """A call failed. `exit_code` is for gossipctl; `data` comes from the daemon, if it answered."""
+    """A call failed. `exit_code` is for gossipctl; `data` comes from the daemon, if it answered.
+
+    `gossipd.api.errors` has the types of `data`."""
 
     def __init__(self, exit_code: int, message: Message | str, data: Any = None) -> None:
         super().__init__(message)
@@ -206,7 +209,13 @@ def _timeout(given: float | str | None) -> float:
     return timeout_s
 
 
-def call(target: Target, method: str, params: dict[str, Any] | list[Any] | None = None) -> Any:
+def _typed_by_method(function: Callable[..., Any]) -> CallFunction[Target]:
+    """Tell type checkers the result of each method, without importing the types."""
+    return function
+
+
+@_typed_by_method
+def call(target: Target, method: str, params: Params = None) -> Any:
     """The result of one method. Raises ControlError, also for an error response."""
     asked = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params or {}}
     return result_of(post(target, json.dumps(asked)))

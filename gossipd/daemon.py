@@ -8,10 +8,19 @@ for event in daemon.events("member."): ...
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from gossipd.client import Target, call, locate
+
+if TYPE_CHECKING:
+    from gossipd.api.calls import CallMethod
+    from gossipd.api.events import Event
+
+
+def _typed_by_method(function: Callable[..., Any]) -> CallMethod:
+    """Tell type checkers the result of each method, without importing the types."""
+    return function
 
 
 class Daemon:
@@ -20,11 +29,12 @@ class Daemon:
     def __init__(self, target: Target) -> None:
         self.target = target
 
+    @_typed_by_method
     def call(self, method: str, **params: Any) -> Any:
         """The result of a method (docs/reference/api.md). Raises ControlError."""
         return call(self.target, method, params)
 
-    def events(self, prefix: str = "", *, since: int | None = None) -> Iterator[dict[str, Any]]:
+    def events(self, prefix: str = "", *, since: int | None = None) -> Iterator[Event]:
         """The events whose kind begins with `prefix`, as they happen, until the daemon stops;
         `since` is the number of the first one wanted. Raises ControlError."""
         from gossipd.events import follow  # needs wsproto, which other environments may lack

@@ -11,7 +11,9 @@ import re
 import sys
 import traceback
 from collections.abc import Iterable
-from typing import Any, TextIO, cast
+from typing import Any, TextIO, TypeVar, cast
+
+Answer = TypeVar("Answer")
 
 BETWEEN_SPACING = re.compile(r"[^\n\t]+")
 
@@ -61,14 +63,18 @@ class _Escaping:
         return getattr(self.below, name)
 
 
-def printable_answer(answer: Any) -> Any:
+def printable_answer(answer: Answer) -> Answer:
     """`printable` for all text in a JSON value."""
+    return cast("Answer", _printable_json(answer))
+
+
+def _printable_json(answer: object) -> object:
     match answer:
         case str():
             return printable(answer)
         case list():
-            return [printable_answer(item) for item in answer]
+            return [_printable_json(item) for item in answer]
         case dict():
-            return {printable(key): printable_answer(value) for key, value in answer.items()}
+            return {printable(key): _printable_json(value) for key, value in answer.items()}
         case _:
             return answer

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 import sys
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.control.command import SHORT, Arguments, chosen_run, present
 from cli.control.privacy import secure_sums
@@ -25,7 +25,12 @@ from daemon.advice.consent import (
     what_was_read,
 )
 from daemon.advice.consent_summary import summary, warnings
+from gossipd.api.releases import has_key
 from gossipd.client import REFUSED, USAGE, ControlError, Target, call
+
+if TYPE_CHECKING:
+    from gossipd.api.approval import BroughtCode, SecureSums, ShownJob
+    from gossipd.api.node import NodeStatus
 
 YES, LATER = ("y", "yes"), ("l", "later")
 DETAILS = ("d", "details")
@@ -49,21 +54,24 @@ def approve_command(target: Target) -> str:
 def approve(target: Target, arguments: Arguments) -> None:
     """`gossipctl job approve`, and what `job join` asks."""
     answer = call(target, "job.show")
+    if answer["job"] is None:
+        present(lambda: answer, lambda _: "there is no job yet", arguments)
+        return
     if chosen := getattr(arguments, "members", None):
         answer = _with_members(answer, chosen)
     is_full = getattr(arguments, "full", False)
     least_records = getattr(arguments, "least_records", None)
-    if not waits_for_owner(answer) and not (least_records and answer["job"]):
-        if is_full and answer["job"] and not arguments.json:
+    if not waits_for_owner(answer) and not least_records:
+        if is_full and not arguments.json:
             print(_terms(target, answer | {"changes": None}, is_full=True), end="\n\n")
-        waits = "there is no job yet" if answer["job"] is None else "the job needs no approval"
+        waits = "the job needs no approval"
         if answer.get("outside"):
             waits = "this peer is not a site of this closed study; ask its founder to add it"
         present(lambda: answer, lambda _: waits, arguments)
         return
     is_unasked = getattr(arguments, "yes", False) or getattr(arguments, "code", None)
-    if is_unasked and answer.get("data_change"):
-        print(f"ATTENTION: {printable(answer['data_change']['text'])}", file=sys.stderr)
+    if is_unasked and (change := answer.get("data_change")):
+        print(f"ATTENTION: {printable(change['text'])}", file=sys.stderr)
     later = getattr(arguments, "later", False)
     ask = {"run": answer["run"], **shown_members(answer), **shown_data(answer)}
     request = answer.get("lower_threshold")
@@ -74,7 +82,7 @@ def approve(target: Target, arguments: Arguments) -> None:
     if code := getattr(arguments, "code", None):
         ask["code"] = code
     elif not getattr(arguments, "yes", False):
-        brought = answer["unapproved"] and answer.get("code")
+        brought = answer.get("code") if answer["unapproved"] else None
         if not sys.stdin.isatty():
             print(question(target, answer, is_full=is_full).rpartition("\n\n")[0])
             how = f"--code {brought['hash'][:16]}" if brought else "--yes"
@@ -91,7 +99,8 @@ def approve(target: Target, arguments: Arguments) -> None:
         if not least_records:
             ask |= ask_about_threshold(answer, input)
     ask |= {"later": True} if later else {}
-    names = [printable(one["name"]) for one in (answer.get("sums") or {}).get("members", ())]
+    sums = answer.get("sums")
+    names = [printable(member["name"]) for member in sums["members"]] if sums else []
     done = f"approved; these members count: {', '.join(names)}" if names else "approved"
     if request and "least_records" in ask:
         done += f"; the threshold {request['asked']} holds if all owners approve it"
@@ -108,15 +117,15 @@ def approve(target: Target, arguments: Arguments) -> None:
         approve(target, arguments)
 
 
-def with_further_change(target: Target, approved: dict[str, Any]) -> dict[str, Any] | None:
+def with_further_change(target: Target, approved: ShownJob) -> ShownJob | None:
     """Return a new answer of `job.show` if a change of the data still waits after an approval."""
-    if "data_change" not in approved:
+    if not has_key(approved, "data_change"):
         return None
-    answer: dict[str, Any] = call(target, "job.show")
-    return answer if answer.get("data_change") else None
+    answer = call(target, "job.show")
+    return answer if answer["job"] is not None and answer.get("data_change") else None
 
 
-def what_stays(answer: dict[str, Any]) -> str:
+def what_stays(answer: ShownJob) -> str:
     """What holds if the owner does not approve."""
     if answer.get("withdrawal"):
         return printable(answer["unapproved"])
@@ -125,7 +134,7 @@ def what_stays(answer: dict[str, Any]) -> str:
     return "the same members count as before"
 
 
-def _with_members(answer: dict[str, Any], chosen: str) -> dict[str, Any]:
+def _with_members(answer: ShownJob, chosen: str) -> ShownJob:
     """The answer of `job.show` with only the members of `--members`. Raises ControlError."""
     if not (sums := answer.get("sums")):
         raise ControlError(USAGE, "--members is for jobs with privacy.secure_aggregation")
@@ -142,20 +151,22 @@ def _with_members(answer: dict[str, Any], chosen: str) -> dict[str, Any]:
         needed = f"the job needs {sums['smallest']}, you included"
         raise ControlError(USAGE, f"--members: these are {len(found)}, and {needed}")
     names = ", ".join(f"{one['name']} ({peer[:SHORT]})" for peer, one in found.items())
-    only = {"members": [*found.values()], "question": f"Only these members will count: {names}."}
-    return {**answer, "sums": sums | only}
+    only = sums.copy()
+    only["members"] = [*found.values()]
+    only["question"] = f"Only these members will count: {names}."
+    return {**answer, "sums": only}
 
 
 def show_code(target: Target, arguments: Arguments) -> None:
     """`gossipctl job code`."""
     answer = call(target, "job.show", chosen_run(arguments))
-    brought = answer.get("code")
+    brought = None if answer["job"] is None else answer.get("code")
     if not brought:
         raise ControlError(REFUSED, "the job brings no code")
     present(lambda: brought, lambda _: _text_of(brought).removesuffix("\n"), arguments)
 
 
-def _text_of(brought: dict[str, Any]) -> str:
+def _text_of(brought: BroughtCode) -> str:
     """Raises ControlError if the code is not here."""
     if brought["text"] is None:
         reason = "no neighbour has given the job's code yet; try again in a minute"
@@ -164,7 +175,7 @@ def _text_of(brought: dict[str, Any]) -> str:
 
 
 def ask_owner(
-    target: Target, answer: dict[str, Any], read: Callable[[str], str], *, is_full: bool = False
+    target: Target, answer: ShownJob, read: Callable[[str], str], *, is_full: bool = False
 ) -> str:
     """Ask with `read`, again with all details if the owner wants them, and return the reply."""
     reply = read(question(target, answer, is_full=is_full)).strip().lower()
@@ -173,7 +184,7 @@ def ask_owner(
     return reply
 
 
-def ask_about_threshold(answer: dict[str, Any], read: Callable[[str], str]) -> dict[str, int]:
+def ask_about_threshold(answer: ShownJob, read: Callable[[str], str]) -> dict[str, int]:
     """Ask about a job's lower threshold, if any, and return the arguments for `job.approve`."""
     request = open_threshold(answer)
     if request is None:
@@ -185,37 +196,37 @@ def ask_about_threshold(answer: dict[str, Any], read: Callable[[str], str]) -> d
     return {"least_records": request["asked"]} if reply.strip().lower() in YES else {}
 
 
-def question(target: Target, answer: dict[str, Any], *, is_full: bool = False) -> str:
+def question(target: Target, answer: ShownJob, *, is_full: bool = False) -> str:
     """The text that asks the owner to approve the job of an answer of `job.show`."""
     if not answer["unapproved"] and waits_for_owner(answer):
         return f"{pairs(_hidden(printable_answer(answer['sums'])))}\n\n{MEMBERS}"
     text = _terms(target, answer, is_full=is_full)
-    if answer.get("code"):
-        _text_of(answer["code"])  # it may not have arrived
-        text = f"{printable_lines(code_to_read(answer['code']))}\n\n{text}"
+    if brought := answer.get("code"):
+        _text_of(brought)  # it may not have arrived
+        text = f"{printable_lines(code_to_read(brought))}\n\n{text}"
     return f"{text}\n\n{QUESTION}"
 
 
-def _terms(target: Target, answer: dict[str, Any], *, is_full: bool) -> str:
+def _terms(target: Target, answer: ShownJob, *, is_full: bool) -> str:
     shown = printable_answer(answer)
     if is_full:
         return f"{in_short(shown)}\n\n{consent(shown, call(target, 'node.status'))}"
     return in_short(shown)
 
 
-def in_short(answer: dict[str, Any]) -> str:
+def in_short(answer: ShownJob) -> str:
     """Format the approval's warnings and summary."""
     paragraphs = [f"ATTENTION: {warning}" for warning in warnings(answer)]
     paragraphs += ["Who gets what:", *(f"- {sentence}" for sentence in summary(answer))]
     return "\n".join(paragraphs)
 
 
-def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
+def consent(answer: ShownJob, status: NodeStatus) -> str:
     """Format all details of what the owner of the data is asked to approve."""
     parts = terms(answer, len(status["neighbours"])).values()
     return pairs([*(line for part in parts for line in part), *_hidden(answer.get("sums"))])
 
 
-def _hidden(sums: dict[str, Any] | None) -> list[tuple[str, str]]:
+def _hidden(sums: SecureSums | None) -> list[tuple[str, str]]:
     """What secure aggregation hides, and among whom it would."""
     return secure_sums(sums and sums | {"whom": sums["question"]})

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import json
 import sys
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.control.command import Arguments, Commands, plain, shows, text
 from cli.tables import moment, table
 from cli.without_daemon import local_data_dir
 from gossipd.client import REFUSED, USAGE, ControlError, Target
+
+if TYPE_CHECKING:
+    from gossipd.api.tokens import IssuedToken, ListedToken
 
 # What an officer looks for, in words. Other actions have the name of their method.
 WORDS = {
@@ -106,13 +109,13 @@ def _entries(entries: list[dict[str, Any]]) -> str:
     return table(("ENTRY", "WHEN", "WHO", "WHAT", "JOB", "DETAILS"), rows)
 
 
-def _token(answer: dict[str, Any]) -> str:
+def _token(answer: IssuedToken) -> str:
     if answer["warning"]:
         print(f"gossipctl: {answer['warning']}", file=sys.stderr)
     return str(answer["token"])
 
 
-def _tokens(tokens: list[dict[str, Any]]) -> str:
+def _tokens(tokens: list[ListedToken]) -> str:
     rows = [
         (one["name"], "read" if one["read_only"] else "do everything", moment(one["issued_at"]))
         for one in tokens

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.control.approval import approve
 from cli.control.command import Arguments, Commands, present, shows
@@ -11,6 +11,9 @@ from cli.control.withdrawal import LEAVING_KEEPS_APPROVAL
 from cli.job_files import job_in
 from cli.tables import table
 from gossipd.client import Target, call
+
+if TYPE_CHECKING:
+    from gossipd.api.jobs import JobList, JobMembership, ListedJob
 
 
 def add_actions(group: Commands) -> None:
@@ -69,29 +72,32 @@ def _join(target: Target, arguments: Arguments) -> None:
     answer = call(target, "job.join", wanted)
     present(lambda: answer, joined, arguments)
     job = target._replace(job=answer["job"])
-    if not arguments.json and call(job, "job.show")["unapproved"]:
+    if arguments.json:
+        return
+    shown = call(job, "job.show")
+    if shown["job"] is not None and shown["unapproved"]:
         approve(job, arguments)
 
 
-def joined(answer: dict[str, Any]) -> str:
+def joined(answer: JobMembership) -> str:
     """`gossipctl job add` and `join`."""
     name = answer["name"]
     return f"this peer takes part in {name}; how it goes: gossipctl --job {name!r} status"
 
 
-def left(answer: dict[str, Any]) -> str:
+def left(answer: JobMembership) -> str:
     """`gossipctl job leave`."""
     warning = f"\nATTENTION: {answer['warning']}" if "warning" in answer else ""
     kept = LEAVING_KEEPS_APPROVAL.format(program=f"gossipctl --job {answer['name']!r}")
     return f"this peer does not train {answer['name']} any more\n{kept}{warning}"
 
 
-def removed(answer: dict[str, Any]) -> str:
+def removed(answer: JobMembership) -> str:
     """`gossipctl job remove`."""
     return f"all peers are told to end {answer['name']}"
 
 
-def jobs(answer: dict[str, Any]) -> str:
+def jobs(answer: JobList) -> str:
     """`gossipctl job list`."""
     if not answer["jobs"]:
         return "there is no job yet; submit one with: gossipctl job submit job.toml"
@@ -108,7 +114,7 @@ def jobs(answer: dict[str, Any]) -> str:
     return table(("JOB", "ID", "HERE", "TRAINED BY", "AUTHOR"), rows)
 
 
-def _state(job: dict[str, Any]) -> str:
+def _state(job: ListedJob) -> str:
     if job.get("withdrawal"):
         return str(job["withdrawal"])
     if job["unapproved"]:

@@ -7,7 +7,7 @@ import json
 import sys
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar
 
 from cli.arguments import described
 from cli.printable import printable_answer
@@ -21,7 +21,8 @@ RESTART = "restart it, so that it uses the installed version"
 
 Arguments = argparse.Namespace
 Run = Callable[[Target, Arguments], None]
-View = Callable[[Any], str]
+Answer = TypeVar("Answer")
+View = Callable[[Answer], str]
 
 
 class Commands:
@@ -88,7 +89,7 @@ def _period(text: str) -> float:
     return seconds
 
 
-def shows(method: str, view: View, *parameters: str, doing: str = "waiting") -> Run:
+def shows(method: str, view: View[Any], *parameters: str, doing: str = "waiting") -> Run:
     """A command that calls a method and prints the answer. `parameters` are those of the method
     that are arguments of the command, by the same names; that of `takes_run` is added."""
 
@@ -100,7 +101,7 @@ def shows(method: str, view: View, *parameters: str, doing: str = "waiting") -> 
 
 
 def present(
-    ask: Callable[[], Any], view: View, arguments: Arguments, *, doing: str = "waiting"
+    ask: Callable[[], Answer], view: View[Answer], arguments: Arguments, *, doing: str = "waiting"
 ) -> None:
     """Print an answer once, or repeatedly with --watch. While the daemon works, a terminal shows
     what it is `doing` and since when."""
@@ -117,7 +118,9 @@ def present(
         time.sleep(period)
 
 
-def text(answer: Any, view: View, arguments: Arguments, *, indent: int | None = None) -> str:
+def text(
+    answer: Answer, view: View[Answer], arguments: Arguments, *, indent: int | None = None
+) -> str:
     """An answer as JSON or as readable text. Raises ControlError if an older daemon's answer lacks
     what the text needs."""
     if arguments.json:

@@ -15,6 +15,8 @@ from gossipd.client import USAGE, ControlError
 if TYPE_CHECKING:
     import networkx as nx
 
+    from gossipd.api.network import Topology
+
 SHORT = 8
 # With more members, labels would overlap.
 MAX_LABELS = 60
@@ -23,7 +25,7 @@ MAX_EVEN = 150
 MINE, NEIGHBOUR, OTHER = "#e76f51", "#f4c56a", "#8ecae6"
 
 
-def dot(answer: dict[str, Any]) -> str:
+def dot(answer: Topology) -> str:
     """Graphviz text: `gossipctl topology --dot | dot -Tsvg`."""
     directed = answer["directed"]
     kind, arrow = ("digraph", "->") if directed else ("graph", "--")
@@ -38,7 +40,7 @@ def dot(answer: dict[str, Any]) -> str:
     return "\n".join([*lines, "}"])
 
 
-def png(answer: dict[str, Any], path: Path) -> None:
+def png(answer: Topology, path: Path) -> None:
     """Write the graph as a picture; the file name's ending gives the format. Raises ControlError
     (usage)."""
     try:
@@ -80,11 +82,11 @@ def png(answer: dict[str, Any], path: Path) -> None:
         raise ControlError(USAGE, f"cannot write {path}: {error}") from None
 
 
-def _label(answer: dict[str, Any], peer: str) -> str:
+def _label(answer: Topology, peer: str) -> str:
     return str(answer["names"].get(peer) or peer[:SHORT])
 
 
-def _graph(answer: dict[str, Any]) -> nx.Graph:
+def _graph(answer: Topology) -> nx.Graph:
     import networkx as nx
 
     graph = nx.DiGraph() if answer["directed"] else nx.Graph()
@@ -101,7 +103,7 @@ def _layout(graph: nx.Graph) -> dict[Any, Any]:
     return dict(nx.spring_layout(graph, seed=1, weight=None))
 
 
-def _title(answer: dict[str, Any]) -> str:
+def _title(answer: Topology) -> str:
     gap = answer["spectral_gap"]
     words = [f"{answer['topology']} of {answer['peers']} peers"]
     if answer["period"] > 1:

@@ -4,8 +4,9 @@ numbers in its columns: data share and agree."""
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.control.approval import YES, approve, show_code
 from cli.control.catalogue import add_actions
@@ -24,6 +25,11 @@ from cli.job_files import job_in
 from cli.printable import printable_answer
 from cli.tables import number, table
 from gossipd.client import REFUSED, USAGE, ControlError, Target, call
+
+if TYPE_CHECKING:
+    from gossipd.api.approval import NoJob, ShownJob
+    from gossipd.api.data import AgreedScales, OwnScales
+    from gossipd.api.jobs import JobOrder
 
 
 def add_commands(commands: Commands) -> None:
@@ -101,7 +107,7 @@ def _add_scales(commands: Commands) -> None:
         command.add_argument("--yes", action="store_true", help="do not ask")
 
 
-def ordered(answer: dict[str, Any]) -> str:
+def ordered(answer: JobOrder) -> str:
     """`gossipctl job pause`, `stop` and `resume`."""
     return f"all peers are told: {answer['order']}"
 
@@ -111,7 +117,7 @@ def _submit(target: Target, arguments: Arguments) -> None:
     present(lambda: call(target, "job.submit", params), plain, arguments)
 
 
-def job(answer: dict[str, Any]) -> str:
+def job(answer: ShownJob | NoJob) -> str:
     """`gossipctl job show`: the job as TOML."""
     from learner.schema import toml_value  # imported here: few commands need it
 
@@ -172,7 +178,7 @@ def _confirm(text: str, question: str, arguments: Arguments) -> None:
         raise ControlError(REFUSED, "nothing was sent")
 
 
-def figures(answer: dict[str, Any]) -> str:
+def figures(answer: OwnScales) -> str:
     """An owner's figures beside the job's."""
     found = printable_answer(answer)
     rows = [(_column(name, found), _scale(own), _scale(found["in_job"][name]))
@@ -184,7 +190,7 @@ def figures(answer: dict[str, Any]) -> str:
     return text
 
 
-def scales(answer: dict[str, Any]) -> str:
+def scales(answer: AgreedScales) -> str:
     """The job's scale and the agreed one."""
     found = printable_answer(answer)
     rows = [(_column(name, found), _scale(both["job"]), _scale(both["agreed"]))
@@ -193,9 +199,9 @@ def scales(answer: dict[str, Any]) -> str:
     return f"{head}\n{table(('COLUMN', 'NOW', 'AGREED'), rows)}"
 
 
-def _column(name: str, answer: dict[str, Any]) -> str:
+def _column(name: str, answer: OwnScales | AgreedScales) -> str:
     return f"logarithm of {name}" if name in answer.get("logarithms", ()) else name
 
 
-def _scale(pair: list[float]) -> str:
+def _scale(pair: Sequence[float]) -> str:
     return f"{number(pair[0])} ± {number(pair[1])}"

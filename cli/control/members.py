@@ -5,13 +5,17 @@ from __future__ import annotations
 import textwrap
 import time
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.control import graph_drawing as drawing
 from cli.control.command import SHORT, Arguments, Commands, present, shows, text, watchable
 from cli.tables import number, pairs, table
 from gossipd.client import Target, call
 from gossipd.quantities import duration
+
+if TYPE_CHECKING:
+    from gossipd.api.network import ListedMember, Tolerance, Topology
+    from gossipd.api.node import NodeInfo
 
 EXPIRED = "EXPIRED"
 GRAPHS = {"mixing": "partners for mixing", "overlay": "links for membership and failure detection"}
@@ -50,7 +54,7 @@ def _members(target: Target, arguments: Arguments) -> None:
 
 
 def _topology(target: Target, arguments: Arguments) -> None:
-    def ask() -> Any:
+    def ask() -> Topology:
         graph = "overlay" if arguments.links else ""
         return call(target, "overlay.topology", {"graph": graph, "round": arguments.round})
 
@@ -63,7 +67,7 @@ def _topology(target: Target, arguments: Arguments) -> None:
         present(ask, topology, arguments)
 
 
-def members(answer: list[dict[str, Any]]) -> str:
+def members(answer: list[ListedMember]) -> str:
     """`gossipctl members`."""
     rows = [
         (
@@ -83,7 +87,7 @@ def members(answer: list[dict[str, Any]]) -> str:
     return "\n\n".join(part for part in parts if part)
 
 
-def _versions(answer: list[dict[str, Any]]) -> list[str]:
+def _versions(answer: list[ListedMember]) -> list[str]:
     """A line for each version of gossipd, with its members. None for a daemon that does not say."""
     names: dict[str | None, list[str]] = {}
     for member in answer:
@@ -101,13 +105,13 @@ def _versions(answer: list[dict[str, Any]]) -> list[str]:
     ]
 
 
-def role(member: dict[str, Any]) -> str | None:
+def role(member: ListedMember | NodeInfo) -> str | None:
     """A member's role; a founder that was a deputy before is a founder only."""
     is_deputy = member.get("deputy") and member["role"] != "founder"
     return f"{member['role']}, deputy" if is_deputy else member["role"]
 
 
-def addresses(answer: list[dict[str, Any]]) -> str:
+def addresses(answer: list[ListedMember]) -> str:
     """`gossipctl members --addresses`."""
     rows = [
         (member["peer"][:SHORT], _name(member), " ".join(member["addresses"])) for member in answer
@@ -115,13 +119,13 @@ def addresses(answer: list[dict[str, Any]]) -> str:
     return table(("PEER", "NAME", "ADDRESSES"), rows)
 
 
-def _name(member: dict[str, Any]) -> str:
+def _name(member: ListedMember) -> str:
     name = str(member["name"])
     name = name if len(name) <= LONGEST_NAME else name[: LONGEST_NAME - 1] + "…"
     return name + (" (this peer)" if member["self"] else "")
 
 
-def _trains(member: dict[str, Any]) -> str:
+def _trains(member: ListedMember) -> str:
     """With the part of a shared data set."""
     older = "yes" if member["learner"] else "no"  # older daemons do not say more
     trains = str(member.get("trains", older))
@@ -134,7 +138,7 @@ def valid_for(expires_at: float) -> str:
     return duration(left_s) if left_s > 0 else EXPIRED
 
 
-def topology(answer: dict[str, Any]) -> str:
+def topology(answer: Topology) -> str:
     """`gossipctl topology`."""
     names = answer["names"]
     lines = [
@@ -168,7 +172,7 @@ def topology(answer: dict[str, Any]) -> str:
     return shown + "\n\n" + table(head, rows) if rows else shown
 
 
-def _tolerance(robust: dict[str, Any]) -> str:
+def _tolerance(robust: Tolerance) -> str:
     """How many malicious neighbours this peer tolerates."""
     if robust["rule"] == "mean":
         return "no protection: all neighbours are trusted (plain average)"

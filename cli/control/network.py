@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.arguments import standard_input
 from cli.control.command import SHORT, Arguments, Commands, plain, present, shows
@@ -13,6 +13,18 @@ from cli.control.withdrawal import LEAVING_KEEPS_APPROVAL
 from cli.printable import printable_answer, printable_lines
 from cli.tables import moment, table
 from gossipd.client import Target, call
+
+if TYPE_CHECKING:
+    from gossipd.api.network import (
+        IssuedTicket,
+        JoinedNetwork,
+        Leaving,
+        ListedTicket,
+        NamedPeer,
+        NewTicket,
+        RotatedKey,
+        TakenOver,
+    )
 
 TTL_S = 3600.0
 
@@ -125,7 +137,7 @@ def ticket_in(text: str) -> str:
         return ""
 
 
-def joined(answer: dict[str, Any]) -> str:
+def joined(answer: JoinedNetwork) -> str:
     """`gossipctl join`."""
     network = answer["network"][:SHORT]
     if answer.get("site"):
@@ -172,7 +184,7 @@ def _is_for_another_machine(target: Target) -> bool:
     return answer in ("", "y", "yes")
 
 
-def listed(answer: list[dict[str, Any]]) -> str:
+def listed(answer: list[ListedTicket]) -> str:
     """`gossipctl tickets`."""
     rows = [
         (ticket["id"][:SHORT], _admits(ticket), f"{len(ticket['used'])} of {ticket['uses']}",
@@ -183,16 +195,16 @@ def listed(answer: list[dict[str, Any]]) -> str:
     return table(head, rows) if rows else "no ticket can be used; to make one: gossipctl invite"
 
 
-def _admits(ticket: dict[str, Any]) -> str:
+def _admits(ticket: ListedTicket | NewTicket) -> str:
     return str(ticket["role"]) + (f" for {ticket['site']}" if ticket.get("site") else "")
 
 
-def invitation(answer: dict[str, Any]) -> str:
+def invitation(answer: IssuedTicket) -> str:
     """`gossipctl invite`: only the ticket, so that scripts can use the output."""
     return str(answer["ticket"])
 
 
-def deputized(answer: dict[str, Any]) -> str:
+def deputized(answer: NamedPeer) -> str:
     """`gossipctl deputy`."""
     return (
         f"{answer['name']} gets the network's key; gossipctl members shows when it is there. To"
@@ -200,7 +212,7 @@ def deputized(answer: dict[str, Any]) -> str:
     )
 
 
-def taken_over(answer: dict[str, Any]) -> str:
+def taken_over(answer: TakenOver) -> str:
     """`gossipctl takeover`."""
     return (
         f"this peer is a {answer['role']} now, and can invite and revoke members; if the old"
@@ -208,11 +220,11 @@ def taken_over(answer: dict[str, Any]) -> str:
     )
 
 
-def left(answer: dict[str, Any]) -> str:
+def left(answer: Leaving) -> str:
     """`gossipctl leave`."""
     return f"{plain(answer)}\n{LEAVING_KEEPS_APPROVAL.format(program='gossipctl')}"
 
 
-def rotated(answer: dict[str, Any]) -> str:
+def rotated(answer: RotatedKey) -> str:
     """`gossipctl rotate`."""
     return f"the new id of this peer is {answer['spelled']}"

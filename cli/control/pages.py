@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.control.command import Arguments, Commands, present
 from cli.tables import size
@@ -12,6 +12,9 @@ from cli.transfers import gather_models
 from cli.whole_files import written
 from gossipd.client import MAX_TIMEOUT_S, USAGE, ControlError, Target, call
 from gossipd.quantities import duration
+
+if TYPE_CHECKING:
+    from gossipd.api.tokens import DashboardLink
 
 
 def add_commands(commands: Commands) -> None:
@@ -42,12 +45,12 @@ def _dashboard(target: Target, arguments: Arguments) -> None:
         present(lambda: answer, link, arguments)
 
 
-def new_link(target: Target, port: int, *, read_only: bool) -> dict[str, Any]:
+def new_link(target: Target, port: int, *, read_only: bool) -> DashboardLink:
     """A link to the page, for this user's browser. Raises ControlError."""
     # With sudo, the browser belongs to the user who called it.
     user = int(os.environ.get("SUDO_UID", os.getuid()))
     params = {"port": port, "read_only": read_only, "user": user}
-    return dict(call(target, "dashboard.open", params))
+    return call(target, "dashboard.open", params)
 
 
 def opens_browser(url: str) -> bool:
@@ -57,7 +60,7 @@ def opens_browser(url: str) -> bool:
     return webbrowser.open(url)
 
 
-def link(answer: dict[str, Any]) -> str:
+def link(answer: DashboardLink) -> str:
     """`gossipctl dashboard`."""
     return (
         f"open this address within {duration(answer['valid_s'])}; it works once:\n{answer['url']}"

@@ -6,7 +6,7 @@ from __future__ import annotations
 import math
 import textwrap
 import time
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.control.command import SHORT, Arguments, Commands, plain, present, shows
 from cli.tables import pairs, size, table
@@ -14,6 +14,17 @@ from cli.without_daemon import also_without_daemon
 from daemon.advice.consent import on_sums
 from gossipd.client import USAGE, ControlError, Target, call
 from gossipd.quantities import counted
+
+if TYPE_CHECKING:
+    from gossipd.api.approval import SecureSums
+    from gossipd.api.privacy import MeterReading, PrivacyAccount, PrivacyStatus, SentList
+
+    class SpentPrivacy(PrivacyStatus):
+        """With the ε that all jobs and this one have spent."""
+
+        spent: float | None
+        spent_by_job: float | None
+
 
 NOT_YET = (
     "What neighbours can learn about single records was not measured yet. This happens every\n"
@@ -94,17 +105,18 @@ def _show(target: Target, arguments: Arguments) -> None:
     )
 
 
-def _with_spent(answer: dict[str, Any]) -> dict[str, Any]:
+def _with_spent(answer: PrivacyStatus) -> SpentPrivacy:
     """Add the ε that the job and all jobs have spent; None where it cannot be computed."""
     taken = [(one["run"], one["noise"], one["rate"], one["steps"]) for one in answer["taken"]]
-    answer["spent"], answer["spent_by_job"] = (None, None) if taken else (0.0, 0.0)
+    spent = 0.0
+    spent_by_job = 0.0
     if taken:
         mine = [row[1:] for row in taken if row[0] == answer["run"]]
         of_job = answer["job"] or answer["owner"]
-        answer["spent"], answer["spent_by_job"] = epsilons(
+        spent, spent_by_job = epsilons(
             ([row[1:] for row in taken], answer["owner"]["delta"]), (mine, of_job["delta"])
         )
-    return answer
+    return {**answer, "spent": spent, "spent_by_job": spent_by_job}
 
 
 def epsilons(*parts: tuple[list[tuple[float, float, int]], float]) -> list[float]:
@@ -115,14 +127,14 @@ def epsilons(*parts: tuple[list[tuple[float, float, int]], float]) -> list[float
     return ask(SpentEpsilon(list(parts)))
 
 
-def privacy(answer: dict[str, Any]) -> str:
+def privacy(answer: SpentPrivacy) -> str:
     """`gossipctl privacy`."""
     sums, meter = answer.get("sums"), answer["meter"]
     is_summed = bool(sums) and (meter is None or meter.get("run") == answer["run"])
     return "\n\n".join([_meter(meter, is_summed), pairs([*_limits(answer), *secure_sums(sums)])])
 
 
-def secure_sums(sums: dict[str, Any] | None) -> list[tuple[str, str]]:
+def secure_sums(sums: SecureSums | None) -> list[tuple[str, str]]:
     """Lines for `pairs` with the daemon's sentences on secure aggregation, if the job has it."""
     if not sums:
         return []
@@ -133,7 +145,7 @@ def secure_sums(sums: dict[str, Any] | None) -> list[tuple[str, str]]:
     ]
 
 
-def _meter(meter: dict[str, Any] | None, is_summed: bool) -> str:
+def _meter(meter: MeterReading | None, is_summed: bool) -> str:
     if meter is None:
         return NOT_YET_SUMMED if is_summed else NOT_YET
     right, error = 100 * meter["right"], 200 * meter["error"]
@@ -150,7 +162,7 @@ def _meter(meter: dict[str, Any] | None, is_summed: bool) -> str:
     )
 
 
-def _limits(answer: dict[str, Any]) -> list[tuple[str, Any]]:
+def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
     job, owner = answer["job"], answer["owner"]
     lines: list[tuple[str, Any]] = []
     if answer["restored"]:
@@ -163,7 +175,10 @@ def _limits(answer: dict[str, Any]) -> list[tuple[str, Any]]:
         lines.append(("job", f"no private training: nothing limits what {what}"))
     else:
         limit = f"ε ≤ {job['epsilon']:g} at δ = {job['delta']:g}"
-        spent, besides = answer["spent_by_job"], answer["declared_by_run"].get(answer["run"], 0.0)
+        spent, besides = (
+            answer["spent_by_job"],
+            answer["declared_by_run"].get(answer["run"] or "", 0.0),
+        )
         known = _spent(None if spent is None else spent + besides)
         if answer["declared_by_script"]:
             known = "declared by the script, not checked"
@@ -181,7 +196,7 @@ def _limits(answer: dict[str, Any]) -> list[tuple[str, Any]]:
     return lines
 
 
-def not_counted(answer: dict[str, Any]) -> str:
+def not_counted(answer: PrivacyAccount) -> str:
     """What the ε of a run does not include, '' if it is the whole."""
     return "; ".join(UNCOUNTED.get(cause, cause) for cause in answer.get("uncounted", ()))
 
@@ -202,7 +217,7 @@ def _sent(target: Target, arguments: Arguments) -> None:
     )
 
 
-def sent(answer: dict[str, Any]) -> str:
+def sent(answer: SentList) -> str:
     """`gossipctl privacy sent`."""
     rows = [
         (
@@ -246,7 +261,7 @@ def _plan(target: Target, arguments: Arguments) -> None:
 def _afford(target: Target, arguments: Arguments) -> dict[str, Any]:
     known = call(target, "privacy.show")
     job = known["job"] or {"epsilon": 3.0, "delta": known["owner"]["delta"]}
-    wanted = {
+    wanted: dict[str, Any] = {
         "records": arguments.records or known["samples"],
         "epsilon": arguments.epsilon or job["epsilon"],
         "delta": arguments.delta or job["delta"],

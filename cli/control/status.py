@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.control import training
 from cli.control.command import SHORT, Arguments, Commands, present, shows, watchable
@@ -11,9 +11,23 @@ from cli.control.members import EXPIRED, role, valid_for
 from cli.control.privacy import secure_sums
 from cli.tables import pairs, size, table
 from cli.terminal import painted
+from gossipd.api.releases import with_defaults
 from gossipd.bases.pin import megabytes
 from gossipd.client import Target, call
 from gossipd.quantities import duration
+
+if TYPE_CHECKING:
+    from gossipd.api.approval import SecureSums
+    from gossipd.api.node import (
+        BaseArrival,
+        Connection,
+        Diagnosis,
+        DoctorFinding,
+        NodeStatus,
+        RelayedTraffic,
+        StatusHeadline,
+    )
+    from gossipd.api.training import TrainProgress
 
 PLAIN = "  (PLAIN: neither encrypted nor authenticated)"
 SIGNS = {"ok": "ok", "note": "note", "problem": "PROBLEM"}
@@ -42,9 +56,9 @@ def add_commands(commands: Commands) -> None:
 
 
 def _doctor(target: Target, arguments: Arguments) -> None:
-    found: list[dict[str, str]] = []
+    found: list[DoctorFinding] = []
 
-    def ask() -> Any:
+    def ask() -> Diagnosis:
         answer = call(target, "node.doctor")
         found[:] = answer.get("findings", [])
         return answer
@@ -54,7 +68,7 @@ def _doctor(target: Target, arguments: Arguments) -> None:
         sys.exit(1)
 
 
-def findings(answer: dict[str, Any]) -> str:
+def findings(answer: Diagnosis) -> str:
     """`gossipctl doctor`."""
     lines = []
     for finding in answer["findings"]:
@@ -65,9 +79,9 @@ def findings(answer: dict[str, Any]) -> str:
     return "\n".join(lines)
 
 
-def status(answer: dict[str, Any]) -> str:
+def status(answer: NodeStatus) -> str:
     """`gossipctl status`."""
-    answer = LATER | answer
+    answer = with_defaults(answer, LATER)
     train, job = answer["train"], answer["job"]
     # Port 0 is `overlay.addresses.NOWHERE`, whose module needs the daemon's libraries.
     listen = "nowhere" if answer["listen"].endswith(":0") else answer["listen"]
@@ -99,7 +113,7 @@ def status(answer: dict[str, Any]) -> str:
     return "\n\n".join(part for part in parts if part)
 
 
-def _base(base: dict[str, Any] | None) -> str | None:
+def _base(base: BaseArrival | None) -> str | None:
     """The line of the training says how far it has come."""
     if base is None:
         return None
@@ -108,7 +122,7 @@ def _base(base: dict[str, Any] | None) -> str | None:
     return f"{base['name']}, {megabytes(base['size_bytes'])}, {where}{refused}"
 
 
-def _sums(sums: dict[str, Any] | None) -> list[tuple[str, str | None]]:
+def _sums(sums: SecureSums | None) -> list[tuple[str, str | None]]:
     """How the masked sums go, and what they hide."""
     if not sums:
         return []
@@ -126,14 +140,14 @@ def _others(names: list[str]) -> str | None:
     return f"{', '.join(names)}; see: gossipctl job list" if names else None
 
 
-def _headline(found: dict[str, str] | None) -> str:
+def _headline(found: StatusHeadline | None) -> str:
     if found is None:
         return ""
     sentence = painted(found["sentence"], found["tone"])
     return "\n".join(text for text in (sentence, found["advice"]) if text)
 
 
-def _connections(by_peer: dict[str, dict[str, float | None]]) -> str:
+def _connections(by_peer: dict[str, Connection]) -> str:
     """A table of the connections that have carried a model."""
     rows = [
         (
@@ -155,41 +169,41 @@ def _speed(bytes_s: float | None) -> str:
     return f"{mbit_s:.0f} Mbit/s" if mbit_s >= 10 else f"{mbit_s:.1f} Mbit/s"
 
 
-def _links(answer: dict[str, Any]) -> str:
+def _links(answer: NodeStatus) -> str:
     """The number of links, and how many are missing."""
     missing = len(set(answer["wanted"]) - set(answer["neighbours"]))
     return f"{len(answer['neighbours'])}" + (f" ({missing} missing)" if missing else "")
 
 
-def _passed_on(found: dict[str, int] | None) -> str | None:
+def _passed_on(found: RelayedTraffic | None) -> str | None:
     """What leads through this peer between others."""
     if not found or not found["bytes"]:
         return None
     return f"{found['connections']} connections between others, {size(found['bytes'])} so far"
 
 
-def _role(answer: dict[str, Any]) -> str | None:
+def _role(answer: NodeStatus) -> str | None:
     if answer["revoked"] is not None:
         return f"REVOKED: {answer['revoked']}; to rejoin, use a new ticket"
-    if answer["role"] is None:
+    if answer["role"] is None or answer["certificate_expires_at"] is None:
         return None
     left = valid_for(answer["certificate_expires_at"])
     validity = "certificate EXPIRED" if left == EXPIRED else f"certified for {left}"
     return f"{role(answer)}, {validity}"
 
 
-def _still_joining(answer: dict[str, Any]) -> str:
+def _still_joining(answer: NodeStatus) -> str:
     reason = answer.get("join_error")
     return "none yet: joining" + (f" ({reason})" if reason else "")
 
 
-def _checkpoint(train: dict[str, Any]) -> str | None:
+def _checkpoint(train: TrainProgress) -> str | None:
     if train["checkpoint_error"]:
         return f"FAILED: {train['checkpoint_error']}"
     saved = train["checkpoint_round"]
     return None if saved is None else f"round {saved}"
 
 
-def _disk_usage(answer: dict[str, Any]) -> str | None:
+def _disk_usage(answer: NodeStatus) -> str | None:
     taken = answer["checkpoint_bytes"]
     return f"{size(taken)} on disk (gossipctl model list)" if taken else None

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import shlex
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.control.command import Arguments, Commands, present
 from gossipd.client import Target, call
+
+if TYPE_CHECKING:
+    from gossipd.api.jobs import BegunStudy, RepeatedJob, ResubmittedJob
+    from gossipd.api.training import Roster
 
 STILL_MEMBER = (
     "{} is still a member, so {}the next repeat adds it again; to exclude it: gossipctl revoke {}"
@@ -58,7 +62,7 @@ def _repeat(target: Target, arguments: Arguments) -> None:
     present(lambda: call(target, "job.repeat", params), repeated, arguments)
 
 
-def begun(answer: dict[str, Any]) -> str:
+def begun(answer: BegunStudy) -> str:
     """`gossipctl job begin`."""
     first = f"version {answer['version']} begins without {', '.join(answer['without'])}"
     again = f"it goes on with only {len(answer['sites'])} sites, so their owners approve it again"
@@ -66,7 +70,7 @@ def begun(answer: dict[str, Any]) -> str:
     return "\n".join([*lines, *_next(answer)])
 
 
-def repeated(answer: dict[str, Any]) -> str:
+def repeated(answer: RepeatedJob) -> str:
     """`gossipctl job repeat`."""
     start = "again, from the last model" if answer["continues"] else "anew, from fresh weights"
     lines = [f"version {answer['version']} trains {start}"]
@@ -81,7 +85,7 @@ def repeated(answer: dict[str, Any]) -> str:
     return "\n".join([*lines, *_next(answer)])
 
 
-def _next(answer: dict[str, Any]) -> list[str]:
+def _next(answer: ResubmittedJob) -> list[str]:
     whom = ", ".join(answer["sites"]) or f"{answer['min_peers']} peers"
     waits = answer["sites"] or answer["min_peers"] > 1
     lines = [f"it waits until {whom} are ready; see: gossipctl status"] if waits else []
@@ -92,9 +96,11 @@ def _next(answer: dict[str, Any]) -> list[str]:
     ]
 
 
-def roster(found: dict[str, Any] | None) -> list[tuple[str, str]]:
+def roster(found: Roster | None) -> list[tuple[str, str]]:
     """The lines of a status: the sites that are ready, and each other one with its reason."""
-    sites = found["sites"] if found else []
+    if not found:
+        return []
+    sites = found["sites"]
     ready = ", ".join(site["name"] for site in sites if site["state"] == "ready")
     rows = [("sites ready", ready)] if ready else []
     for site in sites:
@@ -104,7 +110,7 @@ def roster(found: dict[str, Any] | None) -> list[tuple[str, str]]:
         if site["detail"]:
             text += f" ({site['detail']})"
         rows.append(("missing" if site["expected"] else "begins without", text))
-    for other in (found or {}).get("others", ()):
+    for other in found.get("others", ()):
         state = "trains too" if other["state"] == "ready" else other["state"]
         rows.append(("not on the roster", f"{other['name']}: {state}"))
     return rows

@@ -3,13 +3,28 @@ disallow."""
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
 from cli.control.command import SHORT, Commands, plain, shows, takes_run
 from cli.control.study import roster
 from cli.tables import DASH, number, pairs, percent, table
+from gossipd.api.releases import has_key, with_defaults
 from gossipd.tasks.metrics import METRICS, shown, title_of
 from learner.metadata.model_figures import OTHER, TOO_GOOD
+
+if TYPE_CHECKING:
+    from gossipd.api.metrics import ModelFigures, RoundFigures
+    from gossipd.api.training import (
+        AllowedNames,
+        Influence,
+        ResumedTraining,
+        SiteShare,
+        TrainProgress,
+        TrainStatus,
+        TrustCounts,
+        Waiting,
+    )
 
 # What the answers of the first release lack.
 LATER: dict[str, Any] = {
@@ -63,20 +78,20 @@ def add_commands(commands: Commands) -> None:
     takes_run(command)
 
 
-def resumed(answer: dict[str, Any]) -> str:
+def resumed(answer: ResumedTraining) -> str:
     """`gossipctl train resume`."""
     if by := answer.get("still"):
         return f"the job stays paused or stopped {by}; to go on: gossipctl job resume"
     return "training goes on"
 
 
-def allowed(answer: dict[str, Any]) -> str:
+def allowed(answer: AllowedNames) -> str:
     """`gossipctl allow`."""
     names = "\n".join(f"  {name}" for name in answer["allowed"])
     return f"jobs may use:\n{names}" if names else "jobs may use no code or data of yours"
 
 
-def status(answer: dict[str, Any]) -> str:
+def status(answer: TrainStatus) -> str:
     """`gossipctl train status`."""
     rows = [
         (peer[:SHORT], neighbour["state"], neighbour["round"], neighbour["samples"] or None,
@@ -92,15 +107,15 @@ def status(answer: dict[str, Any]) -> str:
     return text + "\n\n" + table(("PEER", "PROBLEMS"), problems) if problems else text
 
 
-def _share(site: dict[str, Any]) -> tuple[str, str, str | None]:
+def _share(site: SiteShare) -> tuple[str, str, str | None]:
     is_cut = site["counted"] < site["records"]
     cut = f" ({site['counted']:,} count, by the robust rule)" if is_cut else ""
     return site["name"], f"{site['records']:,}{cut}", percent(site["share"])
 
 
-def progress(train: dict[str, Any]) -> list[tuple[str, Any]]:
+def progress(train: TrainProgress) -> list[tuple[str, Any]]:
     """State, warnings, round and newest figures, by name."""
-    train = LATER | train
+    train = with_defaults(train, LATER)
     state = train["state"] + (f" ({train['reason']})" if train["reason"] else "")
     return [
         ("training", state),
@@ -117,7 +132,7 @@ def progress(train: dict[str, Any]) -> list[tuple[str, Any]]:
         ("data changed", train.get("data_changed") or None),
         *(("data note", note) for note in train.get("data_notes") or ()),
         ("loss", number(train["loss"])),
-        *(_last(train) if "last" in train else _last_of_older_daemon(train)),
+        *(_last(train) if has_key(train, "last") else _last_of_older_daemon(train)),
         ("best model", _best(train)),
         ("patience", train.get("patience_off") or None),
         *(("not shared", reason) for reason in train.get("not_shared") or ()),
@@ -129,7 +144,7 @@ def progress(train: dict[str, Any]) -> list[tuple[str, Any]]:
     ]
 
 
-def _waiting(waiting: dict[str, Any] | None) -> str | None:
+def _waiting(waiting: Waiting | None) -> str | None:
     """Write how much of its time the peer waits, for whom, and what helps."""
     if not waiting or not waiting["share"]:
         return None
@@ -142,7 +157,7 @@ def _waiting(waiting: dict[str, Any] | None) -> str | None:
     return f"{text}; {waiting['advice']}" if waiting["advice"] else text
 
 
-def _last(train: dict[str, Any]) -> list[tuple[str, Any]]:
+def _last(train: TrainProgress) -> list[tuple[str, Any]]:
     """The last model's main figure, what the newest mixing did, and a script's own figures."""
     last = train["last"]
     before, after = percent(train["accuracy_before"]), percent(train["accuracy_after"])
@@ -155,7 +170,7 @@ def _last(train: dict[str, Any]) -> list[tuple[str, Any]]:
     ]
 
 
-def _last_of_older_daemon(train: dict[str, Any]) -> list[tuple[str, Any]]:
+def _last_of_older_daemon(train: TrainProgress) -> list[tuple[str, Any]]:
     before, after = percent(train["accuracy_before"]), percent(train["accuracy_after"])
     return [
         ("accuracy", f"{before or DASH} before mixing, {after} after" if after else None),
@@ -164,11 +179,11 @@ def _last_of_older_daemon(train: dict[str, Any]) -> list[tuple[str, Any]]:
     ]
 
 
-def _all_figures(train: dict[str, Any]) -> str:
+def _all_figures(train: TrainProgress) -> str:
     """A table of the last and the best model, each beside the constant answer on its records."""
-    columns: list[tuple[str, dict[str, float], dict[str, Any]]] = []
-    for which in ("last", "best"):
-        if (found := train.get(which)) and found.get("constant"):
+    columns: list[tuple[str, Mapping[str, float | None], ModelFigures]] = []
+    for which, found in (("last", train.get("last")), ("best", train.get("best"))):
+        if found and found.get("constant"):
             columns.append((f"{which.upper()} MODEL", found["figures"], found))
             columns.append(("CONSTANT", found["constant"], found))
     if not columns:
@@ -177,19 +192,18 @@ def _all_figures(train: dict[str, Any]) -> str:
     names = dict.fromkeys([first["main"], *(name for _, of, _ in columns[::2] for name in of)])
     rows: list[list[str | None]] = []
     for name in names:
-        cells = [
-            shown(name, of[name], first["unit"]) if name in of else None for _, of, _ in columns
-        ]
+        values = [figures.get(name) for _, figures, _ in columns]
+        cells = [None if value is None else shown(name, value, first["unit"]) for value in values]
         rows.append([title_of(name, first["event"]), *cells])
     rows.append(["held-out records", *(_records(found) for _, _, found in columns)])
     return table(("FIGURE", *(title for title, _, _ in columns)), rows)
 
 
-def _records(found: dict[str, Any]) -> str:
+def _records(found: ModelFigures) -> str:
     return f"{found['records']} ({'half' if found['chosen_on'] == OTHER else 'all'})"
 
 
-def reported(figures: dict[str, Any]) -> str:
+def reported(figures: RoundFigures) -> str:
     """The task's metrics, or what a training script has reported."""
     return ", ".join(f"{k} {number(v)}" for k, v in (figures.get("reported") or {}).items())
 
@@ -198,7 +212,7 @@ def _staleness(rounds: float | None) -> str | None:
     return None if rounds is None else f"{rounds:.1f} rounds"
 
 
-def _round(train: dict[str, Any]) -> str:
+def _round(train: TrainProgress) -> str:
     earlier = train["earlier_rounds"]
     before = f" (after {earlier} of earlier runs)" if earlier else ""
     working = train["state"] in ("training", "paused") and train["steps"]
@@ -206,20 +220,21 @@ def _round(train: dict[str, Any]) -> str:
     return f"{train['round']} of {train['rounds']}{before}{within}"
 
 
-def _best(train: dict[str, Any]) -> str | None:
+def _best(train: TrainProgress) -> str | None:
     if not (best := train["best"]):
         return f"none is chosen: {train['not_chosen']}" if train.get("not_chosen") else None
     loss = number(best["test_loss"])
     figure = percent(best["accuracy"]) or (f"loss {loss}" if loss else "no figure")
     # Older daemons have no score: they always choose by the loss.
-    is_by_loss = "score" not in best or -best["score"] == best["test_loss"]
+    score = best.get("score")
+    is_by_loss = score is None or -score == best["test_loss"]
     by = best.get("by", "loss" if is_by_loss else "training.best_by")
     why = "lowest loss" if by == "loss" else f"best by {title_of(by)}"
     text = best.get("text") or f"{figure}; {TOO_GOOD}"
     return f"round {best['round']}: {text} ({why}; gossipctl model export --best FILE)"
 
 
-def _merge(train: dict[str, Any]) -> str | None:
+def _merge(train: TrainProgress) -> str | None:
     if (final := train.get("final_models")) and final["text"]:
         return str(final["text"])
     if not (merged := train["merged"]):
@@ -229,15 +244,15 @@ def _merge(train: dict[str, Any]) -> str | None:
     return f"averaged with {merged['models']} models of other peers after the last round"
 
 
-def _influence(found: dict[str, Any] | None) -> str:
+def _influence(found: Influence | None) -> str:
     """What a neighbour's model does to this peer's loss on held-out data."""
-    if found is None or not found["error"]:
+    if found is None or found["gain"] is None or not found["error"]:
         return ""
     change = f"{100 * found['gain']:+.1f} ± {100 * found['error']:.1f} %"
     return f"{INFLUENCE.get(found['verdict'], found['verdict'])}: {change}"
 
 
-def _problems(trust: dict[str, Any]) -> list[tuple[str, str]]:
+def _problems(trust: TrustCounts) -> list[tuple[str, str]]:
     """One row for each peer that sent invalid or suspicious models, or is blocked."""
     peers = sorted({*trust["refused"], *trust["suspicious"], *trust["blocked"]})
     rows = []

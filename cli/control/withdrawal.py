@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import sys
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.control.approval import YES, approve_command
 from cli.control.command import Arguments, Commands, present
 from cli.printable import printable
 from cli.without_daemon import also_without_daemon
 from gossipd.client import Target, call
+
+if TYPE_CHECKING:
+    from gossipd.api.jobs import Withdrawal
 
 NOT_SENT = (
     "the others do not know it yet: they learn it when this daemon runs (gossipd start) and reaches"
@@ -62,7 +65,7 @@ def _wants_deletion() -> bool:
         return False
 
 
-def withdrawn(answer: dict[str, Any], until: str = "gossipctl job approve") -> str:
+def withdrawn(answer: Withdrawal, until: str = "gossipctl job approve") -> str:
     """Format the answer of `gossipctl job decline` and `job withdraw`."""
     verb = "declined" if answer["withdrawal"] == "declined" else "withdrawn from"
     lines = [

@@ -20,10 +20,13 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import FrameType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from gossipd.client import ControlError, Target, call
 from gossipd.launch import python_arguments
+
+if TYPE_CHECKING:
+    from gossipd.api.events import Event
 
 STOP_S = 6.0
 JOB_S = 60.0  # until a new member has the job
@@ -99,11 +102,9 @@ class LocalPeer:
                 raise PeerFailed(f"{self.name} ended: {self.log[-500:].strip()}") from None
             return None
 
-    def events(self, prefix: str, *, limit: int = 200) -> list[dict[str, Any]]:
+    def events(self, prefix: str, *, limit: int = 200) -> list[Event]:
         """Its newest `limit` events of a kind."""
-        answer = self.call("events.list", prefix=prefix, limit=limit)
-        found: list[dict[str, Any]] = answer["events"]
-        return found
+        return call(self.target, "events.list", {"prefix": prefix, "limit": limit})["events"]
 
     def kill(self) -> float:
         """Send SIGKILL. Returns the Unix time at which it was sent."""

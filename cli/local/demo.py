@@ -18,7 +18,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.local.daemons import (
     LocalPeer,
@@ -33,6 +33,9 @@ from cli.tables import percent
 from cli.terminal import elapsed
 from gossipd.client import ControlError
 from gossipd.launch import module_command
+
+if TYPE_CHECKING:
+    from gossipd.api.training import TrainProgress
 
 PEERS = 5
 PARTS = PEERS + 1  # the last part is for the new peer
@@ -82,9 +85,9 @@ class Peer:
         self.status = self.daemon.ask("node.status") or self.status
 
     @property
-    def train(self) -> dict[str, Any]:
+    def train(self) -> TrainProgress:
         """Its training status."""
-        found: dict[str, Any] = self.status.get("train", {})
+        found: TrainProgress = self.status.get("train", {})
         return found
 
     @property

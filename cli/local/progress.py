@@ -11,11 +11,14 @@ import shutil
 import statistics
 import sys
 import time
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from cli.tables import percent
 from gossipd.printable import unescaped
+
+if TYPE_CHECKING:
+    from gossipd.api.training import TrainProgress
 
 BAR_WIDTH = 20
 PLAIN_LINES = 4
@@ -38,12 +41,13 @@ class Progress:
             self.erase()
             print(f"[{time.monotonic() - self._began:5.1f} s] {text}", flush=True)
 
-    def show(self, trainings: Sequence[Mapping[str, Any]]) -> None:
+    def show(self, trainings: Sequence[TrainProgress]) -> None:
         """Show the slowest round and the mean accuracy in the peers' answers to `train.status`."""
         # A new peer is in round 0 until it has a model: it must not set the bar back.
         started = [train for train in trainings if train.get("round")]
         done = min((train["round"] for train in started), default=0)
-        scores = [t["accuracy_after"] for t in started if t.get("accuracy_after") is not None]
+        accuracies = [train.get("accuracy_after") for train in started]
+        scores = [accuracy for accuracy in accuracies if accuracy is not None]
         text = f"round {done} of {self._rounds}, {len(started)} peers"
         if not started:
             text = "the peers load PyTorch and their data"

@@ -13,7 +13,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.control.approval import (
     LATER,
@@ -27,6 +27,9 @@ from cli.printable import printable_lines
 from daemon.advice.consent import shown_data, waits_for_owner, what_was_read
 from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target, call
 from gossipd.events import follow
+
+if TYPE_CHECKING:
+    from gossipd.api.approval import ShownJob
 
 TO_RETURN = "to take part after all: gossipctl job approve"
 TERMINAL = threading.Lock()  # one question at a time
@@ -56,6 +59,8 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
             continue
         with TERMINAL:
             answer = call(target, "job.show")
+            if answer["job"] is None:
+                continue
             if answer.get("withdrawal"):  # only `gossipctl job approve` or the page ends it
                 print(f"{printable_lines(answer['unapproved'])}; {TO_RETURN}", flush=True)
                 approves = False
@@ -83,10 +88,11 @@ def _watch_members(target: Target, approves: bool, asks: bool) -> None:
     for _ in follow(target, prefix="circle.lacks", since=0):
         with TERMINAL:
             answer = call(target, "job.show")
-            if answer["unapproved"] or not waits_for_owner(answer):
+            if answer["job"] is None or answer["unapproved"] or not waits_for_owner(answer):
                 continue
             runs.append(answer["run"])
             sums = answer["sums"]
+            assert sums is not None  # an approved job waits only for their members
             are_few = sum(member["counts"] for member in sums["members"]) < sums["smallest"]
             is_first = answer["run"] == runs[0] and not call(target, "train.status")["round"]
             if approves and is_first and are_few:
@@ -95,7 +101,7 @@ def _watch_members(target: Target, approves: bool, asks: bool) -> None:
                 _ask(target, answer)
 
 
-def _approve_unasked(target: Target, answer: dict[str, Any]) -> None:
+def _approve_unasked(target: Target, answer: ShownJob) -> None:
     """Approve for `--approve`, which covers a change of the data as a standing approval does."""
     arguments = _unseen(answer) | shown_data(answer)
     if change := answer.get("data_change"):
@@ -108,12 +114,12 @@ def _approve_unasked(target: Target, answer: dict[str, Any]) -> None:
     _approve(target, answer, arguments)
 
 
-def _unseen(answer: dict[str, Any]) -> dict[str, Any]:
+def _unseen(answer: ShownJob) -> dict[str, Any]:
     """The arguments of `job.approve` for an owner who has not been shown the members."""
     return {"unseen": True} if answer.get("sums") else {}
 
 
-def _ask(target: Target, answer: dict[str, Any]) -> None:
+def _ask(target: Target, answer: ShownJob) -> None:
     reply = ask_owner(target, answer, _answer)
     if reply in (*YES, *LATER):
         arguments = what_was_read(answer) | ask_about_threshold(answer, _answer)
@@ -124,7 +130,7 @@ def _ask(target: Target, answer: dict[str, Any]) -> None:
         print(f"not approved: {what_stays(answer)}. Later: gossipctl job approve")
 
 
-def _approve(target: Target, answer: dict[str, Any], more: dict[str, Any]) -> None:
+def _approve(target: Target, answer: ShownJob, more: dict[str, Any]) -> None:
     try:
         call(target, "job.approve", {"run": answer["run"], **more})
     except ControlError as error:

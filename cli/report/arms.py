@@ -6,7 +6,7 @@ A `fit` is the JSON form of `learner.metadata.statistics.RegressionFit`, with a 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.report.document import Block, Paragraph, Table
 from cli.report.number_formats import WITHHELD, format_interval, format_number, format_p
@@ -19,14 +19,22 @@ from learner.metadata.effects import (
     percent,
 )
 
-Json = dict[str, Any]
+if TYPE_CHECKING:
+    from gossipd.api.regression import (
+        ArmComparison,
+        RegressionFit,
+        RegressionTerm,
+        RiskInterval,
+        StudyArm,
+    )
+
 
 NO_ESTIMATE = "no estimate"
 
 
-def arm_blocks(fit: Json, terms: list[Json]) -> Iterator[Block]:
+def arm_blocks(fit: RegressionFit, terms: list[RegressionTerm]) -> Iterator[Block]:
     """Yield the table of the arms' outcomes, and that of their estimates."""
-    comparison = fit["comparison"]
+    comparison = _comparison_in(fit)
     if ARMS_ARE_SITES in fit["not_estimated"].values():
         yield Paragraph(IGNORES_SITES, is_warning=True)
     if comparison["arms"]:
@@ -44,9 +52,14 @@ def arm_blocks(fit: Json, terms: list[Json]) -> Iterator[Block]:
     yield _estimates_table(fit, terms)
 
 
-def _outcome_cells(arm: Json, fit: Json) -> list[tuple[str, str]]:
+def _comparison_in(fit: RegressionFit) -> ArmComparison:
+    assert fit["comparison"] is not None, "the study compares no arms"
+    return fit["comparison"]
+
+
+def _outcome_cells(arm: StudyArm, fit: RegressionFit) -> list[tuple[str, str]]:
     """Return the title and the text of each cell in an arm's row."""
-    comparison = fit["comparison"]
+    comparison = _comparison_in(fit)
     cells = [(comparison["column"], arm["value"]), ("records", f"{arm['records']:,}")]
     if arm["events"] is not None:
         cells.append((fit["event"] or fit["outcome"], f"{arm['events']:,}"))
@@ -55,10 +68,11 @@ def _outcome_cells(arm: Json, fit: Json) -> list[tuple[str, str]]:
         difference = _in_percent(arm["risk_difference"]) or ratio
         if arm["risk_ratio"]:
             ratio = format_interval(**arm["risk_ratio"], digits=3)
-        cells.append(("risk, %", _in_percent(arm["risk"]) or percent(arm["mean"])))
+        risk = NO_ESTIMATE if arm["mean"] is None else percent(arm["mean"])
+        cells.append(("risk, %", _in_percent(arm["risk"]) or risk))
         cells.append(("risk ratio", ratio))
         cells.append(("risk difference, % points", difference))
-    elif fit["exposure"]:
+    elif fit["exposure"] and arm["exposure"] is not None and arm["mean"] is not None:
         cells.append((fit["exposure"], format_number(arm["exposure"], arm["exposure"], digits=4)))
         cells.append(("rate", format_number(arm["mean"], arm["mean"], digits=3)))
     elif arm["mean"] is not None:
@@ -68,7 +82,7 @@ def _outcome_cells(arm: Json, fit: Json) -> list[tuple[str, str]]:
     return cells
 
 
-def _in_percent(interval: Json | None) -> str:
+def _in_percent(interval: RiskInterval | None) -> str:
     if interval is None:
         return ""
     return (
@@ -76,11 +90,11 @@ def _in_percent(interval: Json | None) -> str:
     )
 
 
-def _estimates_table(fit: Json, terms: list[Json]) -> Table:
-    comparison = fit["comparison"]
+def _estimates_table(fit: RegressionFit, terms: list[RegressionTerm]) -> Table:
+    comparison = _comparison_in(fit)
     title = effect_title(fit)
 
-    def cells(estimates: list[Json], name: str, absent: str = NO_ESTIMATE) -> list[str]:
+    def cells(estimates: list[RegressionTerm], name: str, absent: str = NO_ESTIMATE) -> list[str]:
         for term in estimates:
             if term["term"] == name and (effect := effect_of(term, fit)):
                 return [format_interval(*effect, digits=3), format_p(term["p"])]
@@ -101,9 +115,9 @@ def _estimates_table(fit: Json, terms: list[Json]) -> Table:
     return Table([*head, "adjusted (95 % interval)", "p"], rows, note + strata)
 
 
-def arm_methods(fit: Json) -> Iterator[str]:
+def arm_methods(fit: RegressionFit) -> Iterator[str]:
     """Yield the sentences that say how the arms were compared."""
-    comparison = fit["comparison"]
+    comparison = _comparison_in(fit)
     if comparison["crude"]:
         sites = "stratification by site" if fit["kind"] == "cox" else "one intercept"
         if fit["exposure"]:

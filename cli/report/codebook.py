@@ -8,25 +8,30 @@ classes in `learner.metadata.statistics`.
 from __future__ import annotations
 
 from copy import deepcopy
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from gossipd.api.descriptions import SurvivalCurves, TableOne
+    from gossipd.api.regression import RegressionTerm
+    from gossipd.api.study import StudyResults
 
 Json = dict[str, Any]
 
 
-def with_codebook(answer: Json, columns: dict[str, Json]) -> Json:
+def with_codebook(answer: StudyResults, columns: dict[str, Json]) -> StudyResults:
     """Return a relabelled copy of a result of job.results. `columns` is the job's
     `data.columns`."""
     answer = deepcopy(answer)
-    if answer.get("table_one"):
-        _relabel_table_one(answer["table_one"], columns)
+    if table := answer.get("table_one"):
+        _relabel_table_one(table, columns)
     for term in answer.get("regression", ()):
         _relabel_term(term, columns)
-    if answer.get("curves"):
-        _relabel_curves(answer["curves"], columns)
+    if curves := answer.get("curves"):
+        _relabel_curves(curves, columns)
     return answer
 
 
-def _relabel_table_one(table: Json, columns: dict[str, Json]) -> None:
+def _relabel_table_one(table: TableOne, columns: dict[str, Json]) -> None:
     outcome_values = table["groups"][1:]  # the first group is "all"
     table["groups"][1:] = [_label(columns, table["outcome"], value) for value in outcome_values]
     for entry in table["columns"]:
@@ -36,7 +41,7 @@ def _relabel_table_one(table: Json, columns: dict[str, Json]) -> None:
             count["value"] = _label(columns, name, count["value"])
 
 
-def _relabel_term(term: Json, columns: dict[str, Json]) -> None:
+def _relabel_term(term: RegressionTerm, columns: dict[str, Json]) -> None:
     """Relabel a term of the regression, whose key is "column" or "column=value"."""
     key = term["term"]
     # A column's name may contain "=" too, so take the longest name that matches.
@@ -53,7 +58,7 @@ def _relabel_term(term: Json, columns: dict[str, Json]) -> None:
     term["reference"] = _label(columns, name, term["reference"])
 
 
-def _relabel_curves(curves: Json, columns: dict[str, Json]) -> None:
+def _relabel_curves(curves: SurvivalCurves, columns: dict[str, Json]) -> None:
     for curve in curves["curves"]:
         curve["value"] = _label(columns, curves["by"], curve["value"])
     curves["by"] = _title(columns, curves["by"])

@@ -11,12 +11,16 @@ MEANINGS, and perhaps "best", the joint model of the best round. Each model has:
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.report.document import Block, Paragraph, Plot, Table
 from cli.report.facts import Facts
 from daemon.study.sites_in_words import difference, estimate
 from gossipd.tasks.metrics import title_of
+
+if TYPE_CHECKING:
+    from gossipd.api.comparison import CalibrationBin, RecordCounts
+    from gossipd.api.metrics import Interval
 
 SIDE_BY_SIDE = ("constant", "alone", "last", "at home")  # on the same records
 PLOTTED_MODELS = ("last", "alone", "at home")
@@ -76,7 +80,7 @@ def _best_model(facts: Facts) -> list[Block]:
     return [Paragraph(text), _table(facts, figures, "best")]
 
 
-def _table(facts: Facts, figures: Mapping[str, Mapping[str, Any]], joint_model: str) -> Table:
+def _table(facts: Facts, figures: Mapping[str, Mapping[str, Interval]], joint_model: str) -> Table:
     """Build a table with a row for each metric, and a column for each model in `figures`.
 
     A last column has the gain of `joint_model` over training alone, if that is known."""
@@ -101,7 +105,7 @@ def _table(facts: Facts, figures: Mapping[str, Mapping[str, Any]], joint_model: 
     return Table(head, rows)
 
 
-def _describe_counts(counts: Mapping[str, Any]) -> str:
+def _describe_counts(counts: RecordCounts) -> str:
     """Format counts as '120 held-out records in 40 groups, with 12 events'."""
     text = f"{counts['records']} held-out records"
     if counts["groups"] != counts["records"]:
@@ -136,10 +140,10 @@ def plots(facts: Facts) -> list[Block]:
     for name in PLOTTED_MODELS:
         model = models.get(name, {})
         title = _model_title(name)
-        if model.get("roc"):
-            roc_lines[title] = [(x, y) for x, y in model["roc"]]
-        if model.get("calibration"):
-            points = _merge_small_bins(model["calibration"])
+        if roc := model.get("roc"):
+            roc_lines[title] = [(x, y) for x, y in roc]
+        if bins := model.get("calibration"):
+            points = _merge_small_bins(bins)
             calibration_lines[title] = [(point["predicted"], point["observed"]) for point in points]
             bin_sizes += [point["records"] for point in points]
 
@@ -165,7 +169,7 @@ def plots(facts: Facts) -> list[Block]:
     return blocks
 
 
-def _merge_small_bins(bins: Sequence[Mapping[str, float]]) -> list[dict[str, float]]:
+def _merge_small_bins(bins: Sequence[CalibrationBin]) -> list[dict[str, float]]:
     """Merge neighbouring calibration bins until each has MIN_BIN_RECORDS records.
 
     The observed share of a single record is 0 or 1, however good the model is."""
@@ -181,7 +185,7 @@ def _merge_small_bins(bins: Sequence[Mapping[str, float]]) -> list[dict[str, flo
     return merged
 
 
-def _merge(bins: Sequence[Mapping[str, float]]) -> dict[str, float]:
+def _merge(bins: Sequence[CalibrationBin]) -> dict[str, float]:
     """Combine bins into one, weighting their means by their records."""
     records = _records_in(bins)
     return {
@@ -191,5 +195,5 @@ def _merge(bins: Sequence[Mapping[str, float]]) -> dict[str, float]:
     }
 
 
-def _records_in(bins: Sequence[Mapping[str, float]]) -> float:
+def _records_in(bins: Sequence[CalibrationBin]) -> float:
     return sum(part["records"] for part in bins)

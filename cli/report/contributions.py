@@ -13,11 +13,14 @@ The dictionary is empty if it comes from a daemon of an earlier release.
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, cast
 
 from cli.report.document import Block, Paragraph, Table
 
-Contributions = dict[str, Any]
+if TYPE_CHECKING:
+    from gossipd.api.record import Contributions, InheritedPart, ModelPart, SeenMember
+
 
 NOT_IN_MODEL = "This site's records are not in the model: none of its steps is part of it."
 OTHER_DATA = (
@@ -77,7 +80,7 @@ def warnings(contributions: Contributions) -> list[Block]:
     return [Paragraph(text, is_warning=True) for text in texts]
 
 
-def took_part(contributions: Contributions, members: list[dict[str, Any]]) -> list[Block]:
+def took_part(contributions: Contributions, members: list[SeenMember]) -> list[Block]:
     """List the sites in the model, and then the other `members` that were seen during the run."""
     sites = contributions.get("sites", [])
     inherited = contributions.get("inherited", [])
@@ -100,7 +103,7 @@ def took_part(contributions: Contributions, members: list[dict[str, Any]]) -> li
     return blocks + _other_members(contributions, members)
 
 
-def _other_members(contributions: Contributions, members: list[dict[str, Any]]) -> list[Block]:
+def _other_members(contributions: Contributions, members: list[SeenMember]) -> list[Block]:
     """List the members that are not among the "sites".
 
     If all sites are known, list only the members that said why they did not train ("left_out")."""
@@ -118,7 +121,7 @@ def _other_members(contributions: Contributions, members: list[dict[str, Any]]) 
     return [Table(("member", WHY_NOT), reasons)] if reasons else []
 
 
-def _parts_table(title: str, parts: list[dict[str, Any]], any_certified: bool) -> Table:
+def _parts_table(title: str, parts: Sequence[ModelPart], any_certified: bool) -> Table:
     """Build a table with each site's records and rounds."""
     has_held_out = any(part.get("held_out") is not None for part in parts)
     head = [title, "training records", "rounds with steps"]
@@ -133,7 +136,7 @@ def _parts_table(title: str, parts: list[dict[str, Any]], any_certified: bool) -
     return Table(head, rows)
 
 
-def _name_with_caveats(part: dict[str, Any], any_certified: bool) -> str:
+def _name_with_caveats(part: ModelPart, any_certified: bool) -> str:
     """Return a site's name, and say so if no certificate or second site confirms it."""
     caveats = []
     if any_certified and not part["is_certified"]:
@@ -142,9 +145,9 @@ def _name_with_caveats(part: dict[str, Any], any_certified: bool) -> str:
     return f"{part['name']} ({'; '.join(caveats)})" if caveats else str(part["name"])
 
 
-def one_source(part: dict[str, Any]) -> list[str]:
+def one_source(part: ModelPart) -> list[str]:
     """Return a caveat if only one site vouches for an inherited part."""
-    sources = part.get("told_by", ())
+    sources = cast("InheritedPart", part).get("told_by", ())
     return [f"according to {sources[0]} alone"] if len(sources) == 1 else []
 
 
@@ -168,7 +171,7 @@ def _notes_on_final_models(contributions: Contributions) -> list[str]:
     return notes
 
 
-def records_of(part: dict[str, Any], key: str = "records") -> str | None:
+def records_of(part: ModelPart, key: str = "records") -> str | None:
     """Format a site's count of "records" (training) or "held_out"; None if it is not revealed."""
     count = part.get(key)
     if count is None:
@@ -176,6 +179,6 @@ def records_of(part: dict[str, Any], key: str = "records") -> str | None:
     return str(count) if part["is_exact"] else f"about {count}"
 
 
-def rounds_of(part: dict[str, Any]) -> str:
+def rounds_of(part: ModelPart) -> str:
     """Format a site's rounds. Without a final statement, it may have trained more."""
     return str(part["rounds"]) if part["has_ended"] else f"at least {part['rounds']}"

@@ -7,40 +7,60 @@ run that an earlier release trained, is missing or None.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from cli.control.jobs import job as toml_of
 from cli.control.privacy import epsilons
 from cli.printable import printable, printable_answer
+from gossipd.api.releases import has_key
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
 from gossipd.tasks import DEFAULT, Task, task_named
+
+if TYPE_CHECKING:
+    from gossipd.api.approval import ShownJob
+    from gossipd.api.comparison import ModelComparison
+    from gossipd.api.metrics import StoredRound
+    from gossipd.api.models import ModelEvaluation
+    from gossipd.api.node import NodeStatus
+    from gossipd.api.record import Contributions, RunRecord
+    from gossipd.api.sites import SiteTable
+    from gossipd.api.study import StudyResults
+    from gossipd.api.training import TrainStatus
+
+Answer = TypeVar("Answer")
 
 POINTS = 300  # rounds in a chart
 
 
+def unknown() -> Any:
+    """Return the empty object that stands for a result that the daemon has not given."""
+    return {}
+
+
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """What is known about one run. A comment such as "job.show" names the API method behind it."""
+    """What is known about one run. What is not known is empty."""
 
     run: str
     toml: str  # the whole job as a file
-    job: dict[str, Any]  # job.show
-    info: dict[str, Any]  # node.status
-    rounds: list[dict[str, Any]]  # metrics.get: evenly spread rounds, oldest first
-    record: dict[str, Any] = field(default_factory=dict)  # job.record: the run's history
-    sites: dict[str, Any] = field(default_factory=dict)  # model.sites: the figures that sites share
-    evaluation: dict[str, Any] = field(default_factory=dict)  # model.evaluate, at this site
+    job: ShownJob
+    info: NodeStatus
+    rounds: list[StoredRound]  # metrics.get: evenly spread rounds, oldest first
+    record: RunRecord = field(default_factory=unknown)  # job.record: the run's history
+    sites: SiteTable = field(default_factory=unknown)  # model.sites: the figures that sites share
+    evaluation: ModelEvaluation = field(default_factory=unknown)  # model.evaluate, at this site
     not_evaluated: str = ""  # why `evaluation` is empty
     spent: float | None = None  # the ε of differential privacy, for this site's records
-    status: dict[str, Any] = field(default_factory=dict)  # train.status, if the run is current
+    status: TrainStatus = field(default_factory=unknown)  # train.status, if the run is current
     # The caller of `gather` fills in the next four, from `gossipctl compare`.
-    comparison: dict[str, Any] = field(default_factory=dict)
+    comparison: ModelComparison = field(default_factory=unknown)
     not_compared: str = ""  # why `comparison` is empty
     verdict: str = ""  # whether joint training has paid off, in words
     picked: dict[str, str] = field(default_factory=dict)  # how each compared model was tuned
     # job.results: the statistics and the evaluation over all sites, if the job asks for them.
-    answer: dict[str, Any] = field(default_factory=dict)
+    answer: StudyResults = field(default_factory=unknown)
 
     @property
     def settings(self) -> dict[str, Any]:
@@ -64,9 +84,9 @@ class Facts:
         return bool(self.settings.get("privacy", {}).get("mechanism", "none") != "none")
 
     @property
-    def contributions(self) -> dict[str, Any]:
+    def contributions(self) -> Contributions:
         """Which sites have trained the model; `cli.report.contributions` explains the keys."""
-        contributions: dict[str, Any] = self.record.get("contributions", {})
+        contributions: Contributions = self.record.get("contributions", unknown())
         if contributions and "has_same_data" in self.evaluation:
             # The evaluation has just read the data, so it knows better whether they have changed.
             own = contributions["own"] | {"has_same_data": self.evaluation["has_same_data"]}
@@ -142,10 +162,10 @@ def gather(target: Target, run: str = "") -> Facts:
         message = "there is no job yet, so there is nothing to report: gossipctl job submit FILE"
         raise ControlError(REFUSED, message)
     train_status = call(target, "train.status")
-    is_current = (train_status["job"] or {}).get("run") == job["run"]
-    record = _call_if_supported(target, "job.record", run_params)
-    sites = _call_if_supported(target, "model.sites", {})
-    evaluation = {}
+    is_current = train_status["job"] is not None and train_status["job"].get("run") == job["run"]
+    record = _if_supported(lambda: call(target, "job.record", run_params))
+    sites = _if_supported(lambda: call(target, "model.sites", {}))
+    evaluation: ModelEvaluation = unknown()
     reason = ""
     try:
         if not job["job"].get("statistics", {}).get("only"):
@@ -168,10 +188,10 @@ def gather(target: Target, run: str = "") -> Facts:
         evaluation=evaluation,
         not_evaluated=reason,
         spent=_spent_epsilon(job["job"].get("privacy", {}), record),
-        status=train_status if is_current else {},
-        answer=_call_if_supported(target, "job.results", run_params)
+        status=train_status if is_current else unknown(),
+        answer=_if_supported(lambda: call(target, "job.results", run_params))
         if _has_joint_results(job["job"])
-        else {},
+        else unknown(),
     )
     # Names, reasons and settings come from other machines, so escape their control characters.
     names = [name for name in Facts.__slots__ if name != "toml"]
@@ -186,36 +206,34 @@ def _has_joint_results(job: dict[str, Any]) -> bool:
     return any(choice and choice != "none" for choice in choices)
 
 
-def _stored_sites(record: dict[str, Any]) -> dict[str, Any]:
+def _stored_sites(record: RunRecord) -> SiteTable:
     """Return what model.sites said about an earlier run, from that run's record."""
     return {"sites": record.get("sites", []), "total": record.get("total")}
 
 
-def _fetch_rounds(target: Target, run_params: dict[str, Any]) -> list[dict[str, Any]]:
+def _fetch_rounds(target: Target, run_params: dict[str, Any]) -> list[StoredRound]:
     """Fetch the metrics of up to POINTS evenly spread rounds, and of the newest one."""
     # The last round has two rows if the models were averaged at the end: the newest one says so.
-    newest: list[dict[str, Any]] = call(target, "metrics.get", {"limit": 1, **run_params})[
-        "history"
-    ]
-    sampled = _call_if_supported(target, "metrics.get", {"points": POINTS, **run_params})
+    newest = call(target, "metrics.get", {"limit": 1, **run_params})["history"]
+    sampled = _if_supported(lambda: call(target, "metrics.get", {"points": POINTS, **run_params}))
     # Daemons of the first release do not know `points`.
-    sampled = sampled or call(target, "metrics.get", {"limit": POINTS})
+    if not has_key(sampled, "history"):
+        sampled = call(target, "metrics.get", {"limit": POINTS})
     return [*sampled["history"], *newest]
 
 
-def _call_if_supported(target: Target, method: str, params: dict[str, Any]) -> dict[str, Any]:
+def _if_supported(ask: Callable[[], Answer]) -> Answer:
     """Call a method; return {} if the daemon is too old to know it or a parameter."""
     try:
-        answer: dict[str, Any] = call(target, method, params)
+        return ask()
     except ControlError as error:
         kind = error.data.get("kind") if isinstance(error.data, dict) else None
         if kind in ("method_not_found", "invalid_params"):
-            return {}
+            return cast("Answer", unknown())
         raise
-    return answer
 
 
-def _spent_epsilon(privacy: dict[str, Any], record: dict[str, Any]) -> float | None:
+def _spent_epsilon(privacy: dict[str, Any], record: RunRecord) -> float | None:
     """Compute the ε spent on this site's records, in this run and in those that it continues.
 
     It includes any ε that the owner has declared. Returns None if no private step was counted, or

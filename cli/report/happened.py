@@ -6,11 +6,14 @@ time "at" which it first happened. Repeats are merged, with their "count" and th
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.report.document import Block, Table
 from cli.report.facts import Facts
 from cli.tables import moment
+
+if TYPE_CHECKING:
+    from gossipd.api.record import RecordedEvent
 
 SENTENCES = {
     "member.joined": "{name} joined",
@@ -58,7 +61,7 @@ def happened(facts: Facts) -> list[Block]:
     return [Table(("time", "event", "times"), rows)]
 
 
-def sentence(event: dict[str, Any]) -> str:
+def sentence(event: RecordedEvent) -> str:
     """Describe an event in words, with its reason and its round."""
     data = event["data"]
     defaults = {"name": "a member", "run": "?", "order": "?", "epsilon": "?"}
@@ -74,7 +77,7 @@ def sentence(event: dict[str, Any]) -> str:
     return text
 
 
-def _repeats(event: dict[str, Any]) -> str:
+def _repeats(event: RecordedEvent) -> str:
     """Say how often an event happened, and until when."""
     if event["count"] == 1:
         return "1"

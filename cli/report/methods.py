@@ -288,7 +288,7 @@ def _times(facts: Facts) -> str:
     """Say when training ran: by the sites' signed statements, or else by this site's metrics."""
     contributions = facts.contributions
     if contributions.get("is_complete"):
-        if not contributions["sites"]:
+        if contributions["began_at"] is None or contributions["ended_at"] is None:  # no sites
             return ""
         began = moment(contributions["began_at"])
         ended = moment(contributions["ended_at"])
@@ -297,7 +297,7 @@ def _times(facts: Facts) -> str:
         return ""
     began = moment(facts.rounds[0]["at"])
     ended = moment(facts.rounds[-1]["at"])
-    median_round_s = statistics.median(row["round_s"] for row in facts.rounds)
+    median_round_s = statistics.median(row["round_s"] or 0.0 for row in facts.rounds)
     return (
         f"This site's rounds are from {began} to {ended}; the median of a round is"
         f" {number(median_round_s, 2)} s."

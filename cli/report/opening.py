@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.report.contributions import warnings
 from cli.report.document import Answer, Block, Items, Paragraph
@@ -29,6 +29,9 @@ from learner.metadata.in_short import (
     on_within,
     question,
 )
+
+if TYPE_CHECKING:
+    from gossipd.api.comparison import ComparedModel
 
 NOT_COVERED = (
     "This job is private. Its ε covers the models that were sent, but not this report: the figures"
@@ -78,14 +81,14 @@ def opening(facts: Facts) -> list[Block]:
 
 def _explanation(facts: Facts, summary: InShort) -> str:
     """Explain the figures of the answer, and add the findings that it has no room for."""
-    evaluation = facts.answer.get("evaluation") or {}
+    evaluation = facts.answer.get("evaluation")
     sentences = []
     if summary.figures:
         main_metric = (evaluation or facts.comparison).get("main", "")
         sentences.append(SCALES.get(main_metric, ""))
     if facts.is_evaluated_locally:
         sentences.append(facts.verdict)
-    sentences.append(on_within(evaluation))  # what "within sites" means
+    sentences.append(on_within(evaluation or {}))  # what "within sites" means
     if facts.trains and facts.answer.get("regression"):
         effects = effects_sentence(facts.answer)
         if effects not in summary.sentences:
@@ -104,7 +107,7 @@ def _local_summary(facts: Facts) -> InShort:
     comparison = facts.comparison
     model = comparison.get("models", {}).get("last")  # the model after the last round
     if model:
-        scores = comparison | model["counts"]
+        scores = {**comparison, **model["counts"]}
         scores["figures"] = _metric_values(model)
         scores["constant"] = _metric_values(comparison["models"]["constant"])
         return of_one_site(scores, standing, interval=model["figures"].get(comparison["main"]))
@@ -123,7 +126,7 @@ def _local_summary(facts: Facts) -> InShort:
     return of_one_site(scores, standing)
 
 
-def _metric_values(model: dict[str, Any]) -> dict[str, float]:
+def _metric_values(model: ComparedModel) -> dict[str, float]:
     """Return a compared model's metrics without their intervals."""
     return {metric: figure["value"] for metric, figure in model["figures"].items()}
 

@@ -8,12 +8,16 @@ own messages. "What left this machine" sums up the daemon's log of sent data.
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.control.privacy import not_counted
 from cli.report.document import Block, Paragraph, Table
 from cli.report.facts import Facts
 from cli.tables import size
+from gossipd.api.releases import has_key
+
+if TYPE_CHECKING:
+    from gossipd.api.privacy import MeterReading
 
 # What each kind of entry in the log of sent data contains.
 KINDS = {
@@ -93,7 +97,7 @@ def _differential_privacy(facts: Facts) -> Table:
     return Table(("differential privacy", "value"), rows)
 
 
-def _attack_result(meter: dict[str, Any], *, is_masked: bool) -> Paragraph:
+def _attack_result(meter: MeterReading, *, is_masked: bool) -> Paragraph:
     """Say how often the membership inference attack was right.
 
     `meter["right"]` is its success rate, and "error" the standard error of that. "members" counts
@@ -117,9 +121,9 @@ def _attack_result(meter: dict[str, Any], *, is_masked: bool) -> Paragraph:
 
 def sent(facts: Facts) -> list[Block]:
     """Sum up what this site has sent, by kind and by receiver, the largest first."""
-    entries = facts.record.get("sent")
-    if entries is None:
+    if not has_key(facts.record, "sent"):
         return []
+    entries = facts.record["sent"]
     if not entries:
         return [Paragraph("Nothing of this run was sent to other sites.")]
     messages_by_kind = Counter[str]()

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.report.document import Block, Paragraph, Table
 from gossipd.inputs.columns import UNSEEN
 from gossipd.quantities import counted
 
-Json = dict[str, Any]
+if TYPE_CHECKING:
+    from gossipd.api.record import RunRecord
+    from gossipd.api.study import StudyResults
+
 
 MAX_INPUTS = 100  # in the sentence; the job at the report's end has all
 NOT_EXCHANGED = (
@@ -16,7 +19,7 @@ NOT_EXCHANGED = (
 )
 
 
-def inputs(settings: Json) -> list[Block]:
+def inputs(settings: dict[str, Any]) -> list[Block]:
     """Name the columns from which a job's model or statistics are computed."""
     columns = settings.get("data", {}).get("columns") or {}
     names = [
@@ -33,7 +36,7 @@ def inputs(settings: Json) -> list[Block]:
     return [Paragraph(text)] if names else []
 
 
-def recodings(answer: Json) -> list[Block]:
+def recodings(answer: StudyResults) -> list[Block]:
     """List what each site has renamed, recoded or converted. Its doubts are among the notes."""
     if "site_notes" not in answer:
         return [Paragraph(NOT_EXCHANGED)] if "least_records" in answer else []
@@ -45,7 +48,7 @@ def recodings(answer: Json) -> list[Block]:
     return [Table(["site", "column", "recoding"], rows)] if rows else []
 
 
-def earlier_runs(record: Json, version: int) -> list[Block]:
+def earlier_runs(record: RunRecord, version: int) -> list[Block]:
     """List the runs before this `version` of a study, whose results its authors may have seen."""
     if version == 1 or "earlier_runs" not in record:
         return []

@@ -8,7 +8,7 @@ patient.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from cli.report.document import Block, Paragraph, Table
@@ -74,7 +74,7 @@ def _outcome_rows(splits: list[Split], event: str | None) -> list[Row]:
     return rows
 
 
-def _row_with_shares(title: str, counts: list[int | None], splits: list[Split]) -> Row:
+def _row_with_shares(title: str, counts: Sequence[int | None], splits: list[Split]) -> Row:
     """Format a count for each split, with its percentage of that split's records."""
     row: Row = [title]
     for count, split in zip(counts, splits, strict=False):

@@ -13,8 +13,9 @@ metrics by round, and `data_since` is the last round before this site's data cha
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, cast
 
 from cli.report.comparison import JOINT, comparison_tables, metric_title
 from cli.report.document import Block, Chart, Paragraph, Table
@@ -22,6 +23,9 @@ from cli.report.facts import Facts
 from cli.tables import number
 from daemon.study.sites_in_words import in_words
 from gossipd.tasks.metrics import METRICS, shown, title_of
+
+if TYPE_CHECKING:
+    from gossipd.api.metrics import StoredRound
 
 MAX_METRIC_CHARTS = 12  # of the task's metrics, or of a training script's figures
 TOO_GOOD = "It was chosen on these same records, so its figures are too good and are left out."
@@ -61,7 +65,7 @@ def results(facts: Facts) -> list[Block]:
         return _without_comparison(facts)
     blocks = comparison_tables(facts)
     if facts.is_script:
-        compared = set()
+        compared: set[str] = set()
         for model in facts.comparison["models"].values():
             compared.update(model["figures"])
         latest = _latest_figures(facts)
@@ -85,17 +89,17 @@ def _without_comparison(facts: Facts) -> list[Block]:
 def _last_model(facts: Facts) -> list[Block]:
     """Show the figures of the joint model after the last round."""
     evaluation = facts.evaluation
-    scores = evaluation.get("scores") or {}
+    scores = evaluation.get("scores")
     stops_early = facts.settings["training"].get("patience")
-    if stops_early and scores.get("reporting"):
+    if stops_early and scores and scores.get("reporting"):
         # These are of the held-out records that did not decide when to stop.
         figures = dict(scores["reporting"])
         constant = scores["reporting_constant"]
-        records = int(figures.pop("records"))
+        records = int(figures.pop("records") or 0)
     else:
         figures = {"accuracy": evaluation.get("accuracy"), "loss": evaluation.get("test_loss")}
         figures |= _latest_figures(facts)
-        constant = scores.get("constant") or {}
+        constant = scores.get("constant", {}) if scores else {}
         records = evaluation.get("samples", 0)
     table = _figures_table(facts, JOINT, figures, constant)
     if table is None:
@@ -123,16 +127,20 @@ def _best_model(facts: Facts) -> list[Block]:
 
 
 def _figures_table(
-    facts: Facts, model: str, figures: dict[str, Any], constant: dict[str, float]
+    facts: Facts,
+    model: str,
+    figures: Mapping[str, float | None],
+    constant: Mapping[str, float | None],
 ) -> Table | None:
     """Build a table of a model's figures, beside those of the constant answer if they are known."""
-    scores = facts.evaluation.get("scores") or {}
-    unit = scores.get("unit", "")
+    scores = facts.evaluation.get("scores")
+    unit = scores.get("unit", "") if scores else ""
+    event = scores.get("event", "") if scores else ""
     rows: list[list[str | None]] = []
     for metric, value in figures.items():
         if value is None:
             continue
-        title = metric_title(facts, metric, scores.get("event", ""))
+        title = metric_title(facts, metric, event)
         cell = _format_figure(metric, value, unit)
         if constant:
             rows.append([title, _format_figure(metric, constant.get(metric), unit), cell])
@@ -168,13 +176,13 @@ def _error_in_unit(facts: Facts, loss: float) -> list[list[str | None]]:
     return [[f"{title} of {name}", f"{number(error, 3)} {unit}".strip()]]
 
 
-def _latest_figures(facts: Facts) -> dict[str, float]:
+def _latest_figures(facts: Facts) -> dict[str, float | None]:
     """Return the last value of each metric that the task or a training script has reported."""
-    latest: dict[str, float] = {}
+    latest: dict[str, float | None] = {}
     for row in facts.rounds:
         if row["round"] > facts.data_since:
             latest |= row.get("reported") or {}
-    return latest | (facts.evaluation.get("figures") or {})
+    return latest | dict(facts.evaluation.get("figures") or {})
 
 
 def sites(facts: Facts) -> list[Block]:
@@ -204,12 +212,13 @@ def charts(facts: Facts) -> list[Block]:
     return [Paragraph(text), *drawn]
 
 
-def _standard_charts(rounds: list[dict[str, Any]]) -> list[Chart]:
+def _standard_charts(rounds: list[StoredRound]) -> list[Chart]:
     drawn = []
     for chart in STANDARD_CHARTS:
         lines = {}
         for key, label in chart.labels.items():
-            points = _finite_points([(row["round"], row.get(key)) for row in rounds], chart.factor)
+            values = [(row["round"], cast("float | None", row.get(key))) for row in rounds]
+            points = _finite_points(values, chart.factor)
             if points:
                 lines[label] = points
         if lines:
@@ -217,7 +226,7 @@ def _standard_charts(rounds: list[dict[str, Any]]) -> list[Chart]:
     return drawn
 
 
-def _metric_charts(facts: Facts, rounds: list[dict[str, Any]]) -> list[Chart]:
+def _metric_charts(facts: Facts, rounds: list[StoredRound]) -> list[Chart]:
     """Chart the further metrics that the task or a training script has reported."""
     history: dict[str, list[tuple[int, float | None]]] = {}
     for row in rounds:

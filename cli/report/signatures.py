@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from gossipd.api.study import StudyResults
 
 
-def who_signed(answer: dict[str, Any]) -> str:
+def who_signed(answer: StudyResults) -> str:
     """Word the `signatures` of job.results; '' if it has none."""
     signatures = answer.get("signatures")
     if not signatures:

@@ -8,7 +8,7 @@ withholds it, because it rests on fewer than "least_records" patients.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.report.arms import arm_blocks, arm_methods
 from cli.report.document import Block, Details, Forest, Paragraph, Section, Table
@@ -22,7 +22,10 @@ from cli.report.survival import survival_sections
 from learner.metadata.effects import contrast_of, effect_of, effect_title
 from learner.metadata.statistics import KINDS, is_of_column
 
-Json = dict[str, Any]
+if TYPE_CHECKING:
+    from gossipd.api.regression import RegressionFit, RegressionTerm
+    from gossipd.api.study import StudyResults
+
 
 ERRORS = {
     "model": "the model's standard errors",
@@ -31,7 +34,7 @@ ERRORS = {
 }
 
 
-def estimates(answer: Json) -> list[Section]:
+def estimates(answer: StudyResults) -> list[Section]:
     """Build a section each for the regression and the survival curves, if the answer has them."""
     sections = []
     fit = answer.get("regression_fit")
@@ -46,7 +49,9 @@ def estimates(answer: Json) -> list[Section]:
     return sections + survival_sections(answer)
 
 
-def _regression_blocks(terms: list[Json], fit: Json, sites: list[str]) -> Iterator[Block]:
+def _regression_blocks(
+    terms: list[RegressionTerm], fit: RegressionFit, sites: list[str]
+) -> Iterator[Block]:
     """Yield the regression's counts, its table with a forest plot, and what was not estimated."""
     if fit["failure"]:
         yield Paragraph(f"There is no regression: {fit['failure']}.", is_warning=True)
@@ -81,7 +86,7 @@ def _regression_blocks(terms: list[Json], fit: Json, sites: list[str]) -> Iterat
         yield Details("Intercept and sites" if len(rows) > 1 else "Intercept", [Table(head, rows)])
 
 
-def _term_row(term: Json, fit: Json) -> list[str]:
+def _term_row(term: RegressionTerm, fit: RegressionFit) -> list[str]:
     """Format one term as a row of the regression's table."""
     is_linear = fit["kind"] == "linear"
     comparison = "" if term["term"] == "intercept" else contrast_of(term)
@@ -93,7 +98,9 @@ def _term_row(term: Json, fit: Json) -> list[str]:
     return [term["term"], comparison, interval, format_p(term["p"]), f"{coefficient} ({error})"]
 
 
-def _regression_methods(fit: Json, terms: list[Json], sites: list[str]) -> Iterator[str]:
+def _regression_methods(
+    fit: RegressionFit, terms: list[RegressionTerm], sites: list[str]
+) -> Iterator[str]:
     """Yield the sentences from which a reader can fit the same model to the pooled rows."""
     intercepts = "an intercept for each site" if fit["site_effects"] else "one intercept"
     if fit["kind"] == "cox":
@@ -122,12 +129,12 @@ def _regression_methods(fit: Json, terms: list[Json], sites: list[str]) -> Itera
     yield from _t_distributions([term for term in terms if term["term"] in names])
     if fit["is_firth"] and fit["errors"] != "model":
         yield "The model's standard errors were used where they are larger."
-    if fit.get("comparison"):
+    if comparison := fit.get("comparison"):
         yield from arm_methods(fit)
-        yield from _t_distributions(fit["comparison"]["crude"], prefix="crude ")
+        yield from _t_distributions(comparison["crude"], prefix="crude ")
 
 
-def _t_distributions(terms: list[Json], prefix: str = "") -> Iterator[str]:
+def _t_distributions(terms: list[RegressionTerm], prefix: str = "") -> Iterator[str]:
     """Yield a sentence for each t distribution that these terms use."""
     names_by_widening: dict[tuple[int, float], list[str]] = {}
     for term in terms:
@@ -141,7 +148,7 @@ def _t_distributions(terms: list[Json], prefix: str = "") -> Iterator[str]:
         yield f"{sentence} for {', '.join(names)}."
 
 
-def methods(answer: Json) -> Iterator[str]:
+def methods(answer: StudyResults) -> Iterator[str]:
     """Yield the sentences that describe the statistical methods, if the answer has statistics."""
     if not any(answer.get(part) for part in ("table_one", "regression_fit", "curves")):
         return

@@ -9,16 +9,19 @@ A folded part compares it with baselines, such as each site's own model. Those c
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.report.document import Block, Details, Items, Paragraph, Plot, Table
 from gossipd.tasks.metrics import title_of
 from learner.metadata.study_evaluation import JOINT, TITLES, Figure, StudyEvaluation, sentences
 
+if TYPE_CHECKING:
+    from gossipd.api.study import PooledEvaluation
+
 INTERVALS = "Brackets give 95 % intervals."
 
 
-def blocks(as_json: Mapping[str, Any]) -> list[Block]:
+def blocks(as_json: PooledEvaluation) -> list[Block]:
     """Build the sentences, tables and plots for the JSON form of a `StudyEvaluation`."""
     evaluation = StudyEvaluation.from_json(as_json)
     content: list[Block] = []

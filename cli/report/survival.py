@@ -7,7 +7,7 @@ study withholds it.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.report.document import Block, Details, Paragraph, Section, Survival, Table
 from cli.report.number_formats import (
@@ -19,11 +19,14 @@ from cli.report.number_formats import (
     withheld_note,
 )
 
-Json = dict[str, Any]
+if TYPE_CHECKING:
+    from gossipd.api.descriptions import SurvivalCurve, SurvivalCurves
+    from gossipd.api.study import StudyResults
+
 Line = list[tuple[float, float, float, float]]  # (time, survival, low, high)
 
 
-def survival_sections(answer: Json) -> list[Section]:
+def survival_sections(answer: StudyResults) -> list[Section]:
     """Build the section of the curves from a result of job.results, if that has any."""
     survival = answer.get("curves")
     if not survival or not survival["curves"]:
@@ -34,7 +37,7 @@ def survival_sections(answer: Json) -> list[Section]:
     return [Section(title, list(_survival_blocks(survival, answer["least_records"])))]
 
 
-def _survival_blocks(survival: Json, min_records: int) -> Iterator[Block]:
+def _survival_blocks(survival: SurvivalCurves, min_records: int) -> Iterator[Block]:
     """Yield the plot of the curves, their medians, the log-rank tests, and a table of the
     points."""
     yield _survival_plot(survival, min_records)
@@ -54,11 +57,10 @@ def _survival_blocks(survival: Json, min_records: int) -> Iterator[Block]:
     head = [grouping, "records", "events", f"median {survival['time']} (95 % interval)"]
     yield Table(head, overview)
 
-    for key, title in (
-        ("log_rank", "Log-rank test"),
-        ("log_rank_within_sites", "Stratified by site"),
+    for test, title in (
+        (survival["log_rank"], "Log-rank test"),
+        (survival["log_rank_within_sites"], "Stratified by site"),
     ):
-        test = survival[key]
         if test:
             equals = mark or "="
             statistic = f"χ²({test['degrees_of_freedom']}) {equals} {test['chi_square']:.2f}"
@@ -71,7 +73,7 @@ def _survival_blocks(survival: Json, min_records: int) -> Iterator[Block]:
     yield Details("The curves as a table", [Table(head, point_rows)])
 
 
-def _coarsening(survival: Json, min_records: int) -> Iterator[str]:
+def _coarsening(survival: SurvivalCurves, min_records: int) -> Iterator[str]:
     """Yield the sentences that say in what the curves differ from those of the pooled rows."""
     if min_records > 1:
         yield (
@@ -88,7 +90,7 @@ def _coarsening(survival: Json, min_records: int) -> Iterator[str]:
         yield f"{rounding}. If the data have finer ones, all figures here are of the rounded times."
 
 
-def _point_rows(curve: Json, mark: str) -> Iterator[list[str]]:
+def _point_rows(curve: SurvivalCurve, mark: str) -> Iterator[list[str]]:
     """Yield a row for each point of a curve that has an estimate or a number at risk."""
     # If the curve's size is withheld, more digits would reveal it.
     number_format = "#.2g" if curve["records"] is None else ".3f"
@@ -108,20 +110,21 @@ def _point_rows(curve: Json, mark: str) -> Iterator[list[str]]:
         yield [curve["value"], f"{point['time']:g}", format_count(point["at_risk"]), estimate]
 
 
-def _format_median(curve: Json, mark: str) -> str:
+def _format_median(curve: SurvivalCurve, mark: str) -> str:
     """Format a curve's median survival time, with its interval if it has one."""
     if curve["is_median_withheld"]:
         return WITHHELD
 
-    def time(key: str) -> str:
-        return "not reached" if curve.get(key) is None else f"{mark}{curve[key]:.8g}"
+    def time(value: float | None) -> str:
+        return "not reached" if value is None else f"{mark}{value:.8g}"
 
+    median = time(curve["median"])
     if curve.get("median_low") is None:
-        return time("median")
-    return f"{time('median')} ({time('median_low')} to {time('median_high')})"
+        return median
+    return f"{median} ({time(curve['median_low'])} to {time(curve.get('median_high'))})"
 
 
-def _survival_plot(survival: Json, min_records: int) -> Survival:
+def _survival_plot(survival: SurvivalCurves, min_records: int) -> Survival:
     """Build the plot of the points that are not withheld, up to the last time that has any."""
     curves = survival["curves"]
     is_coarsened = survival.get("is_coarsened", True)
@@ -131,9 +134,9 @@ def _survival_plot(survival: Json, min_records: int) -> Survival:
         line = []
         # "points" are at the ticks of the axis, which all curves share. "between" has finer ones.
         for point in (*curve["points"], *curve.get("between", ())):
-            values = (point["time"], point["survival"], point["low"], point["high"])
-            if None not in values:
-                line.append(values)
+            share = point["survival"]
+            if share is not None and point["low"] is not None and point["high"] is not None:
+                line.append((point["time"], share, point["low"], point["high"]))
             if point["at_risk"] or point["survival"] is not None:
                 last_time = max(last_time, point["time"])
         lines[curve["value"]] = sorted(line) if is_coarsened else _as_steps(sorted(set(line)))

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from copy import deepcopy
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.report.document import INDENT, Block, Table
 from cli.report.number_formats import (
@@ -34,7 +34,9 @@ from learner.metadata.descriptions import (
     SUMMARY_DIGITS,
 )
 
-Json = dict[str, Any]
+if TYPE_CHECKING:
+    from gossipd.api.descriptions import DescribedColumn, NumberSummary
+    from gossipd.api.study import StudyResults
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +48,7 @@ class _Line:
     totals: list[int]  # the denominators of the percentages; 0 for no percentage
 
 
-def table_one(answer: Json) -> list[Block]:
+def table_one(answer: StudyResults) -> list[Block]:
     """Build Table 1 from a result of job.results, if that has one."""
     table = answer.get("table_one")
     if not table:
@@ -95,7 +97,7 @@ def table_one(answer: Json) -> list[Block]:
     return [Table(head, rows, note, subjects=subjects)]
 
 
-def _without_long_quartiles(column: Json) -> Json:
+def _without_long_quartiles(column: DescribedColumn) -> DescribedColumn:
     """Round the long quartiles of an answer that was computed by or beside gossipd 0.3.0."""
     column = deepcopy(column)
     for summary in filter(None, column["summaries"]):
@@ -106,11 +108,11 @@ def _without_long_quartiles(column: Json) -> Json:
     return column
 
 
-def _has_rounded_means(column: Json) -> bool:
+def _has_rounded_means(column: DescribedColumn) -> bool:
     return any(column["summaries"]) and None in column["missing"]
 
 
-def _format_mean(summary: Json, *, is_rounded: bool) -> str:
+def _format_mean(summary: NumberSummary, *, is_rounded: bool) -> str:
     """Format 'mean (SD)', without rounding a second time."""
     decimals = summary.get("decimals")  # answers of 0.3.0 do not say
     precision = summary["deviation"]
@@ -126,7 +128,7 @@ def _format_mean(summary: Json, *, is_rounded: bool) -> str:
     return f"{mark}{texts[0]} ({texts[1]})"
 
 
-def _numeric_rows(name: str, column: Json) -> list[list[str]]:
+def _numeric_rows(name: str, column: DescribedColumn) -> list[list[str]]:
     """Return the rows of a numeric column: means, medians, and any missing values."""
     means = [f"{name}, mean (SD)"]
     medians = [f"{INDENT}median (quartiles)"]
@@ -136,7 +138,7 @@ def _numeric_rows(name: str, column: Json) -> list[list[str]]:
             medians.append(WITHHELD)
             continue
         means.append(_format_mean(summary, is_rounded=_has_rounded_means(column)))
-        quartiles = [summary[key] for key in ("median", "lower_quartile", "upper_quartile")]
+        quartiles = (summary["median"], summary["lower_quartile"], summary["upper_quartile"])
         if column.get("has_rounded_quartiles"):
             median, lower, upper = (float(f"{value:.{ROUNDED_DIGITS}g}") for value in quartiles)
             medians.append(f"{ABOUT}{median:.12g} ({lower:.12g} to {upper:.12g})")
@@ -148,7 +150,9 @@ def _numeric_rows(name: str, column: Json) -> list[list[str]]:
     return rows
 
 
-def _categorical_rows(name: str, column: Json, group_sizes: list[int]) -> list[list[str]]:
+def _categorical_rows(
+    name: str, column: DescribedColumn, group_sizes: list[int]
+) -> list[list[str]]:
     """Return the rows of a categorical column: a heading, and the counts of each value."""
     missing = column["missing"]
     with_value = [size - (count or 0) for size, count in zip(group_sizes, missing, strict=True)]

@@ -10,7 +10,7 @@ import sys
 import tempfile
 import time
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.control.command import Arguments, Commands, present
 from cli.results.models import say_if_unfinished
@@ -27,6 +27,10 @@ from cli.results.sites import keep
 from cli.results.verdict import comparison
 from cli.transfers import write_errors
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
+
+if TYPE_CHECKING:
+    from gossipd.api.comparison import ModelComparison
+    from gossipd.api.metrics import StoredRound
 
 NO_FIGURES = (
     "the script's `evaluate` has returned neither an accuracy nor a loss, {}; give it to attach"
@@ -67,7 +71,7 @@ def _compare(target: Target, arguments: Arguments) -> None:
     if arguments.script and arguments.export:
         raise ControlError(REFUSED, "a script saves the model that it trains alone itself")
 
-    def ask() -> dict[str, Any]:
+    def ask() -> ModelComparison:
         if arguments.script:
             answer = _script(target, arguments.script)
         else:
@@ -79,14 +83,14 @@ def _compare(target: Target, arguments: Arguments) -> None:
     say_if_unfinished(target, arguments)
 
 
-def joint_figures(target: Target) -> dict[str, Any]:
+def joint_figures(target: Target) -> ModelComparison:
     """A comparison without training: of the last and the best model, and the constant answer.
     Raises ControlError, also for the job of a training script."""
     with gathered(target) as folder:
         return studied(folder, train=[])
 
 
-def _models(target: Target, limit_s: float, into: Path | None) -> dict[str, Any]:
+def _models(target: Target, limit_s: float, into: Path | None) -> ModelComparison:
     """The comparison of a job's models. Raises ControlError."""
     if into is not None:
         with write_errors(into):  # before the training
@@ -99,7 +103,7 @@ def _models(target: Target, limit_s: float, into: Path | None) -> dict[str, Any]
     return answer
 
 
-def _script(target: Target, script: list[str]) -> dict[str, Any]:
+def _script(target: Target, script: list[str]) -> ModelComparison:
     """The comparison of a training script that runs alone with the job's model. Raises
     ControlError."""
     began, history = time.monotonic(), history_of(target)
@@ -147,7 +151,7 @@ def _script(target: Target, script: list[str]) -> dict[str, Any]:
     )
 
 
-def _last_figures(history: list[dict[str, Any]]) -> dict[str, Any]:
+def _last_figures(history: list[StoredRound]) -> dict[str, Any]:
     """What the last evaluation of the joint model has found. Raises ControlError."""
     for row in reversed(history):
         accuracy, loss = row["accuracy_after"], row["test_loss"]

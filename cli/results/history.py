@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.control.command import (
     SHORT,
@@ -23,6 +23,12 @@ from cli.tables import clock, number, percent, size, table
 from cli.terminal import elapsed
 from gossipd.client import USAGE, ControlError, Target, call
 from gossipd.tasks.metrics import METRICS
+
+if TYPE_CHECKING:
+    from gossipd.api.events import Event
+    from gossipd.api.metrics import StoredRound
+    from gossipd.api.node import EventList
+    from gossipd.api.training import MetricsHistory
 
 
 def add_commands(commands: Commands) -> None:
@@ -81,7 +87,7 @@ def _export(target: Target, arguments: Arguments) -> None:
             metric_export.to_tensorboard(rows, arguments.tensorboard)
             print(f"{len(rows)} rounds; to see them: tensorboard --logdir {arguments.tensorboard}")
         else:
-            job = call(target, "job.show", chosen_run(arguments))["job"]
+            job = call(target, "job.show", chosen_run(arguments))["job"] or {}
             name = call(target, "node.status")["name"]
             run = metric_export.to_mlflow(rows, arguments.mlflow, name, job)
             print(f"{len(rows)} rounds as run {run} of {arguments.mlflow!r}")
@@ -93,18 +99,18 @@ def _export(target: Target, arguments: Arguments) -> None:
         raise ControlError(USAGE, f"cannot write the metrics: {error}") from None
 
 
-def metrics(answer: dict[str, Any]) -> str:
+def metrics(answer: MetricsHistory) -> str:
     """`gossipctl metrics`: the last rounds."""
     rows = [
         (
             row["round"],
             clock(row["at"]),
-            number(row["loss"]),
+            number(row.get("loss")),
             percent(row["accuracy_before"]),
             percent(row["accuracy_after"]),
             number(row["consensus_distance"], 3),
             _mixed(row),
-            f"{row['round_s']:.{2 if row['round_s'] < 100 else 0}f} s",
+            _seconds(row["round_s"]),
             size(row["bytes_sent"]),
             _reported(row),
         )
@@ -121,7 +127,11 @@ def metrics(answer: dict[str, Any]) -> str:
     return table(head, rows) if rows else "no rounds yet"
 
 
-def _reported(row: dict[str, Any]) -> str:
+def _seconds(seconds: float | None) -> str | None:
+    return None if seconds is None else f"{seconds:.{2 if seconds < 100 else 0}f} s"
+
+
+def _reported(row: StoredRound) -> str:
     """A script's figures and the main metrics: a line has no room for all."""
     found = row.get("reported") or {}
     if "log_loss" in found:
@@ -129,7 +139,7 @@ def _reported(row: dict[str, Any]) -> str:
     return reported({"reported": found})
 
 
-def _mixed(row: dict[str, Any]) -> str:
+def _mixed(row: StoredRound) -> str:
     """The models that were averaged, of how many neighbours."""
     mixed = row.get("mixed")  # missing in rounds that an older version stored
     return f"{'?' if mixed is None else mixed} of {row['neighbours']}"
@@ -146,12 +156,12 @@ def _events(target: Target, arguments: Arguments) -> None:
         print(text(found, event, arguments), flush=True)
 
 
-def events(answer: dict[str, Any]) -> str:
+def events(answer: EventList) -> str:
     """`gossipctl events`."""
     return "\n".join(event(item) for item in answer["events"]) or "no events"
 
 
-def event(item: dict[str, Any]) -> str:
+def event(item: Event) -> str:
     """One line of `gossipctl events`."""
     words = []
     for key, value in item["data"].items():

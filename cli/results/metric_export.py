@@ -8,32 +8,33 @@ import posixpath
 import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any, TextIO
+from typing import TYPE_CHECKING, Any, TextIO
 
 from gossipd.client import Target, call
+
+if TYPE_CHECKING:
+    from gossipd.api.metrics import StoredRound
 
 PAGE = 5000  # rounds in one answer
 BATCH = 1000  # metrics in one request to MLflow, its limit; and 100 parameters
 MAX_PARAMETERS, MAX_VALUE = 100, 6000
 MAX_NAME = 250
 
-Row = dict[str, Any]
-
 
 class MissingLibrary(Exception):
     """A library of the extra `export` is not installed."""
 
 
-def all_rounds(target: Target, since: int = 0, run: str = "") -> list[Row]:
+def all_rounds(target: Target, since: int = 0, run: str = "") -> list[StoredRound]:
     """The stored rounds of the current run, or of another one, from `since` on, oldest first.
     Raises ControlError."""
-    pages: list[list[Row]] = []
+    pages: list[list[StoredRound]] = []
     before = 0
     while True:
         params: dict[str, Any] = {"since": since, "limit": PAGE} | ({"run": run} if run else {})
         if before:  # daemons of the first release do not know it
             params["before"] = before
-        page: list[Row] = call(target, "metrics.get", params)["history"]
+        page: list[StoredRound] = call(target, "metrics.get", params)["history"]
         if page:
             pages.append(page)
             before = page[0]["round"]
@@ -41,7 +42,7 @@ def all_rounds(target: Target, since: int = 0, run: str = "") -> list[Row]:
             return [row for page in reversed(pages) for row in page]
 
 
-def figures(row: Row) -> dict[str, float]:
+def figures(row: StoredRound) -> dict[str, float]:
     """The numbers of a round by name; those of a training script as reported.NAME."""
     reported = {f"reported.{name}": value for name, value in (row.get("reported") or {}).items()}
     return {
@@ -51,7 +52,7 @@ def figures(row: Row) -> dict[str, float]:
     }
 
 
-def write_csv(rows: list[Row], file: TextIO) -> None:
+def write_csv(rows: list[StoredRound], file: TextIO) -> None:
     """One line a round: its number, its end as Unix time, and all figures that any round has."""
     found = [figures(row) for row in rows]
     names = list(dict.fromkeys(name for values in found for name in values))
@@ -61,7 +62,7 @@ def write_csv(rows: list[Row], file: TextIO) -> None:
         writer.writerow([row["round"], row["at"], *(values.get(name, "") for name in names)])
 
 
-def to_tensorboard(rows: list[Row], folder: Path) -> None:
+def to_tensorboard(rows: list[StoredRound], folder: Path) -> None:
     """Write an event file. Raises MissingLibrary, OSError."""
     try:
         from tensorboard.summary import Writer
@@ -73,7 +74,7 @@ def to_tensorboard(rows: list[Row], folder: Path) -> None:
     writer.close()
 
 
-def to_mlflow(rows: list[Row], experiment: str, name: str, job: dict[str, Any]) -> str:
+def to_mlflow(rows: list[StoredRound], experiment: str, name: str, job: dict[str, Any]) -> str:
     """Write a run with the job's settings, to the server in $MLFLOW_TRACKING_URI; returns its id.
     Raises MissingLibrary, and OSError for what MLflow refuses."""
     try:
@@ -129,7 +130,7 @@ def _accepted(name: str) -> str:
     return accepted.replace("/", "_").lstrip(".") or "_"
 
 
-def _samples(rows: list[Row]) -> Iterator[tuple[Row, str, float]]:
+def _samples(rows: list[StoredRound]) -> Iterator[tuple[StoredRound, str, float]]:
     for row in rows:
         for name, value in figures(row).items():
             if math.isfinite(value):

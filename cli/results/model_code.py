@@ -14,7 +14,7 @@ import os
 import sys
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.control.approval import YES
 from cli.control.command import Arguments
@@ -27,6 +27,9 @@ from learner.job.brought_code import check_code, code_hash, is_brought
 from learner.job.data_sources import file_and_part
 from learner.metadata.checkpoint_facts import read_metadata
 from learner.sandbox.confinement import Reach, not_prevented, readable_places
+
+if TYPE_CHECKING:
+    from gossipd.api.approval import BroughtCode
 
 FACTS = "gossipd.inputs"  # as in gossipd.inputs.model_file, which loads torch
 MIN_HASH = 16  # digits
@@ -107,12 +110,13 @@ def _approve(file: str, text: str, reach: Reach, arguments: Arguments) -> None:
     digest = code_hash(text)
     if len(arguments.code) >= MIN_HASH and digest.startswith(arguments.code):
         return
-    brought = {
+    brought: BroughtCode = {
         "file": file,
         "text": text,
+        "hash": digest,
         "before": None,
         "reads": readable_places(reach),
-        "not_prevented": not_prevented(),
+        "not_prevented": list(not_prevented()),
     }
     # Standard output is for the answers, and may be a file.
     print(printable_lines(code_to_read(brought, RISK)), file=sys.stderr)

@@ -7,7 +7,7 @@ import re
 import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.control.command import (
     Arguments,
@@ -27,6 +27,9 @@ from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
 from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES
 from learner.metadata.checkpoint_facts import PREFIX_BYTES, read_metadata
 from learner.metadata.model_figures import BEST, EXPORTED, LAST, about_export
+
+if TYPE_CHECKING:
+    from gossipd.api.models import DeletedRuns, RunList
 
 AS_FOLDER = (
     "this is a file with the script's own names. For from_pretrained, export a folder: end its name"
@@ -191,7 +194,7 @@ def _import(target: Target, arguments: Arguments) -> None:
     present(ask, plain, arguments, doing="importing")
 
 
-def runs(answer: dict[str, Any]) -> str:
+def runs(answer: RunList) -> str:
     """`gossipctl model list`."""
     if not answer["runs"]:
         return "there are no checkpoints yet"
@@ -210,6 +213,6 @@ def runs(answer: dict[str, Any]) -> str:
     return f"{shown}\n\n{size(answer['size_bytes'])} in total"
 
 
-def deleted(answer: dict[str, Any]) -> str:
+def deleted(answer: DeletedRuns) -> str:
     """`gossipctl model delete`."""
     return f"deleted {', '.join(answer['deleted'])}: {size(answer['size_bytes'])} freed"

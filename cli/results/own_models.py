@@ -11,25 +11,31 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from cli.transfers import export_model, gather_models, write_errors
 from cli.whole_files import written
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
 from learner.metadata.model_figures import about_export
 
+if TYPE_CHECKING:
+    from gossipd.api.comparison import ModelComparison
+    from gossipd.api.metrics import StoredRound
+    from gossipd.api.models import ExportedModel
+
 LIMIT_S = 600
 LOOKED_AT = 10_000  # rounds
 
 
-def export_own(target: Target, path: Path, name: str) -> dict[str, Any]:
+def export_own(target: Target, path: Path, name: str) -> ExportedModel:
     """Train a model as `gossipctl compare` does, and write it to a file. The result is that of
     model.export, and says `which` model it is."""
     with gathered(target) as folder:
         answer = studied(folder, seconds=LIMIT_S, train=[name], export=True)
         if name not in answer["models"]:
             raise ControlError(REFUSED, "there is no joint model yet; wait for the first round")
-        if not answer["models"][name]["picked"]["complete"]:
+        picked = answer["models"][name]["picked"]
+        if picked is not None and not picked["complete"]:
             raise ControlError(
                 REFUSED,
                 f"{LIMIT_S} seconds were too few to train this model; give it more: gossipctl"
@@ -37,7 +43,7 @@ def export_own(target: Target, path: Path, name: str) -> dict[str, Any]:
             )
         about = about_export(folder / f"{name}.safetensors", wanted=name)
         size = copy_model(folder / f"{name}.safetensors", path)
-    return {"path": str(path.absolute()), "size_bytes": size} | about
+    return {"path": str(path.absolute()), "size_bytes": size, **about}
 
 
 def copy_model(file: Path, path: Path) -> int:
@@ -77,19 +83,19 @@ def export_joint(target: Target, folder: Path, names: Sequence[str]) -> None:
                 raise
 
 
-def studied(folder: Path, **wishes: Any) -> dict[str, Any]:
+def studied(folder: Path, **wishes: Any) -> ModelComparison:
     """The comparison of the models in a gathered folder; `wishes` as in `Compare`."""
     from cli.programs import ask_about  # imported here: few commands need them
     from learner.questions import Compare
 
-    return ask_about(folder, Compare(str(folder), **wishes))
+    return cast("ModelComparison", ask_about(folder, Compare(str(folder), **wishes)))
 
 
-def history_of(target: Target) -> list[dict[str, Any]]:
+def history_of(target: Target) -> list[StoredRound]:
     """The newest rounds."""
     return list(call(target, "metrics.get", {"limit": LOOKED_AT})["history"])
 
 
-def had_partners(history: list[dict[str, Any]]) -> bool:
+def had_partners(history: list[StoredRound]) -> bool:
     """Whether any of these rounds has mixed another peer's model."""
     return any(row.get("mixed") for row in history)

@@ -14,10 +14,12 @@ from cli.printable import printable, printable_answer
 from cli.tables import size
 from cli.whole_files import written
 from cli.without_daemon import also_without_daemon
+from gossipd.api.releases import has_key
 from gossipd.client import USAGE, ControlError, Target
 
 if TYPE_CHECKING:
     from cli.report.facts import Facts
+    from gossipd.api.comparison import ModelComparison
 
 
 def add_commands(commands: Commands) -> None:
@@ -71,11 +73,11 @@ def _compared(target: Target, facts: Facts) -> Facts:
 
     if not facts.trains:
         return facts
-    if "comparison" not in facts.record:
+    if not has_key(facts.record, "comparison"):
         return replace(facts, not_compared=f"{OLDER}; {RESTART}.")
     found = facts.record["comparison"] or {}
     if not _is_current(found, facts):
-        if not facts.status:
+        if not has_key(facts.status, "state"):  # an earlier run
             return replace(
                 facts, not_compared="gossipctl compare was not run at the end of the run."
             )
@@ -92,7 +94,7 @@ def _compared(target: Target, facts: Facts) -> Facts:
     )
 
 
-def _is_current(found: dict[str, Any], facts: Facts) -> bool:
+def _is_current(found: ModelComparison, facts: Facts) -> bool:
     """Whether a comparison has the run's last model. The average at the end, or an import, changes
     the model without a further round; its loss shows that."""
     rounds = facts.status.get("round", 0) + facts.status.get("earlier_rounds", 0)

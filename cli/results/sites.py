@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import sys
 import textwrap
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.control.command import Arguments, Commands, shows
 from cli.printable import printable
 from cli.tables import table
 from daemon.study.sites_in_words import in_words
 from gossipd.client import ControlError, Target, call
+
+if TYPE_CHECKING:
+    from gossipd.api.comparison import ModelComparison
+    from gossipd.api.sites import WordedSiteTable
 
 WIDTH = 100  # of a line of text
 
@@ -31,7 +35,7 @@ def add_commands(commands: Commands) -> None:
     )
 
 
-def keep(target: Target, answer: dict[str, Any]) -> None:
+def keep(target: Target, answer: ModelComparison) -> None:
     """Let the daemon keep an answer of `gossipctl compare`, for the report and the table of sites.
     Older daemons keep a part of it, or nothing. Raises ControlError."""
     means = {name.replace(" ", "_"): figure for name, figure in answer["all"].items()}
@@ -57,7 +61,7 @@ def _sites(target: Target, arguments: Arguments) -> None:
     shows("model.sites", sites)(target, arguments)
 
 
-def sites(answer: dict[str, Any]) -> str:
+def sites(answer: WordedSiteTable) -> str:
     """`gossipctl sites`."""
     worded = in_words(answer, is_narrow=True)
     parts = [textwrap.fill(note, WIDTH) for note in [*worded.notes, *worded.hints]]

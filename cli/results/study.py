@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import textwrap
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.control.command import Commands, shows, takes_run, watchable
 from cli.report.document import Block, Details, Items, Paragraph, Section, Table
 from cli.tables import table
 from cli.without_daemon import also_without_daemon
+
+if TYPE_CHECKING:
+    from gossipd.api.study import StudyResults
 
 WIDTH = 100  # of a paragraph
 
@@ -27,7 +30,7 @@ def add_commands(commands: Commands) -> None:
     watchable(command)
 
 
-def shown(answer: dict[str, Any]) -> str:
+def shown(answer: StudyResults) -> str:
     """`gossipctl results`. Plots are only in the report."""
     # Imported here: few commands need it.
     from cli.report.provenance import recodings

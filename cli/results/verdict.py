@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Literal
 
 from cli.tables import number, percent, table
 from gossipd.quantities import counted, duration
 from gossipd.tasks.metrics import form_of, is_larger_better, shown, title_of
 
-Answer = Mapping[str, Any]
+if TYPE_CHECKING:
+    from gossipd.api.comparison import ModelComparison, RecordCounts
+    from gossipd.api.metrics import Interval
+
 
 MODELS = {
     "constant": "one answer for all records, without a look at them",
@@ -22,7 +25,7 @@ EXPORTS = {"best": "--best", "at home": "--home", "alone": "--alone"}
 NOBODY = "Nobody has trained with you yet. Later, this shows what joining has brought."
 
 
-def comparison(answer: Answer) -> str:
+def comparison(answer: ModelComparison) -> str:
     """`gossipctl compare`."""
     if "models" not in answer:
         return _of_numbers(answer)
@@ -47,13 +50,17 @@ def comparison(answer: Answer) -> str:
     ]
     parts.append(table(("FIGURE", *map(str.upper, same)), lines))
     if len(answer["classes"]) > 2:
-        known = {"ALONE": "alone", "LAST": "together", "AT HOME": "at home"}
+        known: dict[str, Literal["alone", "together", "at home"]] = {
+            "ALONE": "alone",
+            "LAST": "together",
+            "AT HOME": "at home",
+        }
         known = {head: key for head, key in known.items() if key in answer["all"]}
-        lines = [
+        by_class = [
             (row["class"], row["records"], *(percent(row[key]) for key in known.values()))
             for row in answer["classes"]
         ]
-        parts.append(table(("CLASS", "RECORDS", *known), lines))
+        parts.append(table(("CLASS", "RECORDS", *known), by_class))
     flags = " | ".join(flag for name, flag in EXPORTS.items() if name in models)
     has_intervals = any(
         one["low"] is not None for m in same.values() for one in m["figures"].values()
@@ -66,7 +73,7 @@ def comparison(answer: Answer) -> str:
     return "\n\n".join([*parts, "\n".join(end)])
 
 
-def verdict(answer: Answer) -> str:
+def verdict(answer: ModelComparison) -> str:
     """What the figures say about joining: the last joint model against the one trained alone."""
     if "models" not in answer:
         return (
@@ -101,18 +108,18 @@ def verdict(answer: Answer) -> str:
     return f"Joining has {'paid' if word == 'paid' else 'not paid yet'}: the joint model is {gain}."
 
 
-def interval(name: str, figure: Mapping[str, Any] | None, unit: str = "") -> str | None:
+def interval(name: str, figure: Interval | None, unit: str = "") -> str | None:
     """'0.812 (0.741 to 0.868)', or the value alone if records are too few for more."""
     if figure is None:
         return None
     value = shown(name, figure["value"], unit)
-    if figure["low"] is None or figure["low"] == figure["high"]:
+    if figure["low"] is None or figure["high"] is None or figure["low"] == figure["high"]:
         return value
-    low, high = (shown(name, figure[end]).removesuffix(" %") for end in ("low", "high"))
+    low, high = (shown(name, end).removesuffix(" %") for end in (figure["low"], figure["high"]))
     return f"{value} ({low} to {high})"
 
 
-def picked(name: str, answer: Answer, *, records: str = "your training records") -> str:
+def picked(name: str, answer: ModelComparison, *, records: str = "your training records") -> str:
     """With which settings `alone` or `at home` was trained, and why; '' if gossipd has not."""
     choice = answer["models"].get(name, {}).get("picked")
     if choice is None:
@@ -132,13 +139,14 @@ def picked(name: str, answer: Answer, *, records: str = "your training records")
     return f"{settings}; {tried} by {way} on {records}{more}"
 
 
-def _remarks(answer: Answer) -> Iterator[str]:
+def _remarks(answer: ModelComparison) -> Iterator[str]:
     """Sentences about the other models, which do not decide the verdict."""
     models, main = answer["models"], answer["main"]
     for name in ("best", "at home") if answer["partners"] else ():
         gain = models.get(name, {}).get("over_alone", {}).get(main)
-        is_same = name == "at home" and gain and not models[name]["picked"]["rounds"]
-        if gain and gain["low"] is not None and not is_same:
+        choice = models.get(name, {}).get("picked")
+        is_same = name == "at home" and choice is not None and not choice["rounds"]
+        if gain and gain["low"] is not None and gain["high"] is not None and not is_same:
             subject = "The best model" if name == "best" else "The model at home"
             clear = "" if gain["low"] > 0 or gain["high"] < 0 else ", which may be chance"
             yield f"{subject} is {_difference(gain, answer, 'yours alone')}{clear}."
@@ -161,7 +169,7 @@ def _remarks(answer: Answer) -> Iterator[str]:
     yield from answer["notes"]
 
 
-def _meaning(name: str, answer: Answer) -> str:
+def _meaning(name: str, answer: ModelComparison) -> str:
     model = answer["models"][name]
     if name == "last":
         whose = MODELS[name] if answer["partners"] else "the job's model, without partners so far,"
@@ -176,15 +184,15 @@ def _meaning(name: str, answer: Answer) -> str:
     return MODELS[name]
 
 
-def _difference(gain: Mapping[str, Any], answer: Answer, other: str = "") -> str:
+def _difference(gain: Interval, answer: ModelComparison, other: str = "") -> str:
     """'better than yours alone by 0.081 (0.020 to 0.140) in AUROC'."""
     name = answer["main"]
     is_better = (gain["value"] > 0) == is_larger_better(name)
     sign = -1 if gain["value"] < 0 else 1
-    ends = {"low": None, "high": None}
-    if gain["low"] is not None:
-        ends = dict(zip(ends, sorted(sign * gain[end] + 0.0 for end in ends), strict=True))
-    by = interval(name, {"value": abs(gain["value"]), **ends}, answer["unit"]) or ""
+    size: Interval = {"value": abs(gain["value"]), "low": None, "high": None}
+    if gain["low"] is not None and gain["high"] is not None:
+        size["low"], size["high"] = sorted(sign * end + 0.0 for end in (gain["low"], gain["high"]))
+    by = interval(name, size, answer["unit"]) or ""
     by = by.replace(" %", " points") if form_of(name) == "percent" else by
     if not gain["value"]:
         return f"as good{f' as {other}' if other else ''}, with a difference of {by}"
@@ -192,11 +200,11 @@ def _difference(gain: Mapping[str, Any], answer: Answer, other: str = "") -> str
     return f"{'better' if is_better else 'worse'}{than} by {by} in {_title(name, answer)}"
 
 
-def _title(name: str, answer: Answer) -> str:
+def _title(name: str, answer: ModelComparison) -> str:
     return title_of(name, answer["event"] or "")
 
 
-def _records(counts: Mapping[str, Any], answer: Answer) -> str:
+def _records(counts: RecordCounts, answer: ModelComparison) -> str:
     """'200 held-out records (40 groups, 14 of the class died)'."""
     details = [f"{counts['groups']} groups"] if counts["groups"] < counts["records"] else []
     if counts["events"] is not None:
@@ -206,7 +214,7 @@ def _records(counts: Mapping[str, Any], answer: Answer) -> str:
     return f"{text} ({', '.join(details)})" if details else text
 
 
-def _of_numbers(answer: Answer) -> str:
+def _of_numbers(answer: ModelComparison) -> str:
     """Of a script that gives no outputs."""
     write = percent if answer["figure"] == "accuracy" else number
     meanings = {"alone": MODELS["alone"], "together": MODELS["last"]}

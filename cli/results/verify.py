@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from cli.control.command import SHORT, Arguments, Commands, present
 from cli.report.contributions import one_source, records_of, rounds_of
 from cli.report.signatures import who_signed
 from cli.tables import pairs, table
 from gossipd.client import REFUSED, ControlError, Target
+
+if TYPE_CHECKING:
+    from gossipd.api.record import ModelPart
+    from gossipd.api.study import StudyResults
 
 MAX_ANSWER_BYTES = 64 << 20  # bounds the memory; an answer has kilobytes
 NO_SITE = (
@@ -74,7 +78,7 @@ def _json_in(path: Path) -> bytes:
 
 
 def _shown_study(answer: dict[str, Any]) -> str:
-    notes = [who_signed(answer)]
+    notes = [who_signed(cast("StudyResults", answer))]
     notes += [f"No issuer has certified the name {site}." for site in answer["uncertified"]]
     blocks = [
         f"The figures and notes in {answer['file']} are unchanged. Its in_short is not signed.",
@@ -124,7 +128,7 @@ def _privacy(answer: dict[str, Any]) -> str | None:
     return f"ε ≤ {answer['epsilon']:g} at δ = {answer['delta']:g}, with all runs that it continues"
 
 
-def _note(part: dict[str, Any]) -> str:
+def _note(part: ModelPart) -> str:
     whose = "an earlier member's" if part.get("model_sha256") else "its"
     notes = [] if part["has_ended"] else [f"{whose} last statement is missing"]
     if not part["is_certified"]:

@@ -18,6 +18,7 @@ from datetime import timedelta
 import trio
 
 from daemon.node import Node
+from gossipd.api.node import ClockOffset
 from overlay.membership.clocks import TOLERATED_S
 
 CHECK_S = 10.0
@@ -39,7 +40,7 @@ class ClockState:
         """The difference with its remedy, '' if the clock is right."""
         return f"{self.difference}: {SET_CLOCK}" if self.difference else ""
 
-    def to_json(self) -> dict[str, float | str | None]:
+    def to_json(self) -> ClockOffset:
         """Return the state as the control API has it."""
         return {"ahead_s": self.ahead_s, "problem": self.problem}
 

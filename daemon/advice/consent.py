@@ -10,6 +10,15 @@ import sys
 from difflib import unified_diff
 from typing import Any
 
+from gossipd.api.approval import (
+    ApprovalParams,
+    BaseDescription,
+    BroughtCode,
+    LowerThreshold,
+    SecureSums,
+    ShownJob,
+)
+from gossipd.api.releases import has_key
 from gossipd.bases.pin import megabytes
 from gossipd.inputs.columns import UNSEEN
 from gossipd.printable import printable
@@ -51,43 +60,46 @@ OPEN = "none: neighbours can learn about single records from the models"
 SUM_ONLY = "no differential privacy: nothing limits what the sums tell about single records"
 
 
-def waits_for_owner(answer: dict[str, Any]) -> bool:
+def waits_for_owner(answer: ShownJob) -> bool:
     """Whether an answer of `job.show` has a job or members to approve."""
-    return bool(answer.get("unapproved") or (answer.get("sums") or {}).get("question"))
+    sums = answer.get("sums")
+    return bool(answer.get("unapproved") or (sums and sums.get("question")))
 
 
-def what_was_read(answer: dict[str, Any]) -> dict[str, Any]:
+def what_was_read(answer: ShownJob) -> ApprovalParams:
     """The arguments of `job.approve` for an owner who has read all of this."""
-    code = {"code": answer["code"]["hash"]} if answer.get("code") else {}
-    return shown_members(answer) | shown_data(answer) | code
+    params = shown_members(answer) | shown_data(answer)
+    if code := answer.get("code"):
+        params["code"] = code["hash"]
+    return params
 
 
-def shown_data(answer: dict[str, Any]) -> dict[str, Any]:
+def shown_data(answer: ShownJob) -> ApprovalParams:
     """Name the change of the data that was shown, so that a later one is not approved with it."""
-    if "data_change" not in answer:
+    if not has_key(answer, "data_change"):
         return {}
     change = answer["data_change"]
     return {"data_digest": change["digest"] if change else ""}
 
 
-def shown_members(answer: dict[str, Any]) -> dict[str, Any]:
+def shown_members(answer: ShownJob) -> ApprovalParams:
     """Those that were shown, so that a member that joins meanwhile does not count."""
     sums = answer.get("sums")
     return {"members": [member["peer"] for member in sums["members"]]} if sums else {}
 
 
-def open_threshold(answer: dict[str, Any]) -> dict[str, Any] | None:
+def open_threshold(answer: ShownJob) -> LowerThreshold | None:
     """Return the `lower_threshold` if the owner is to be asked about it, apart from the job."""
-    request: dict[str, Any] | None = answer.get("lower_threshold")
+    request = answer.get("lower_threshold")
     return request if request and answer["unapproved"] and not request["is_too_late"] else None
 
 
-def threshold_choice(request: dict[str, Any]) -> str:
+def threshold_choice(request: LowerThreshold) -> str:
     """Word the choice of a `lower_threshold`, for a question or a checkbox."""
     return f"Also lower the threshold from {request['own']} to {request['asked']}, for this run"
 
 
-def on_threshold(request: dict[str, Any], *, is_open: bool = False) -> str:
+def on_threshold(request: LowerThreshold, *, is_open: bool = False) -> str:
     """Say what a `lower_threshold` reveals, and what the owner has decided, unless it `is_open`."""
     if is_open:
         return f"{request['text']} You can also take part and keep {request['own']}."
@@ -96,9 +108,10 @@ def on_threshold(request: dict[str, Any], *, is_open: bool = False) -> str:
     return f"{request['text']} Your site keeps {request['own']}."
 
 
-def code_to_read(brought: dict[str, Any], risk: str = CODE) -> str:
+def code_to_read(brought: BroughtCode, risk: str = CODE) -> str:
     """The whole code, the `risk` of running it, and its limits. Lines that are new since the last
     version begin with +, and those that are gone with -."""
+    assert brought["text"] is not None
     now = brought["text"].splitlines()
     if brought["before"] is None:
         changed, shown = "", [f"  {line}" for line in now]
@@ -113,19 +126,19 @@ def code_to_read(brought: dict[str, Any], risk: str = CODE) -> str:
     return "\n".join([head, "", *shown, "", risk, *_limits(brought), TRUST])
 
 
-def _limits(brought: dict[str, Any]) -> list[str]:
+def _limits(brought: BroughtCode) -> list[str]:
     """Lines that say what the code can do on this machine, and what it cannot."""
     free = brought["not_prevented"]
     gaps = f"This machine cannot keep it from {' and '.join(free)}."
     if NOT_CONFINED in free:
         return [f"{gaps} It can do all that you can."]
-    if "reads" not in brought:
+    if not has_key(brought, "reads"):
         return [gaps if free else CLOSED, OLD_LIMITS]
     places = [f"  {printable(place)}" for place in brought["reads"]]
     return [CAN_READ, *places, gaps if free else f"{CLOSED} {UNCHANGED}", STILL_OPEN]
 
 
-def terms(answer: dict[str, Any], neighbours: int, *, on_page: bool = False) -> dict[str, Lines]:
+def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[str, Lines]:
     """What the owner of the data is asked to approve, by the titles of its parts."""
     job = answer["job"]
     training, privacy = job["training"], job["privacy"]
@@ -187,7 +200,7 @@ def terms(answer: dict[str, Any], neighbours: int, *, on_page: bool = False) -> 
     }
 
 
-def _start(answer: dict[str, Any]) -> str | None:
+def _start(answer: ShownJob) -> str | None:
     if answer.get("version", 1) == 1:
         return None
     if answer["job"]["training"].get("start") == "fresh":
@@ -195,7 +208,7 @@ def _start(answer: dict[str, Any]) -> str | None:
     return "the last version's model if it fits, with the records of all sites that trained it"
 
 
-def _base(base: dict[str, Any] | None) -> Lines:
+def _base(base: BaseDescription | None) -> Lines:
     """The pretrained model. Only its files are checked; the rest is what the author says."""
     if base is None:
         return []
@@ -230,7 +243,7 @@ def _columns(columns: dict[str, dict[str, Any]], most: int, unmeasured: list[str
     return [("predicts", ", ".join(predicted) or None), ("from", ", ".join(read) or None)]
 
 
-def lacking(answer: dict[str, Any]) -> str | None:
+def lacking(answer: ShownJob) -> str | None:
     """The job's inputs that the owner has not measured, and what follows from that."""
     columns, asked = answer["job"]["data"].get("columns") or {}, answer["job"].get("statistics", {})
     inputs = {n: one["kind"] for n, one in columns.items() if not one.get("predict")}
@@ -268,6 +281,6 @@ def _study(study: dict[str, Any] | None) -> Lines:
     ]
 
 
-def on_sums(sums: dict[str, Any]) -> list[tuple[str, str]]:
+def on_sums(sums: SecureSums) -> list[tuple[str, str]]:
     """What secure aggregation hides, and among whom."""
     return [("secure sums", " ".join(sums["sentences"])), ("who counts", sums["whom"])]

@@ -16,11 +16,10 @@ from collections.abc import Sequence
 from typing import Any
 
 from daemon.advice.consent import TRUST, lacking, on_threshold, open_threshold
+from gossipd.api.approval import SecureSums, ShownJob
 from gossipd.bases.pin import megabytes
 from gossipd.inputs.columns import UNSEEN
 from learner.job.columns import group_column
-
-Answer = dict[str, Any]
 
 MAX_LISTED = 5  # columns or changes: about one line of a terminal
 MAX_PURPOSE = 200  # characters: a sentence or two, so that an author cannot bury the rest
@@ -33,10 +32,11 @@ UNMASKED = "With only two sites, totals are not masked: the other site learns yo
 WITHDRAWING = "You can withdraw at any time, but you cannot take back what was sent."
 
 
-def warnings(answer: Answer) -> list[str]:
+def warnings(answer: ShownJob) -> list[str]:
     """Return what the owner must read before all else, a change of the data first."""
     job = answer["job"]
-    sentences = [(answer.get("data_change") or {}).get("text")]
+    change = answer.get("data_change")
+    sentences = [change["text"] if change else None]
     if kind := answer.get("withdrawal"):
         effect = "the founder can add it again" if answer.get("outside") else "it takes part"
         sentences.append(f"Your site has {kind}. If you approve, {effect}.")
@@ -48,11 +48,12 @@ def warnings(answer: Answer) -> list[str]:
         sentences.append(UNMASKED)
     sentences.append(_free_text(job))
     sentences.append(lacking(answer))
-    sentences.append((answer.get("base") or {}).get("lacks"))
+    if base := answer.get("base"):
+        sentences.append(base.get("lacks"))
     return [sentence for sentence in sentences if sentence]
 
 
-def summary(answer: Answer) -> list[str]:
+def summary(answer: ShownJob) -> list[str]:
     """Return who gets what, then what has changed and what the data are used for."""
     sentences = [
         _recipients(answer),
@@ -69,16 +70,16 @@ def summary(answer: Answer) -> list[str]:
     return [sentence for sentence in sentences if sentence]
 
 
-def _trains(job: Answer) -> bool:
+def _trains(job: dict[str, Any]) -> bool:
     return not job.get("statistics", {}).get("only")
 
 
-def _expected_sites(job: Answer) -> list[str]:
+def _expected_sites(job: dict[str, Any]) -> list[str]:
     study = job.get("study", {})
     return [site for site in study.get("sites", ()) if site not in study.get("without", ())]
 
 
-def _recipients(answer: Answer) -> str:
+def _recipients(answer: ShownJob) -> str:
     job = answer["job"]
     study = job.get("study", {})
     sites = ", ".join(study.get("sites", ()))
@@ -94,13 +95,13 @@ def _recipients(answer: Answer) -> str:
     return f"The job is open: {anyone}"
 
 
-def _weights(answer: Answer) -> str:
+def _weights(answer: ShownJob) -> str:
     job = answer["job"]
     if not _trains(job):
         return ""
     text = "The recipients get what the model learns from your records"
     if sums := answer.get("sums"):
-        group = f"at least {sums['smallest']}" if "smallest" in sums else "several"
+        group = f"at least {sums['smallest']}" if sums.get("smallest") else "several"
         text += f" only in a sum of {group} members, unless the others in it collude"
         if job["model"]["name"] == "script":
             text += ". One member's first weights are not masked"
@@ -116,14 +117,14 @@ def _weights(answer: Answer) -> str:
     return text
 
 
-def _of_sums(sums: Answer | None) -> list[str]:
+def _of_sums(sums: SecureSums | None) -> list[str]:
     """Say when a sum does not hide an update, and which members the approval would name."""
     if not sums:
         return []
     return ["A sum hides little if its members are few, unequal or changing.", sums["question"]]
 
 
-def _totals(answer: Answer) -> str:
+def _totals(answer: ShownJob) -> str:
     """Give the gist of the answer's `totals`."""
     if not answer.get("totals"):
         return ""
@@ -144,7 +145,7 @@ def _totals(answer: Answer) -> str:
     )
 
 
-def _figures_of_site(job: Answer) -> str:
+def _figures_of_site(job: dict[str, Any]) -> str:
     statistics = job.get("statistics", {})
     figures = []
     if _trains(job) and job["privacy"]["mechanism"] == "none":
@@ -158,12 +159,12 @@ def _figures_of_site(job: Answer) -> str:
     return f"The recipients can see {', and '.join(figures)}." if figures else ""
 
 
-def _budget(answer: Answer) -> str:
+def _budget(answer: ShownJob) -> str:
     budget = answer.get("budget")
     return f"Privacy: {budget}." if budget else ""
 
 
-def _free_text(job: Answer) -> str:
+def _free_text(job: dict[str, Any]) -> str:
     """Warn of words as inputs, also where the job does not show what its inputs are."""
     if not _trains(job):
         return ""
@@ -180,7 +181,7 @@ def _free_text(job: Answer) -> str:
     return ""
 
 
-def _changes(answer: Answer) -> list[str]:
+def _changes(answer: ShownJob) -> list[str]:
     """Say what differs from the job that the owner approved last."""
     changes = answer.get("changes")
     if changes is None:
@@ -213,7 +214,7 @@ def _rank_of_change(key: str) -> list[bool]:
     return [not key.startswith(section) for section in DECISIVE_SECTIONS]
 
 
-def _use(answer: Answer) -> str:
+def _use(answer: ShownJob) -> str:
     data = answer["job"]["data"]
     columns = data.get("columns") or {}
     used = [name for name, column in columns.items() if column["kind"] not in UNSEEN]
@@ -231,7 +232,7 @@ def _use(answer: Answer) -> str:
     return f"{text}."
 
 
-def _request(answer: Answer) -> str:
+def _request(answer: ShownJob) -> str:
     """Name the author, and quote its texts so that they cannot pass for gossipd's."""
     job = answer["job"]
     study = job.get("study", {})

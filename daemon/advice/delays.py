@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import trio
 
 from daemon.advice.finding import Finding
 from daemon.job.local_job import LocalJob
+from gossipd.api.training import Waiting
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from gossipd.quantities import duration
 from learner.job.combinations import allows_clock
@@ -108,7 +107,7 @@ def _shorter_waits(job: Job) -> str:
     return 'training.mode = "async"'
 
 
-def waiting_to_json(job: LocalJob) -> dict[str, Any]:
+def waiting_to_json(job: LocalJob) -> Waiting:
     """Return the key `waiting` of the training's status."""
     local = job.local
     progress = local.progress

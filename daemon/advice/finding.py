@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
+from gossipd.api.node import DoctorFinding, StatusHeadline
 from gossipd.messages import Message, Remedy
 from learner.metadata.in_short import Tone
 
@@ -31,7 +32,7 @@ class Finding:
         """What to do in the terminal, '' if nothing."""
         return self.message.advice
 
-    def to_json(self) -> dict[str, str]:
+    def to_json(self) -> DoctorFinding:
         """Return the finding as the control API has it."""
         return {
             "subject": self.subject,
@@ -59,7 +60,7 @@ class Headline:
         """What to do, '' if nothing."""
         return self.message.advice
 
-    def to_json(self) -> dict[str, str]:
+    def to_json(self) -> StatusHeadline:
         """Return the headline as the control API has it."""
         return {"tone": self.tone, "sentence": self.sentence, "advice": self.advice}
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable
-from dataclasses import asdict
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from gossipd.api.network import GraphFigures
 from overlay.topology.mixing_matrix import (
     MAX_DENSE,
     Rule,
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from daemon.job.exchange.mixing_graph import Rows
 
 
-def describe(rounds: list[Rows], at: int, rule: str, me: str) -> dict[str, Any]:
+def describe(rounds: list[Rows], at: int, rule: str, me: str) -> GraphFigures:
     """The properties and weights of one graph of a period. `rounds` are the rows of all graphs of
     the period, `at` the index of the one to describe, `me` the peer whose weights are returned."""
     graph, by = rows_graph(rounds[at]), _rule(rounds[at], rule)
@@ -40,8 +40,15 @@ def describe(rounds: list[Rows], at: int, rule: str, me: str) -> dict[str, Any]:
     edges = [(u, v, weight_of(v, u)) for u, v in graph.edges]
     if not graph.is_directed():
         edges = [(min(u, v), max(u, v), weight) for u, v, weight in edges]
+    analysis = analyse(graph, by)
     return {
-        **asdict(analyse(graph, by)),
+        "peers": analysis.peers,
+        "edges": analysis.edges,
+        "degree_min": analysis.degree_min,
+        "degree_max": analysis.degree_max,
+        "connected": analysis.connected,
+        "diameter": analysis.diameter,
+        "spectral_gap": analysis.spectral_gap,
         "weights_by": by,
         "directed": graph.is_directed(),
         "period": len(rounds),

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from daemon.version import VERSION
+from gossipd.api.network import NewTicket
 
 MOST_NAMES = 12
 CPU_BUILDS = "https://download.pytorch.org/whl/cpu"
@@ -40,7 +41,7 @@ On a machine without a browser, check your data and join with:
 """
 
 
-def mail(answer: dict[str, Any], job: dict[str, Any] | None) -> str:
+def mail(answer: NewTicket, job: dict[str, Any] | None) -> str:
     """The text for an answer of `network.invite`, and the `job` of `job.show`."""
     count, study = answer["uses"], (job or {}).get("study", {})
     labels = {"title": "Study", "purpose": "Purpose", "contact": "Contact"}

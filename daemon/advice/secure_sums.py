@@ -7,10 +7,10 @@ these sentences, and have none of their own.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any
 
 from daemon.job.local_job import LocalJob
 from daemon.job.state.approved_members import APPROVED
+from gossipd.api.approval import SecureSums, SumGroup, SumMember
 from gossipd.messages import Message, Remedy
 from learner.job.secure_sums import MOST_MEMBERS, MOST_RECORDS
 from learner.job.settings import Job
@@ -140,7 +140,7 @@ def _heaviest(records: Mapping[str, int], me: str, smallest: int) -> Iterator[st
             )
 
 
-def described(job: LocalJob) -> dict[str, Any] | None:
+def described(job: LocalJob) -> SecureSums | None:
     """`sums` in the answers of the control API; None unless the job has secure aggregation."""
     posted, local = job.posted, job.local
     if posted is None or not posted.job.privacy.secure_aggregation:
@@ -177,24 +177,43 @@ def described(job: LocalJob) -> dict[str, Any] | None:
     }
 
 
-def described_run(job: LocalJob, run: str, settings: Job) -> dict[str, Any] | None:
+def described_run(job: LocalJob, run: str, settings: Job) -> SecureSums | None:
     """The same of an earlier run, as far as it is stored."""
     if not settings.privacy.secure_aggregation:
         return None
     members, origin = job.local.approvals.stored(run) or (frozenset(), OPEN)
     whom = ORIGINS.get(origin, UNASKED).format(_names(job, members)) if members else ""
+    group = _of_run(job, settings, members, members, origin)
     return {
-        **_of_run(job, settings, members, members, origin),
+        "smallest": group["smallest"],
+        "colluders": group["colluders"],
+        "members": group["members"],
+        "origin": group["origin"],
         "sentences": promises(settings, {}, ""),
         "whom": whom,
     }
 
 
+def described_draft(settings: Job) -> SecureSums | None:
+    """The same of a job that is not submitted yet, and so has no group."""
+    if not settings.privacy.secure_aggregation:
+        return None
+    return {
+        "smallest": 0,
+        "colluders": 0,
+        "members": [],
+        "origin": OPEN,
+        "sentences": promises(settings, {}, ""),
+        "whom": "",
+        "question": "",
+    }
+
+
 def _of_run(
     job: LocalJob, settings: Job, shown: frozenset[str], counting: frozenset[str], origin: str
-) -> dict[str, Any]:
+) -> SumGroup:
     me = job.local.overlay.my_id
-    members = [
+    members: list[SumMember] = [
         {
             "peer": peer,
             "name": job.local.name_of(peer),

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from daemon.advice.secure_sums import LEAVING
 from daemon.api.job.posting import NO_ORDERS, check_company, checked_job
+from daemon.api.parameters import DataSource, JobName, JobTable, JobToml, Priority, ScriptCommand
 from daemon.catalogue import Terms, has_revoked_author
 from daemon.control.auditing import note_run
 from daemon.control.declaring import method
@@ -15,6 +14,7 @@ from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobRejected
 from daemon.job.posting.orders import REMOVE
 from daemon.node import Node
+from gossipd.api.jobs import JobList, JobMembership, ListedJob
 from gossipd.messages import Message, Remedy
 
 SHORT = 4  # digits of an id
@@ -22,28 +22,22 @@ FIRST = "the network's first job cannot be removed; replace it: gossipctl job su
 
 
 @method("job.list", read_only=True)
-async def jobs(node: Node, /) -> dict[str, Any]:
-    """The network's jobs, the first one first.
-
-    `job` is the id of an added job, '' for the first one; `joined`: this peer trains it;
-    `trainers`: the names of the members that do; `author_revoked`: new members do not get it.
-    The rest is as in train.status and job.show."""
+async def jobs(node: Node, /) -> JobList:
+    """The network's jobs, the first one first."""
     return {"jobs": [_brief(job) for job in node.catalogue.shown()]}
 
 
-@method("job.add")
+@method("job.add", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
 async def add(
     node: Node,
     /,
-    job: dict[str, Any] | None = None,
-    toml: str | None = None,
-    data: str = "",
-    script: str = "",
-    priority: int = 0,
-) -> dict[str, Any]:
-    """Put a job (as an object, or as TOML text) beside the others, and train it here.
-
-    The others as in job.join."""
+    job: JobTable = None,
+    toml: JobToml = None,
+    data: DataSource = "",
+    script: ScriptCommand = "",
+    priority: Priority = 0,
+) -> JobMembership:
+    """Put a job (as an object, or as TOML text) beside the others, and train it here."""
     parsed = await checked_job(node.config, job, toml)
     check_company(node.catalogue.first, parsed)
     try:
@@ -54,29 +48,31 @@ async def add(
     return _answer(added)
 
 
-@method("job.join", on_page=("name",))
+@method("job.join", on_page=("name",), errors=[Code.JOB_INVALID, Code.NOT_TRAINING])
 async def join(
-    node: Node, /, name: str, data: str = "", script: str = "", priority: int = 0
-) -> dict[str, Any]:
-    """Train a job of job.list, by its name or id. It may wait for the owner's approval.
-
-    `data`: the source of this peer's data for it; `script`: the command of its training
-    script. '' is as in the configuration. Of jobs that cannot run at the same time, one with a
-    higher `priority` goes first."""
+    node: Node,
+    /,
+    name: JobName,
+    data: DataSource = "",
+    script: ScriptCommand = "",
+    priority: Priority = 0,
+) -> JobMembership:
+    """Train a job of job.list, by its name or id. It may wait for the owner's approval."""
     return await _take_part(node, name, Terms(True, data, script, priority))
 
 
-@method("job.leave", on_page=True)
-async def leave(node: Node, /, name: str) -> dict[str, Any]:
-    """Train a job of job.list no longer. Its model and its approval stay, and the others go on.
-
-    A `warning` says if their sums could reveal this peer's update."""
+@method("job.leave", on_page=True, errors=[Code.JOB_INVALID, Code.NOT_TRAINING])
+async def leave(node: Node, /, name: JobName) -> JobMembership:
+    """Train a job of job.list no longer. Its model and its approval stay, and the others go on."""
     is_exposed = named(node, name).approval_keeper.summed()
-    return await _take_part(node, name, Terms()) | ({"warning": LEAVING} if is_exposed else {})
+    answer = await _take_part(node, name, Terms())
+    if is_exposed:
+        answer["warning"] = LEAVING
+    return answer
 
 
-@method("job.remove")
-async def remove(node: Node, /, name: str) -> dict[str, Any]:
+@method("job.remove", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+async def remove(node: Node, /, name: JobName) -> JobMembership:
     """End an added job at all peers, for good. Needs the right to submit jobs."""
     if (job := named(node, name)) is node.catalogue.first:
         raise refused(FIRST)
@@ -87,7 +83,7 @@ async def remove(node: Node, /, name: str) -> dict[str, Any]:
     return _answer(job)
 
 
-async def _take_part(node: Node, name: str, terms: Terms) -> dict[str, Any]:
+async def _take_part(node: Node, name: str, terms: Terms) -> JobMembership:
     job = named(node, name)
     if job is node.catalogue.first and not node.config.learner.enabled:
         raise RpcError(Code.NOT_TRAINING, "this daemon was started without a learner")
@@ -113,11 +109,11 @@ def named(node: Node, name: str) -> LocalJob:
     return found[0]
 
 
-def _answer(job: LocalJob) -> dict[str, Any]:
+def _answer(job: LocalJob) -> JobMembership:
     return {"job": job.id, "name": job.name, "joined": job.is_trained}
 
 
-def _brief(job: LocalJob) -> dict[str, Any]:
+def _brief(job: LocalJob) -> ListedJob:
     """One job of the list."""
     local, posted = job.local, job.posted
     assert posted is not None
@@ -133,7 +129,9 @@ def _brief(job: LocalJob) -> dict[str, Any]:
         trainers = [peer for peer in trainers if peer in of_sites]
     return {
         **brief,
-        **_answer(job),
+        "job": job.id,
+        "name": job.name,
+        "joined": job.is_trained,
         "trainers": [local.name_of(peer) for peer in trainers],
         "author_name": author and local.name_of(author),
         "author_revoked": has_revoked_author(job),

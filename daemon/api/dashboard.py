@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import Annotated
 
 from daemon.control.access import Right
 from daemon.control.auditing import WHO
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.page.sessions import LINK_S, Sessions
+from gossipd.api.tokens import DashboardLink
 
 # Serves the dashboard at a loopback port (0: any) and returns its address, http://127.0.0.1:PORT.
 Serve = Callable[[int], Awaitable[str]]
@@ -24,13 +25,17 @@ class Dashboard:
     serve: Serve
 
 
-@method("dashboard.open")
+@method("dashboard.open", errors=[Code.BAD_ADDRESS])
 async def open_page(
-    dashboard: Dashboard, /, port: int = 0, read_only: bool = False, user: int | None = None
-) -> dict[str, Any]:
-    """A link to the dashboard that works once; `user` (a number) may open it, default: anybody.
-
-    `port`: of the page, for an SSH tunnel; default: any."""
+    dashboard: Dashboard,
+    /,
+    port: Annotated[int, "of the page, for an SSH tunnel; 0 for any"] = 0,
+    read_only: Annotated[bool, "whether the page can only read"] = False,
+    user: Annotated[
+        int | None, "the number of the only user who may open it; null for anybody"
+    ] = None,
+) -> DashboardLink:
+    """Make a link to the dashboard that works once."""
     if not 0 <= port < 65536:
         raise RpcError(Code.BAD_ADDRESS, f"{port} is no port: 1 to 65535")
     try:

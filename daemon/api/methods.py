@@ -6,16 +6,17 @@ import functools
 import importlib
 import pkgutil
 from collections.abc import Mapping
-from typing import Any
 
 from daemon import api
 from daemon.api.dashboard import Dashboard
 from daemon.control.auditing import Auditor
 from daemon.control.declaring import DECLARED, about, method, subjects_of
-from daemon.control.jsonrpc import Method, document
+from daemon.control.jsonrpc import Method
+from daemon.control.openrpc import document
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from daemon.version import VERSION
+from gossipd.api.node import OpenRpcDocument
 
 
 @functools.cache
@@ -43,6 +44,11 @@ def table(
 
 
 @method("rpc.discover", read_only=True)
-async def discover() -> dict[str, Any]:
+async def discover() -> OpenRpcDocument:
     """The OpenRPC document of this API."""
+    return _document()
+
+
+@functools.cache
+def _document() -> OpenRpcDocument:
     return document(declared(), version=VERSION)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Annotated
 
+from daemon.api.parameters import PeerName
 from daemon.api.tickets import PLAIN
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, refused
@@ -14,6 +15,7 @@ from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobRejected
 from daemon.node import Node
 from daemon.storage.store import StoreFailed
+from gossipd.api.network import JobsOfRevoked, NamedPeer, RevokedMember, RotatedKey, TakenOver
 from learner.metadata.answer import asked_threshold
 from overlay.identity.certificates import read_chain, site_of
 from overlay.identity.ids import Mistyped, read_id, spelled
@@ -36,11 +38,11 @@ KEPT = (
 )
 
 
-@method("network.revoke")
-async def revoke(node: Node, /, peer: str, reason: str = "") -> dict[str, Any]:
-    """Exclude a member (id, beginning of the id, or name) from the network.
-
-    If it has added jobs, `added_jobs` says what happens to them."""
+@method("network.revoke", errors=[Code.NETWORK_REFUSED, Code.UNKNOWN_PEER])
+async def revoke(
+    node: Node, /, peer: PeerName, reason: Annotated[str, "for the member and all others"] = ""
+) -> RevokedMember:
+    """Exclude a member from the network."""
     credentials, signer = node.credentials, node.signer
     if signer is None:
         raise refused(PLAIN)
@@ -62,16 +64,18 @@ async def revoke(node: Node, /, peer: str, reason: str = "") -> dict[str, Any]:
         raise refused("this peer's certificate is not valid now: compare clocks")
     if not await node.exclude(revocation):
         raise refused(f"the network has {MAX_REVOCATIONS:,} revocations: ask the founder")
-    return {
+    answer: RevokedMember = {
         "revoked": out,
         "name": (site_of(record.chain) or record.name) if record else "",
         "reason": reason,
         **await _submit_again(node, out),
-        **_added_jobs(node, out),
     }
+    if added_jobs := _added_jobs(node, out):
+        answer["added_jobs"] = added_jobs
+    return answer
 
 
-def _added_jobs(node: Node, revoked: str) -> dict[str, str]:
+def _added_jobs(node: Node, revoked: str) -> str:
     """What happens to the jobs that a revoked member has added. They are not submitted again,
     because that would begin a new run of each, in the name of this peer."""
     names = [
@@ -79,10 +83,10 @@ def _added_jobs(node: Node, revoked: str) -> dict[str, str]:
         for job in node.catalogue.shown()
         if job.id and job.posted is not None and job.posted.brief()["author"] == revoked
     ]
-    return {"added_jobs": KEPT.format(names=", ".join(names))} if names else {}
+    return KEPT.format(names=", ".join(names)) if names else ""
 
 
-async def _submit_again(node: Node, revoked: str) -> dict[str, str]:
+async def _submit_again(node: Node, revoked: str) -> JobsOfRevoked:
     """Submit the network's first job again if its author was revoked, because new members do not
     take it from a revoked author. Returns the new run as `submitted`, or '' and a `warning`."""
     first = node.catalogue.first
@@ -98,8 +102,8 @@ async def _submit_again(node: Node, revoked: str) -> dict[str, str]:
         return {"submitted": "", "warning": JOBLESS.format(error=error)}
 
 
-@method("network.deputize")
-async def deputize(node: Node, /, peer: str) -> dict[str, Any]:
+@method("network.deputize", errors=[Code.NETWORK_REFUSED, Code.UNKNOWN_PEER])
+async def deputize(node: Node, /, peer: PeerName) -> NamedPeer:
     """Give a member a copy of the authority's key, with which it can take over.
 
     Only the founder can. The copy is encrypted for the member, which may be away."""
@@ -114,8 +118,8 @@ async def deputize(node: Node, /, peer: str) -> dict[str, Any]:
     return {"peer": chosen, "name": node.catalogue.name_of(chosen)}
 
 
-@method("network.take_over")
-async def take_over(node: Node, /) -> dict[str, Any]:
+@method("network.take_over", errors=[Code.NETWORK_REFUSED])
+async def take_over(node: Node, /) -> TakenOver:
     """This deputy becomes a founder of the network: it invites, renews and revokes members."""
     credentials = node.credentials
     if node.signer is None:
@@ -134,8 +138,8 @@ async def take_over(node: Node, /) -> dict[str, Any]:
     return {"role": credentials.certified.role}
 
 
-@method("network.rotate")
-async def rotate_key(node: Node, /) -> dict[str, Any]:
+@method("network.rotate", errors=[Code.NETWORK_REFUSED])
+async def rotate_key(node: Node, /) -> RotatedKey:
     """Change this peer's key: the daemon starts over under a new id, in the same network."""
     if node.signer is None:
         raise refused(PLAIN)

@@ -5,9 +5,8 @@ from __future__ import annotations
 import os
 import resource
 import time
-from dataclasses import asdict
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import trio
 
@@ -19,6 +18,7 @@ from daemon.advice.headline import headline
 from daemon.advice.identity_watch import other_daemon
 from daemon.advice.network_checks import reach
 from daemon.api.job.training import progress_of
+from daemon.api.parameters import KindPrefix
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
@@ -26,12 +26,22 @@ from daemon.job.training import failed_epsilon
 from daemon.job.training.checkpoint_folders import disk_usage
 from daemon.node import Node
 from daemon.version import VERSION
+from gossipd.api.node import (
+    Connection,
+    Diagnosis,
+    EventList,
+    NodeInfo,
+    NodeStatus,
+    OwnCertificate,
+    Stopping,
+    Subscribed,
+)
 from gossipd.messages import Message, Remedy
 from overlay.runtime import Overlay
 
 
 @method("node.info", read_only=True)
-async def info(node: Node, /) -> dict[str, Any]:
+async def info(node: Node, /) -> NodeInfo:
     """The daemon's version, ids, addresses and files."""
     return {
         "version": VERSION,
@@ -53,28 +63,12 @@ async def info(node: Node, /) -> dict[str, Any]:
 
 
 @method("node.status", read_only=True)
-async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
-    """How training goes, and the state of the daemon.
-
-    - `headline`: how training goes, in a `sentence`, with `advice` and a `tone` (good, quiet or
-      attention)
-    - `train`: like `train.status`, without the neighbours; `job`: what is trained, and
-      `unapproved`: why it waits for this peer's owner; `other_jobs`: the names of further ones
-    - `base`: the job's pretrained model, if it has one: whether it `is_here`, `received_bytes` of
-      `size_bytes`, their `source`, `left_s`, a `problem`, and the neighbours that were `refused`
-    - `sums`: what secure aggregation hides, and `withdrawal`, as in job.show
-    - `members`, `neighbours` (connected) and `wanted` (required by the graph)
-    - `reach`: how other members reach this peer; `passed_on`: connections and bytes between
-      other members that lead through this peer
-    - `connections`: by neighbour whether the link is `direct`, `punched` (directly through
-      routers) or `relayed` (through another member), the round-trip time (s), and the speed of
-      the last large transfer in each direction (bytes/s)
-    - `clock`: `ahead_s`, how far this clock is ahead of the neighbours' clocks, and `problem`
-    - `duplicate`: a warning if another daemon uses this peer's identity
-    - `uptime_s`, `traffic`, `cpu_s`, `rss_bytes`, `checkpoint_bytes`
-    """
+async def status(node: Node, job: LocalJob, /) -> NodeStatus:
+    """How training goes, and the state of the daemon."""
     live, posted = node.overlay.members.live(), job.posted
     usage = resource.getrusage(resource.RUSAGE_SELF)
+    traffic = node.overlay.traffic()
+    passed_on = node.overlay.passed_on()
     return {
         **await info(node),
         "data_dir": str(job.config.data_dir),
@@ -98,19 +92,21 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
         "withdrawal": job.board.withdrawal,
         "other_jobs": [one.name for one in node.catalogue.shown() if one.id],
         "checkpoint_bytes": await node.store.in_thread(disk_usage, job.config.data_dir),
-        "traffic": asdict(node.overlay.traffic()),
-        "passed_on": asdict(node.overlay.passed_on()),
+        "traffic": {
+            "control_sent": traffic.control_sent,
+            "control_received": traffic.control_received,
+            "data_sent": traffic.data_sent,
+            "data_received": traffic.data_received,
+        },
+        "passed_on": {"connections": passed_on.connections, "bytes": passed_on.bytes},
         "cpu_s": usage.ru_utime + usage.ru_stime,
         "rss_bytes": _rss_bytes(),
     }
 
 
 @method("node.doctor", read_only=True)
-async def doctor(node: Node, job: LocalJob, /) -> dict[str, Any]:
-    """What may keep this peer from training, and what to do about it.
-
-    `findings`: each with its `subject`, `state` (ok, note or problem), what was `found`, and a
-    `remedy`. Problems of other jobs that this peer trains have the subject `other jobs`."""
+async def doctor(node: Node, job: LocalJob, /) -> Diagnosis:
+    """What may keep this peer from training, and what to do about it."""
     failed = await node.store.in_thread(failed_epsilon.failed_runs, node.store, job.config.data_dir)
     findings = [*examine(node, job)]
     if found := failed_epsilon.notice(failed):
@@ -121,16 +117,14 @@ async def doctor(node: Node, job: LocalJob, /) -> dict[str, Any]:
 
 
 @method("node.stop", on_page=True)
-async def stop(node: Node, /) -> dict[str, Any]:
+async def stop(node: Node, /) -> Stopping:
     """Leave the network and end the daemon."""
     node.stop()
     return {"stopping": True}
 
 
-def connections(overlay: Overlay) -> dict[str, dict[str, Any]]:
-    """By neighbour: whether the link is direct, punched (through a router) or relayed (through
-    another member), the round-trip time (s), and the speed of the last large transfer in each
-    direction (bytes/s). None where not known."""
+def connections(overlay: Overlay) -> dict[str, Connection]:
+    """Describe the link to each neighbour, by its id."""
     return {
         peer: {
             "way": link.way,
@@ -144,15 +138,25 @@ def connections(overlay: Overlay) -> dict[str, dict[str, Any]]:
 
 @method("events.list", read_only=True)
 async def list_events(
-    job: LocalJob, /, since: int = 0, prefix: str = "", limit: int = 200
-) -> dict[str, Any]:
+    job: LocalJob,
+    /,
+    since: Annotated[int, "only events with a higher `seq`"] = 0,
+    prefix: KindPrefix = "",
+    limit: Annotated[int, "at most so many, the newest"] = 200,
+) -> EventList:
     """The kept events numbered above `since` whose kind begins with `prefix`."""
     events = job.local.events.since(since, prefix=prefix, limit=max(0, limit))
     return {"events": [event.to_json() for event in events]}
 
 
-@method("events.subscribe", read_only=True)
-async def subscribe(connection: Any, prefix: str = "", since: int | None = None) -> dict[str, Any]:
+@method(
+    "events.subscribe", read_only=True, errors=[Code.NEEDS_WEBSOCKET, Code.TOO_MANY_SUBSCRIPTIONS]
+)
+async def subscribe(
+    connection: Any,
+    prefix: KindPrefix = "",
+    since: Annotated[int | None, "first send the kept events with a higher `seq`"] = None,
+) -> Subscribed:
     """Send events as they happen, as `event` notifications (websocket only)."""
     if connection is None:
         message = "events.subscribe needs the websocket /rpc; over HTTP use events.list"
@@ -161,7 +165,7 @@ async def subscribe(connection: Any, prefix: str = "", since: int | None = None)
     return {"subscribed": prefix}
 
 
-def _membership(node: Node) -> dict[str, Any]:
+def _membership(node: Node) -> OwnCertificate:
     """This peer's role, the end of its certificate, and the reason if it was revoked."""
     if node.signer is None:
         return {"role": None, "certificate_expires_at": None, "revoked": None}

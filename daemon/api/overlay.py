@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from importlib.util import find_spec
-from typing import Any
+from typing import Annotated
 
 import trio
 
@@ -17,6 +17,15 @@ from daemon.identity.joining import needs_ticket, take_ticket
 from daemon.job.exchange.mixing_graph import Rows, rows_of
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
+from gossipd.api.network import (
+    GraphFigures,
+    JoinedNetwork,
+    Leaving,
+    ListedMember,
+    MemberCertificate,
+    Tolerance,
+    Topology,
+)
 from gossipd.launch import module_command
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from learner.job.byzantine.tolerance import advice, tolerated
@@ -33,6 +42,10 @@ from overlay.topology.mixing_matrix import MAX_DENSE
 from overlay.transport.websocket import Tcp
 from overlay.wire.records import Member, Record
 
+NEEDS_TICKET = (
+    "an address only connects members of one network. To join another one, a ticket is needed: run"
+    " gossipctl invite there, and gossipctl join TICKET here"
+)
 JOIN_TIMEOUT_S = 10.0
 # Of all topologies with 10,000 peers, the slowest takes 5 s.
 REPORT_TIMEOUT_S = 60.0
@@ -40,7 +53,7 @@ REPORT_TIMEOUT_S = 60.0
 GRAPH_LIBRARIES = ("networkx", "numpy", "scipy")  # an installation for relaying lacks them
 
 
-def _robust(chosen: Robust, degree: int) -> dict[str, Any]:
+def _robust(chosen: Robust, degree: int) -> Tolerance:
     """How many Byzantine neighbours a robust rule tolerates at this degree, and the job's
     number."""
     return {
@@ -51,7 +64,7 @@ def _robust(chosen: Robust, degree: int) -> dict[str, Any]:
     }
 
 
-def _certificate(record: Record) -> dict[str, Any]:
+def _certificate(record: Record) -> MemberCertificate:
     """A member's role and the end of its certificate; None in a network of plain links."""
     if not record.chain:
         return {"role": None, "expires_at": None}
@@ -63,7 +76,7 @@ def _not_joined(message: Message | str, *, outcome: str = "declined", why: str =
     return RpcError(Code.JOIN_FAILED, message, outcome=outcome, why=why)
 
 
-async def run_graph_report(rounds: list[Rows], at: int, rule: str, me: str) -> dict[str, Any]:
+async def run_graph_report(rounds: list[Rows], at: int, rule: str, me: str) -> GraphFigures:
     """The result of `graph_report.describe`, computed in a process that ends with this call.
 
     Raises OSError if it cannot be started, subprocess.CalledProcessError if it fails."""
@@ -72,20 +85,13 @@ async def run_graph_report(rounds: list[Rows], at: int, rule: str, me: str) -> d
         stdin=json.dumps([[dict(rows) for rows in rounds], at, rule, me]).encode(),
         capture_stdout=True,
     )
-    found: dict[str, Any] = json.loads(done.stdout)
+    found: GraphFigures = json.loads(done.stdout)
     return found
 
 
 @method("overlay.members", read_only=True)
-async def members(node: Node, job: LocalJob, /) -> list[dict[str, Any]]:
-    """Every known member: id, name, state, addresses, whether it is a neighbour.
-
-    `links`, of this peer and its neighbours: the members that they are linked to. `accuracy`:
-    of this peer, and of neighbours that share it (`share.metrics`). `trains`: yes, no, or the
-    state of a neighbour's training; `left_out`: why a member does not train, ''.
-    `deputy`: whether it can take over from the founder. `version`: of its gossipd, null if it
-    has not told this peer. `site`: the institution for which it is certified, or null; a member
-    with a site has its `name`."""
+async def members(node: Node, job: LocalJob, /) -> list[ListedMember]:
+    """Every known member: id, name, state, addresses, whether it is a neighbour."""
     left_out, having_key = job.left_out.members() | too_old(node, job), deputies(node)
     versions = node.catalogue.versions.known()
     return [
@@ -103,7 +109,7 @@ async def members(node: Node, job: LocalJob, /) -> list[dict[str, Any]]:
 
 def _member(
     node: Node, job: LocalJob, member: Member, *, left_out: str, has_key: bool, version: str | None
-) -> dict[str, Any]:
+) -> ListedMember:
     overlay, record = node.overlay, member.record
     is_near = record.peer_id in overlay.links or record.peer_id == overlay.my_id
     state, in_job = (
@@ -152,14 +158,17 @@ def _accuracy(job: LocalJob, peer: str) -> float | None:
     return local.view.shared(peer)["accuracy"]
 
 
-@method("overlay.topology", read_only=True)
-async def topology(node: Node, job: LocalJob, /, graph: str = "", round: int = 0) -> dict[str, Any]:
-    """The mixing graph as this peer computes it, with its weights and spectral properties.
-
-    Degree, diameter, connectivity and spectral gap; `edges_list` has the weights.
-
-    `round` is the round of the graph (default: the current one). With `graph` = overlay: the
-    links for membership (the default if no peer trains)."""
+@method("overlay.topology", read_only=True, errors=[Code.BAD_GRAPH])
+async def topology(
+    node: Node,
+    job: LocalJob,
+    /,
+    graph: Annotated[
+        str, "mixing, or overlay for the links of membership; '' for mixing if a peer trains"
+    ] = "",
+    round: Annotated[int, "the round of the graph; 0 for the current one"] = 0,
+) -> Topology:
+    """The mixing graph as this peer computes it, with its weights and spectral properties."""
     hood, whole = job.local.overlay.graph, node.overlay.graph
     which = graph or ("mixing" if hood.learners() else "overlay")
     if which not in ("mixing", "overlay"):
@@ -199,7 +208,7 @@ def _links(graph: Neighbourhood) -> Rows:
     return {peer: dict.fromkeys(sorted(graph.observers(peer))) for peer in graph.members()}
 
 
-async def _report(node: Node, rounds: list[Rows], at: int, rule: str, me: str) -> dict[str, Any]:
+async def _report(node: Node, rounds: list[Rows], at: int, rule: str, me: str) -> GraphFigures:
     if missing := " ".join(name for name in GRAPH_LIBRARIES if find_spec(name) is None):
         message = f"this daemon lacks libraries for graphs; install them: pip install {missing}"
         raise RpcError(Code.BAD_GRAPH, message)
@@ -210,14 +219,19 @@ async def _report(node: Node, rounds: list[Rows], at: int, rule: str, me: str) -
     raise RpcError(Code.BAD_GRAPH, message)
 
 
-@method("overlay.join")
-async def join(node: Node, /, address: str) -> dict[str, Any]:
-    """Join a network with a ticket, or connect to the member at `address` (wss://host:port).
+@method("overlay.join", errors=[Code.BAD_ADDRESS, Code.JOIN_FAILED])
+async def join(
+    node: Node, /, address: Annotated[str, "a ticket, or a member's wss://host:port"]
+) -> JoinedNetwork:
+    """Join a network with a ticket, or connect to a member.
 
-    With a ticket, all links restart. If a job has a roster, a member takes the `site` of the
-    ticket; one that is left without a site gets a `warning`."""
+    With a ticket, all links restart. If a job has a roster, a member takes the ticket's site."""
     if is_ticket(address):
         return await _join_by_ticket(node, address)
+    return await _connect(node, address, has_ticket=False)
+
+
+async def _connect(node: Node, address: str, *, has_ticket: bool) -> JoinedNetwork:
     _check_not_revoked(node)
     try:
         split_address(address)
@@ -227,19 +241,21 @@ async def join(node: Node, /, address: str) -> dict[str, Any]:
         with trio.fail_after(JOIN_TIMEOUT_S):
             peer = await node.overlay.join(address)
     except JoinFailed as error:
-        message = f"{error}; is a gossipd running there?" if error.kind == "refused" else error
-        raise RpcError(Code.JOIN_FAILED, str(message), outcome=error.kind) from None
+        reason = f"{error}; is a gossipd running there?" if error.kind == "refused" else str(error)
+        if node.signer is not None and error.kind == "unreachable" and not has_ticket:
+            reason = f"{NEEDS_TICKET}. The connection to {address} has failed: {reason}"
+        raise RpcError(Code.JOIN_FAILED, reason, outcome=error.kind) from None
     except trio.TooSlowError:
         message = f"no answer from {address} within {JOIN_TIMEOUT_S:.0f} s"
         raise RpcError(Code.JOIN_FAILED, message, outcome="unreachable") from None
     return {"peer": peer, "network": node.overlay.network_id}
 
 
-async def _join_at_any(node: Node, addresses: tuple[str, ...]) -> dict[str, Any]:
+async def _join_at_any(node: Node, addresses: tuple[str, ...]) -> JoinedNetwork:
     for address in addresses[:-1]:
         with suppress(RpcError):
-            return await join(node, address)
-    return await join(node, addresses[-1])
+            return await _connect(node, address, has_ticket=True)
+    return await _connect(node, addresses[-1], has_ticket=True)
 
 
 def _check_not_revoked(node: Node) -> None:
@@ -254,7 +270,7 @@ def _check_not_revoked(node: Node) -> None:
         )
 
 
-async def _join_by_ticket(node: Node, text: str) -> dict[str, Any]:
+async def _join_by_ticket(node: Node, text: str) -> JoinedNetwork:
     try:
         ticket = read_ticket(text)
     except ValueError as error:
@@ -293,7 +309,7 @@ async def _join_by_ticket(node: Node, text: str) -> dict[str, Any]:
     return {"peer": await successor.first_neighbour(), "network": ticket.network}
 
 
-async def _join_as_site(node: Node, ticket: Ticket) -> dict[str, Any]:
+async def _join_as_site(node: Node, ticket: Ticket) -> JoinedNetwork:
     """A member of a network with a roster uses a ticket, which may be for a site. One that is
     refused, such as that with which the member has joined, still has addresses."""
     credentials, warning = node.credentials, "the ticket is for no site"
@@ -320,7 +336,7 @@ async def _join_as_site(node: Node, ticket: Ticket) -> dict[str, Any]:
 
 
 @method("overlay.leave", on_page=True)
-async def leave(node: Node, /) -> dict[str, Any]:
+async def leave(node: Node, /) -> Leaving:
     """Leave the network and end the daemon (the same as node.stop)."""
     node.stop()
     return {"leaving": True}

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated
 
 from daemon.control.declaring import method
-from daemon.control.errors import refused
+from daemon.control.errors import Code, refused
 from daemon.identity.invitations import InvitationRefused, Registrar
 from daemon.node import Node
+from gossipd.api.network import CancelledTicket, IssuedTicket, ListedTicket, NewTicket
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from learner.job.sections.study import site_name
 from overlay.addresses import MAX_ADDRESSES, NOWHERE, is_loopback, is_private, split_address
@@ -34,27 +35,25 @@ SITE_TTL_S = 14 * 86400.0  # institutions read their mail days apart
 PASSES_ON_VERSION = 13  # of the protocol in which members ask the issuers for newcomers
 
 
-@method("network.invite", on_page=True)
+@method("network.invite", on_page=True, errors=[Code.NETWORK_REFUSED])
 async def invite(
     node: Node,
     /,
-    ttl_s: float = TTL_S,
-    uses: int = 1,
-    role: str = "member",
-    remote: bool = False,
-    site: str | None = None,
-) -> dict[str, Any]:
-    """A ticket with which `uses` peers can join within `ttl_s` seconds, as member or issuer.
-
-    Only the founder and issuers can create one. With `remote`, for peers on other machines: if
-    the daemon listens on 127.0.0.1, it first starts over and listens for them, too.
-
-    With `site`, the one peer that uses it is certified for this institution, and takes the place of
-    its former member. `ttl_s` is an hour by default, and two weeks for a site."""
+    ttl_s: Annotated[float, "seconds until it expires; two weeks by default with `site`"] = TTL_S,
+    uses: Annotated[int, "how many peers can use it"] = 1,
+    role: Annotated[str, "what they become: member or issuer"] = "member",
+    remote: Annotated[
+        bool, "for other machines: a daemon on 127.0.0.1 first starts over and listens for them"
+    ] = False,
+    site: Annotated[
+        str | None, "certify its one user for this institution, in place of the former member"
+    ] = None,
+) -> IssuedTicket:
+    """Make a ticket with which peers can join. Only the founder and issuers can."""
     answer, warnings = await make_ticket(
         node, ttl_s=ttl_s, uses=uses, role=role, remote=remote, site=site
     )
-    return answer | {"warning": "\n".join(map(str, warnings))}
+    return {**answer, "warning": "\n".join(map(str, warnings))}
 
 
 async def make_ticket(
@@ -65,7 +64,7 @@ async def make_ticket(
     uses: int = 1,
     role: str = "member",
     remote: bool = False,
-) -> tuple[dict[str, Any], list[Message]]:
+) -> tuple[NewTicket, list[Message]]:
     """Make a ticket as `invite` describes. Returns it and its warnings. Raises RpcError."""
     if site is not None and node.registrar is None:
         raise refused(f"{PLAIN}; here a peer stands for a site by its name: gossipd start --name")
@@ -102,7 +101,7 @@ async def make_ticket(
         )
     except InvitationRefused as error:
         raise refused(Message.of(error)) from None
-    answer = {
+    answer: NewTicket = {
         "ticket": text,
         "network": ticket.network,
         "addresses": list(ticket.addresses),
@@ -114,9 +113,9 @@ async def make_ticket(
     return answer, [note for note in (*notes, warning) if note]
 
 
-@method("network.tickets", read_only=True)
-async def tickets(node: Node, /) -> list[dict[str, Any]]:
-    """The tickets made here that can still be used: `id`, `role`, `site`, `uses`, who `used` it."""
+@method("network.tickets", read_only=True, errors=[Code.NETWORK_REFUSED])
+async def tickets(node: Node, /) -> list[ListedTicket]:
+    """The tickets made here that can still be used."""
     registrar = _registrar(node)
     made = await registrar.tickets()
     return [
@@ -132,9 +131,11 @@ async def tickets(node: Node, /) -> list[dict[str, Any]]:
     ]
 
 
-@method("network.cancel")
-async def cancel(node: Node, /, ticket: str) -> dict[str, Any]:
-    """Nobody can use a ticket any more. `ticket`: its text, or the beginning of its id."""
+@method("network.cancel", errors=[Code.NETWORK_REFUSED])
+async def cancel(
+    node: Node, /, ticket: Annotated[str, "its text, or the beginning of its id"]
+) -> CancelledTicket:
+    """Cancel a ticket, so that it can no longer be used."""
     try:
         cancelled = await _registrar(node).cancel(ticket)
     except InvitationRefused as error:

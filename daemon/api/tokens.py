@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Iterator
-from typing import Any
+from typing import Annotated
 
 from daemon.api.dashboard import Dashboard
 from daemon.control.access import NAMED
@@ -14,13 +14,19 @@ from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.control.named_tokens import NamedTokens
 from daemon.node import Node
+from gossipd.api.tokens import IssuedToken, ListedToken, RevokedToken
 
 NO_PORT = "tokens are for the TCP port, which this daemon lacks: start it with --control-tcp"
 
 
-@method("token.issue")
-async def issue(node: Node, /, name: str, read_only: bool = False) -> dict[str, Any]:
-    """A `token` for one person, whom the audit log calls by this name. It is shown only once."""
+@method("token.issue", errors=[Code.BAD_NAME])
+async def issue(
+    node: Node,
+    /,
+    name: Annotated[str, "what the audit log calls its holder"],
+    read_only: Annotated[bool, "whether it can only call methods that change nothing"] = False,
+) -> IssuedToken:
+    """Make a token for one person. It is shown only once."""
     if WHO.get().startswith(NAMED):  # its holder could outlast a revocation
         raise RpcError(Code.NOT_ALLOWED, "a named token cannot issue others; use the socket")
     if not re.fullmatch(r"[\w.@-]{1,64}", name):
@@ -33,15 +39,19 @@ async def issue(node: Node, /, name: str, read_only: bool = False) -> dict[str, 
 
 
 @method("token.list", read_only=True)
-async def listed(node: Node, /) -> list[dict[str, Any]]:
-    """The named tokens: `name`, `read_only` and `issued_at`."""
+async def listed(node: Node, /) -> list[ListedToken]:
+    """The named tokens."""
     with _tokens(node) as tokens:
-        keys = ("name", "read_only", "issued_at")
-        return [{key: getattr(one, key) for key in keys} for one in tokens.every()]
+        return [
+            {"name": token.name, "read_only": token.read_only, "issued_at": token.issued_at}
+            for token in tokens.every()
+        ]
 
 
-@method("token.revoke")
-async def revoke(node: Node, dashboard: Dashboard, /, name: str) -> dict[str, Any]:
+@method("token.revoke", errors=[Code.BAD_NAME])
+async def revoke(
+    node: Node, dashboard: Dashboard, /, name: Annotated[str, "from token.list"]
+) -> RevokedToken:
     """End a named token, with its websockets and the pages that it has opened."""
     with _tokens(node) as tokens:
         if all(one.name != name for one in tokens.every()):

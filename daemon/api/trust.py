@@ -3,28 +3,30 @@ this machine."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated
 
 from daemon.api.network import peer_named
+from daemon.api.parameters import PeerName
 from daemon.config.checks import check_allowed
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.node import Node
+from gossipd.api.training import AllowedNames, BlockedPeer
 
 
-@method("train.block")
-async def block(node: Node, /, peer: str) -> dict[str, Any]:
-    """Exclude a peer (id, beginning of the id, or name) from this peer's training."""
+@method("train.block", errors=[Code.UNKNOWN_PEER])
+async def block(node: Node, /, peer: PeerName) -> BlockedPeer:
+    """Exclude a peer from this peer's training."""
     return await _set(node, peer, True)
 
 
-@method("train.unblock")
-async def unblock(node: Node, /, peer: str) -> dict[str, Any]:
+@method("train.unblock", errors=[Code.UNKNOWN_PEER])
+async def unblock(node: Node, /, peer: PeerName) -> BlockedPeer:
     """Include a blocked peer again."""
     return await _set(node, peer, False)
 
 
-async def _set(node: Node, word: str, blocked: bool) -> dict[str, Any]:
+async def _set(node: Node, word: str, blocked: bool) -> BlockedPeer:
     jobs = node.catalogue.jobs()
     peer = peer_named(
         node, word, besides={peer for job in jobs for peer in job.local.trust.blocked}
@@ -36,21 +38,25 @@ async def _set(node: Node, word: str, blocked: bool) -> dict[str, Any]:
     return {"peer": peer, "blocked": blocked}
 
 
-@method("train.allow")
-async def allow(node: Node, /, names: list[str]) -> dict[str, Any]:
-    """Let the network's jobs use code, data or downloads of this machine, at once.
-
-    `names` as in learner.allow, to which they are added. Without names: what is allowed."""
+@method("train.allow", errors=[Code.NETWORK_REFUSED])
+async def allow(
+    node: Node,
+    /,
+    names: Annotated[list[str], "to add to learner.allow; none to see what is allowed"],
+) -> AllowedNames:
+    """Let the network's jobs use code, data or downloads of this machine, at once."""
     return await _permit(node, names, True)
 
 
-@method("train.disallow")
-async def disallow(node: Node, /, names: list[str]) -> dict[str, Any]:
+@method("train.disallow", errors=[Code.NETWORK_REFUSED])
+async def disallow(
+    node: Node, /, names: Annotated[list[str], "to remove from learner.allow"]
+) -> AllowedNames:
     """Take back train.allow."""
     return await _permit(node, names, False)
 
 
-async def _permit(node: Node, names: list[str], allowed: bool) -> dict[str, Any]:
+async def _permit(node: Node, names: list[str], allowed: bool) -> AllowedNames:
     if wrong := [problem for name in names if (problem := check_allowed(str(name)))]:
         raise refused(wrong[0])
     for job in node.catalogue.jobs():

@@ -3,7 +3,8 @@
 Rules kept here:
 - a method is an async function with `@method` in a module of `daemon.api`; nothing else lists it;
 - its positional-only parameters say what it is about: the `Node`, the `LocalJob` that the client
-  means, or both. The others are the client's, and are typed;
+  means, or both. The others are the client's, each `Annotated` with its meaning;
+- its result has a type of `gossipd.api`, which explains the keys;
 - its docstring's first line is its summary;
 - errors are RpcErrors with the kinds of `control.errors`; the codes keep their meaning;
 - a method lets StoreFailed pass: `control.jsonrpc` tells the client;
@@ -14,10 +15,11 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
+from daemon.control.errors import Code
 from daemon.control.jsonrpc import Handler, Method
 
 H = TypeVar("H", bound=Handler)
@@ -26,15 +28,21 @@ DECLARED: dict[str, Method] = {}  # by name, once their modules are imported
 
 
 def method(
-    name: str, *, read_only: bool = False, on_page: bool | tuple[str, ...] = False
+    name: str,
+    *,
+    read_only: bool = False,
+    on_page: bool | tuple[str, ...] = False,
+    errors: Sequence[Code] = (),
 ) -> Callable[[H], H]:
     """Declare a method. The read-only token may call those that are `read_only`. The page may
-    also call those that are `on_page`; a tuple names the only parameters that it may give."""
+    also call those that are `on_page`; a tuple names the only parameters that it may give.
+
+    `errors` are those that it can raise, besides `openrpc.COMMON_ERRORS` and `not_allowed`."""
 
     def declare(handler: H) -> H:
         assert name not in DECLARED, name
         summary = (handler.__doc__ or "").strip().splitlines()[0]
-        DECLARED[name] = Method(name, summary, handler, read_only, on_page)
+        DECLARED[name] = Method(name, summary, handler, read_only, on_page, tuple(errors))
         return handler
 
     return declare

@@ -9,6 +9,7 @@ from enum import IntEnum
 from typing import Any
 
 from daemon.storage.store import StoreFailed
+from gossipd.api.errors import JobErrorData, JoinErrorData, LearnerErrorData
 from gossipd.messages import Message
 
 
@@ -40,15 +41,17 @@ class Code(IntEnum):
     TOO_MANY_SUBSCRIPTIONS = -32021
 
 
-# Of the application errors, for the reference.
+# For rpc.discover and the reference.
 MEANINGS = {
+    Code.PARSE_ERROR: "the request is not valid JSON",
+    Code.INVALID_REQUEST: "it is not a JSON-RPC 2.0 request, or exceeds a limit",
+    Code.METHOD_NOT_FOUND: "there is no such method",
+    Code.INVALID_PARAMS: "a parameter is missing, unknown or wrong",
+    Code.INTERNAL_ERROR: "a bug; the daemon's log has the details",
     Code.NOT_TRAINING: "no training process is running",
-    Code.JOIN_FAILED: "`data.outcome` is refused, unreachable or declined; for a ticket, "
-    "`data.why` is unknown, used, expired, revoked, role, authority or "
-    "malformed",
-    Code.JOB_INVALID: "`data.problems` lists the mistakes",
-    Code.LEARNER_FAILED: "`data.cause` is data, model, disk, layout (the tensors do not match) "
-    "or another cause",
+    Code.JOIN_FAILED: "this peer could not join",
+    Code.JOB_INVALID: "the job has mistakes, or does not fit the call",
+    Code.LEARNER_FAILED: "the training process could not do it",
     Code.NEEDS_WEBSOCKET: "subscribing needs a websocket",
     Code.BAD_ADDRESS: "invalid address",
     Code.BAD_PATH: "unusable path",
@@ -62,6 +65,12 @@ MEANINGS = {
     Code.BAD_NAME: "a token's name is invalid, taken or unknown",
     Code.NOT_ALLOWED: "the method needs the admin token",
     Code.TOO_MANY_SUBSCRIPTIONS: "more than 8 on this websocket",
+}
+# The errors whose `data` has more keys than ErrorData.
+DATA_TYPES: dict[Code, object] = {
+    Code.JOIN_FAILED: JoinErrorData,
+    Code.JOB_INVALID: JobErrorData,
+    Code.LEARNER_FAILED: LearnerErrorData,
 }
 
 

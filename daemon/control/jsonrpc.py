@@ -21,7 +21,7 @@ import types
 import typing
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Annotated, Any
 
 from daemon.control.errors import Code, RpcError, store_failed
 from daemon.storage.store import StoreFailed
@@ -53,6 +53,7 @@ class Method:
     handler: Handler
     read_only: bool
     on_page: bool | tuple[str, ...] = False
+    errors: tuple[Code, ...] = ()  # besides those that any method can have
 
     @property
     def text(self) -> str:
@@ -62,6 +63,28 @@ class Method:
     @property
     def parameters(self) -> dict[str, inspect.Parameter]:
         """The parameters a caller may give, with their types resolved."""
+        parameters = self._annotated_parameters()
+        for name, parameter in parameters.items():
+            if typing.get_origin(parameter.annotation) is Annotated:
+                hint, _meaning = typing.get_args(parameter.annotation)
+                parameters[name] = parameter.replace(annotation=hint)
+        return parameters
+
+    @property
+    def meanings(self) -> dict[str, str]:
+        """What the parameters mean, by name."""
+        return {
+            name: typing.get_args(parameter.annotation)[1]
+            for name, parameter in self._annotated_parameters().items()
+            if typing.get_origin(parameter.annotation) is Annotated
+        }
+
+    @property
+    def result(self) -> Any:
+        """The type of the result."""
+        return inspect.signature(self.handler, eval_str=True).return_annotation
+
+    def _annotated_parameters(self) -> dict[str, inspect.Parameter]:
         return {
             name: parameter
             for name, parameter in inspect.signature(self.handler, eval_str=True).parameters.items()
@@ -192,7 +215,7 @@ def describe(hint: Any) -> str:
     """A JSON type name for a parameter's annotation."""
     if isinstance(hint, types.UnionType):
         return " or ".join(describe(arg) for arg in typing.get_args(hint))
-    origin = typing.get_origin(hint) or hint
+    origin = _class_of(hint)
     words = {
         str: "string", int: "integer", float: "number", bool: "boolean", dict: "object",
         list: "array", type(None): "null",
@@ -200,10 +223,15 @@ def describe(hint: Any) -> str:
     return words[origin]
 
 
+def _class_of(hint: Any) -> Any:
+    """Return the class of a type's values. Handlers check what is inside an object."""
+    return dict if typing.is_typeddict(hint) else typing.get_origin(hint) or hint
+
+
 def _fits(value: Any, hint: Any) -> bool:
     if isinstance(hint, types.UnionType):
         return any(_fits(value, arg) for arg in typing.get_args(hint))
-    origin = typing.get_origin(hint) or hint
+    origin = _class_of(hint)
     if origin is float:
         return type(value) in (int, float)
     if origin is list:
@@ -261,40 +289,3 @@ def _id_of(item: Any) -> Any:
 def _refusal(identity: Any, error: RpcError) -> dict[str, Any]:
     told = {"code": error.code, "message": str(error), "data": error.data}
     return {"jsonrpc": "2.0", "error": told, "id": identity}
-
-
-def document(methods: Mapping[str, Method], *, version: str) -> dict[str, Any]:
-    """The OpenRPC document of the methods."""
-    return {
-        "openrpc": "1.3.2",
-        "info": {"title": "gossipd control API", "version": version},
-        "methods": [_method(methods[name]) for name in sorted(methods)],
-    }
-
-
-def _method(method: Method) -> dict[str, Any]:
-    return {
-        "name": method.name,
-        "summary": method.summary,
-        "tags": [{"name": "read-only" if method.read_only else "changes"}],
-        "paramStructure": "either",
-        "params": [_parameter(p) for p in method.parameters.values()],
-        "result": {"name": "result", "schema": {}},
-    }
-
-
-def _parameter(parameter: inspect.Parameter) -> dict[str, Any]:
-    required = parameter.default is inspect.Parameter.empty
-    schema = _schema(parameter.annotation)
-    if not required:
-        schema["default"] = parameter.default
-    return {"name": parameter.name, "required": required, "schema": schema}
-
-
-def _schema(hint: Any) -> dict[str, Any]:
-    if isinstance(hint, types.UnionType):
-        return {"anyOf": [_schema(arg) for arg in typing.get_args(hint)]}
-    schema: dict[str, Any] = {"type": describe(hint)}
-    if typing.get_origin(hint) is list:
-        schema["items"] = _schema(typing.get_args(hint)[0])
-    return schema

@@ -342,8 +342,8 @@ class LocalJob:
             choice = topology_of(posted.job.gossip, may_call=not posted.refused)
             local.overlay.set_topology(choice)
             author = posted.brief()["author"]
-            is_own = author in (None, local.overlay.my_id)
-            local.progress.begin_run(posted.run, "" if is_own else local.name_of(author))
+            name = local.name_of(author) if author and author != local.overlay.my_id else ""
+            local.progress.begin_run(posted.run, name)
             local.ready = frozenset()
             self.approval_keeper.load()
             self.notices.begin_run(posted.run)

@@ -6,11 +6,10 @@ out only if the record has no gap that could hide it.
 
 from __future__ import annotations
 
-from typing import Any
-
 from daemon.job.local_job import LocalJob
 from daemon.job.record.statements import GAPS, OLDER, Part, Record, unrecorded
 from daemon.job.state.contribution import Tally, read_tally
+from gossipd.api.record import Contributions
 from overlay.identity.certificates import site_of
 from overlay.wire.records import State
 
@@ -43,7 +42,7 @@ def not_in_model(job: LocalJob, record: Record) -> list[str]:
     return sorted(members | ({*roster} - {local.sites.name_in(me), *named}))
 
 
-def contributions(job: LocalJob, record: Record) -> dict[str, Any]:
+def contributions(job: LocalJob, record: Record) -> Contributions:
     """A record for the control API, with what only this site knows under `own`."""
     found, tally = record.to_json(), _tally(job, record.run)
     is_current, progress, own = record.run == job.run, job.local.progress, tally or Tally()
@@ -51,7 +50,8 @@ def contributions(job: LocalJob, record: Record) -> dict[str, Any]:
         found["gaps"] = [GAPS[OLDER]]
     is_loaded = is_current and progress.is_ready and own.data_digest
     is_known = tally is not None or (bool(record.signed) and not is_older)
-    return found | {
+    return {
+        **found,
         "is_complete": is_known and not unrecorded(record.gaps),
         "not_in_model": not_in_model(job, record),
         "own": {

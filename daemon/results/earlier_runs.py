@@ -9,18 +9,19 @@ from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import is_run_name
 from daemon.results.stored_runs import StoredRuns
 from daemon.study.totals.study_run import stored_answer
+from gossipd.api.record import EarlierRun
 from learner.schema import as_table, flat
 
 OF_EVERY_REPEAT = {"seed", "training.start"}
 
 
-async def earlier_runs(job: LocalJob, run: str) -> list[dict[str, Any]]:
+async def earlier_runs(job: LocalJob, run: str) -> list[EarlierRun]:
     """Describe the stored runs of lower versions than `run`, the oldest first; see job.record."""
     store = job.local.store
     stored = [saved.run for saved in await StoredRuns(job).all()]
     names = sorted((name for name in stored if 0 < _version(name) < _version(run)), key=_version)
     now = await _settings(job, run) if names else {}
-    runs = []
+    runs: list[EarlierRun] = []
     for name in names:
         before = await _settings(job, name)
         answer = await store.in_thread(stored_answer, store, name)

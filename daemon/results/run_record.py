@@ -17,7 +17,7 @@ import math
 import platform
 import time
 from importlib.metadata import PackageNotFoundError, version
-from typing import Any
+from typing import cast
 
 import trio
 
@@ -27,6 +27,7 @@ from daemon.job.state.contribution import events_key
 from daemon.storage.job_store import JobStore
 from daemon.study.sites import all_together, table
 from daemon.version import VERSION
+from gossipd.api.record import RecordedEvent, RunHistory
 from overlay.wire.messages import PROTOCOL_VERSION
 
 LOOK_S = 5.0
@@ -47,9 +48,17 @@ TOLD = (
 TELLS_APART = ("peer", "kind", "cause", "state", "order")
 
 
+class MarkedEvent(RecordedEvent, total=False):
+    """Events as they are stored. Equal ones have the same `mark`."""
+
+    mark: list[object]
+
+
 async def keep_record(job: LocalJob) -> None:
     """Keep the current run's record up to date. Runs for ever."""
-    run, record, looked_at = "", dict[str, Any](), -math.inf
+    run = ""
+    record = _empty_record()
+    looked_at = -math.inf
     await job.local.store.in_thread(_versions)  # reads many files, and is remembered
     with job.local.events.subscribe() as events:
         async for event in events:
@@ -72,13 +81,29 @@ async def keep_record(job: LocalJob) -> None:
                 job.local.remember({events_key(run): text})
 
 
-def read_record(store: JobStore, run: str) -> dict[str, Any]:
+def read_record(store: JobStore, run: str) -> RunHistory:
     """The record of a run; without entries for one that an earlier version trained."""
-    found: dict[str, Any] = json.loads(store.get(events_key(run), "{}"))
-    return {"versions": [], "members": {}, "events": [], "sites": [], **found}
+    stored: RunHistory = json.loads(store.get(events_key(run), "{}"))
+    return _empty_record() | stored
 
 
-def _note_myself(record: dict[str, Any], job: LocalJob) -> None:
+def read_history(store: JobStore, run: str) -> RunHistory:
+    """Read the record of a run for the control API: without the marks that tell events apart."""
+    record = read_record(store, run)
+    for event in _marked_events(record):
+        del event["mark"]
+    return record
+
+
+def _empty_record() -> RunHistory:
+    return {"versions": [], "members": {}, "events": [], "sites": []}
+
+
+def _marked_events(record: RunHistory) -> list[MarkedEvent]:
+    return cast("list[MarkedEvent]", record["events"])
+
+
+def _note_myself(record: RunHistory, job: LocalJob) -> None:
     progress = job.local.progress
     record.setdefault("began_at", time.time())
     if progress.is_ready:
@@ -112,7 +137,7 @@ def _versions() -> dict[str, str]:
     return found | {"python": platform.python_version(), "system": platform.platform()}
 
 
-def _note_members(record: dict[str, Any], job: LocalJob) -> None:
+def _note_members(record: RunHistory, job: LocalJob) -> None:
     """Neighbours that trained this run, and members that told why they do not."""
     local, members = job.local, record["members"]
     run, left_out = local.progress.run, job.left_out.members()
@@ -127,12 +152,12 @@ def _note_members(record: dict[str, Any], job: LocalJob) -> None:
             known["records"] = states[peer].samples
 
 
-def _note_event(record: dict[str, Any], event: Event, job: LocalJob) -> None:
+def _note_event(record: RunHistory, event: Event, job: LocalJob) -> None:
     data = {key: value for key, value in event.data.items() if value not in (None, "", [])}
     if peer := data.get("peer"):
         data["name"] = job.local.sites.ever_of(peer) or data.get("name") or job.local.name_of(peer)
     mark = [event.kind, *(data.get(key) for key in TELLS_APART)]
-    events = record["events"]
+    events = _marked_events(record)
     for known in events:
         if known["mark"] == mark:
             known |= {"data": data, "last_at": event.at, "count": known["count"] + 1}

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shlex
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import trio
 
@@ -20,6 +20,7 @@ from daemon.job.state.contribution import data_digest, read_tally
 from daemon.job.training import preparation
 from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir, saved_runs
 from daemon.study.totals.study_run import job_key
+from gossipd.api.models import ExportedModel, ModelEvaluation
 from gossipd.messages import Message
 from learner.job.reading import job_from_json
 from learner.job.references import is_code_reference
@@ -68,10 +69,11 @@ class StoredRuns:
             return job_from_json(text, source="the run's job")
         return self._job_of(await self.named(run))
 
-    async def export(self, saved: SavedRun, target: Path) -> dict[str, Any]:
+    async def export(self, saved: SavedRun, target: Path) -> ExportedModel:
         """Write a run's model as safetensors. Raises RpcError, OSError."""
         async with written_for(target, saved.folder, self._job_of(saved)) as file:
-            return await self._ask(saved, export=str(file)) | {"path": str(target)}
+            written = await self._ask(saved, export=str(file))
+        return {"path": str(target), "size_bytes": written["size_bytes"]}
 
     async def as_folder(self, run: str, file: Path, folder: Path) -> list[str]:
         """Make the folder of a script's library from an exported file of this run. Returns the
@@ -80,7 +82,7 @@ class StoredRuns:
         question = ScriptFolder(str(file), str(checkpoints), str(folder))
         return await self._run(question, None)  # it runs no job's code
 
-    async def evaluate(self, saved: SavedRun) -> dict[str, Any]:
+    async def evaluate(self, saved: SavedRun) -> ModelEvaluation:
         """Evaluate a run's model on this peer's held-out data. Raises RpcError."""
         board, job = self._job.board, self._job_of(saved)
         code = [name for name in job.local_names(own_data=True) if is_code_reference(name)]
@@ -99,7 +101,7 @@ class StoredRuns:
         fingerprint, tally = found.pop("fingerprint"), read_tally(store, saved.run)
         if tally is not None and tally.data_digest:
             found["has_same_data"] = data_digest(store, fingerprint) == tally.data_digest
-        return found
+        return cast("ModelEvaluation", found)
 
     def _job_of(self, saved: SavedRun) -> Job:
         """Checkpoints of the first release do not have their job. Raises RpcError."""

@@ -27,6 +27,7 @@ import trio
 from daemon.storage.database import WAL_BYTES, Database
 from daemon.storage.database import StoreFailed as StoreFailed
 from daemon.storage.database import StoreFull as StoreFull
+from gossipd.api.privacy import SentEntry, TakenSteps
 from overlay.identity.certificates import Role
 
 log = logging.getLogger("gossipd")
@@ -100,6 +101,20 @@ class Sent:
     messages: int
     bytes: int
 
+    def to_json(self, name: str) -> SentEntry:
+        """Return the entry as the control API has it, with the receiver's `name`."""
+        return {
+            "hour": self.hour,
+            "peer": self.peer,
+            "run": self.run,
+            "what": self.what,
+            "first_round": self.first_round,
+            "last_round": self.last_round,
+            "messages": self.messages,
+            "bytes": self.bytes,
+            "name": name,
+        }
+
 
 @dataclass(frozen=True, slots=True)
 class PrivateSteps:
@@ -110,6 +125,10 @@ class PrivateSteps:
     noise: float
     rate: float
     steps: int
+
+    def to_json(self) -> TakenSteps:
+        """Return the steps as the control API has them."""
+        return {"run": self.run, "noise": self.noise, "rate": self.rate, "steps": self.steps}
 
 
 @dataclass(frozen=True, slots=True)

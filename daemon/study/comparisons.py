@@ -26,6 +26,7 @@ from daemon.job.state.topics import RESULTS
 from daemon.storage.job_store import JobStore
 from daemon.study.shown_figures import Main, Result
 from daemon.study.site_mean import Estimate
+from gossipd.api.comparison import ModelComparison
 from gossipd.tasks.metrics import title_of
 from gossipd.tasks.withholding import SETTING, why_withheld
 
@@ -93,7 +94,7 @@ class Kept(msgspec.Struct, frozen=True):
         return self.result.records if self.counts is None else self.counts.groups
 
 
-async def keep(job: LocalJob, figures: dict[str, Any], whole: dict[str, Any]) -> None:
+async def keep(job: LocalJob, figures: dict[str, Any], whole: ModelComparison) -> None:
     """Store a comparison, and show it if the last one was shown. Raises ValueError, StoreFailed."""
     result = msgspec.convert(figures, Result)
     found = msgspec.convert(whole, Whole)
@@ -133,7 +134,7 @@ def _text(value: msgspec.Struct) -> str:
     return msgspec.json.encode(value).decode()
 
 
-def whole_result(store: JobStore, run: str) -> dict[str, Any] | None:
+def whole_result(store: JobStore, run: str) -> ModelComparison | None:
     """All that the last comparison of a run has found, unless the data have changed since."""
     return json.loads(store.get(_key(run), "{}")) or None
 

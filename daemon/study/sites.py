@@ -9,7 +9,7 @@ Rules kept here:
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any
+from typing import cast
 
 import msgspec
 
@@ -18,31 +18,31 @@ from daemon.job.state.topics import RESULTS
 from daemon.study import comparisons
 from daemon.study.shown_figures import Main, Result
 from daemon.study.site_mean import Estimate, Part, total
+from gossipd.api.metrics import Interval
+from gossipd.api.sites import SiteFigures, SiteResult, SitesTotal
 
-FIGURES = ("constant", "alone", "last", "at_home", "gain")  # of `Main`
 
-
-def table(job: LocalJob) -> list[dict[str, Any]]:
+def table(job: LocalJob) -> list[SiteFigures]:
     """The sites of the current run whose figures this peer's owner can see, by name."""
     local, me, shown = job.local, job.local.overlay.my_id, _shown(job)
     found = dict(shown)
     if (own := comparisons.newest(job)) is not None and not own.is_outdated:
         found[me] = own.result
-    sites = [
+    sites: list[SiteFigures] = [
         {
             "peer": peer,
             "name": local.name_of(peer),
             "self": peer == me,
             "shown": peer in shown,
             "too_good": result.is_too_good,
-            **msgspec.to_builtins(result),
+            **cast("SiteResult", msgspec.to_builtins(result)),
         }
         for peer, result in found.items()
     ]
     return sorted(sites, key=lambda site: (site["name"], site["peer"]))
 
 
-def all_together(job: LocalJob) -> dict[str, Any] | None:
+def all_together(job: LocalJob) -> SitesTotal | None:
     """The total of the sites that show their figures; None if fewer than two of them count."""
     counted = {
         peer: (result, result.main)
@@ -56,9 +56,12 @@ def all_together(job: LocalJob) -> dict[str, Any] | None:
     counted = {peer: pair for peer, pair in counted.items() if pair[1].metric == metric}
     sites = list(counted.values())
 
-    def of_all(name: str) -> Estimate | None:
+    def of_all(name: str) -> Interval | None:
         parts = [Part(getattr(main, name), one.records, main.is_common) for one, main in sites]
-        return total(parts) if all(_has_interval(part.estimate) for part in parts) else None
+        if not all(_has_interval(part.estimate) for part in parts):
+            return None
+        mean = total(parts)
+        return {"value": mean.value, "low": mean.low, "high": mean.high}
 
     common = [one.records for one, main in sites if main.is_common]
     return {
@@ -67,7 +70,11 @@ def all_together(job: LocalJob) -> dict[str, Any] | None:
         "records": sum(one.records for one, _ in sites) - sum(common) + max(common, default=0),
         "is_common": len(common) > 1,
         "rounds": sorted({one.round for one, _ in sites}),
-        **{name: msgspec.to_builtins(of_all(name)) for name in FIGURES},
+        "constant": of_all("constant"),
+        "alone": of_all("alone"),
+        "last": of_all("last"),
+        "at_home": of_all("at_home"),
+        "gain": of_all("gain"),
     }
 
 

@@ -3,10 +3,11 @@ report. It also takes the answers of earlier releases, which have fewer keys."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
 
+from gossipd.api.comparison import MeanFigure
+from gossipd.api.metrics import Interval
+from gossipd.api.sites import ModelIntervals, SiteFigures, SitesTotal, SiteTable
 from gossipd.tasks.metrics import form_of, is_larger_better, shown, title_of
 
 Cell = str | None
@@ -37,7 +38,7 @@ class Worded:
 
 
 def in_words(
-    answer: Mapping[str, Any],
+    answer: SiteTable,
     *,
     is_narrow: bool = False,
     own: str = "this peer",
@@ -58,14 +59,14 @@ def in_words(
         notes += [_gain(total), _meaning(total, answer)]
     elif len(sites) > 1:
         notes.append("There is no total: it needs two sites that show a gain with its interval.")
-    if any(site.get("main") and not site["main"]["gain"] for site in sites):
+    if any((main := site.get("main")) and not main["gain"] for site in sites):
         notes.append(NO_GAIN)
     if any(map(_is_too_good, sites)):
         notes.append(TOO_GOOD)
     return Worded(head, rows, notes, _hints(answer))
 
 
-def _hints(answer: Mapping[str, Any]) -> list[str]:
+def _hints(answer: SiteTable) -> list[str]:
     if why := answer.get("withheld"):
         return [f"Others see nothing of yours: {why}"]
     if not answer["sites"]:
@@ -75,18 +76,20 @@ def _hints(answer: Mapping[str, Any]) -> list[str]:
     return ["Only you see your figures. To show them to all: gossipctl sites --show"]
 
 
-def estimate(metric: str, found: Mapping[str, Any] | None, unit: str = "") -> Cell:
+def estimate(metric: str, found: Interval | None, unit: str = "") -> Cell:
     """A figure with its interval, if it has one: '0.874 (0.790 to 0.930)'."""
     if found is None:
         return None
     value = shown(metric, found["value"], unit)
-    if found.get("low") is None or found.get("high") is None or found["low"] == found["high"]:
+    low = found.get("low")
+    high = found.get("high")
+    if low is None or high is None or low == high:
         return value
-    low, high = (shown(metric, found[end]).removesuffix(" %") for end in ("low", "high"))
-    return f"{value} ({low} to {high})"
+    ends = [shown(metric, end).removesuffix(" %") for end in (low, high)]
+    return f"{value} ({' to '.join(ends)})"
 
 
-def difference(metric: str, found: Mapping[str, Any] | None, unit: str = "") -> Cell:
+def difference(metric: str, found: Interval | None, unit: str = "") -> Cell:
     """The same for a difference, which has a sign. That of two percentages is in points."""
     if found is None or (text := estimate(metric, found, unit)) is None:
         return None
@@ -94,11 +97,11 @@ def difference(metric: str, found: Mapping[str, Any] | None, unit: str = "") -> 
     return text if text.startswith("-") else f"+{text}"
 
 
-def _is_too_good(site: Mapping[str, Any]) -> bool:
+def _is_too_good(site: SiteFigures) -> bool:
     return bool(site.get("too_good", site["records"]))
 
 
-def _row(site: Mapping[str, Any], own: str, *, is_narrow: bool) -> list[Cell]:
+def _row(site: SiteFigures, own: str, *, is_narrow: bool) -> list[Cell]:
     name = site["name"]
     if site["self"]:
         name += f" ({own})"
@@ -107,21 +110,22 @@ def _row(site: Mapping[str, Any], own: str, *, is_narrow: bool) -> list[Cell]:
     start = [name, str(site["records"]) if site["records"] else None, str(site["round"])]
     if main := site.get("main"):
         return [*start, *_cells(main, is_narrow=is_narrow)]
-    means = (_mean(site["figure"], site.get(model)) for model in ("alone", "together", "at_home"))
+    models = (site.get("alone"), site.get("together"), site.get("at_home"))
+    means = (_mean(site["figure"], model) for model in models)
     return [*start, site["figure"], None, *means, None]
 
 
-def _cells(main: Mapping[str, Any], *, is_narrow: bool) -> list[Cell]:
+def _cells(main: ModelIntervals, *, is_narrow: bool) -> list[Cell]:
     metric, cells = main["metric"], []
     for model in ("constant", "alone", "last", "at_home"):
         found = main[model]
         if found is not None and is_narrow and model != "last":
-            found = {"value": found["value"]}
+            found = {"value": found["value"], "low": None, "high": None}
         cells.append(estimate(metric, found))
     return [title_of(metric), *cells, difference(metric, main["gain"])]
 
 
-def _mean(figure: str, found: Mapping[str, Any] | None) -> Cell:
+def _mean(figure: str, found: MeanFigure | None) -> Cell:
     """A mean with half of its interval, as earlier releases and scripts give it."""
     if found is None:
         return None
@@ -131,10 +135,15 @@ def _mean(figure: str, found: Mapping[str, Any] | None) -> Cell:
     return f"{mean:.4g}" + ("" if error is None else f" ± {error:.2g}")
 
 
-def _gain(total: Mapping[str, Any]) -> str:
+def _gain(total: SitesTotal) -> str:
     """What the total says about joining."""
     metric, gain = total["metric"], total["gain"]
-    if gain["low"] <= 0 <= gain["high"]:
+    if (
+        gain is None
+        or gain["low"] is None
+        or gain["high"] is None
+        or gain["low"] <= 0 <= gain["high"]
+    ):
         found = "shows no clear difference between the last joint model and training alone"
     elif (gain["low"] > 0) == is_larger_better(metric):
         found = "is better for the last joint model than for training alone"
@@ -143,7 +152,7 @@ def _gain(total: Mapping[str, Any]) -> str:
     return f"The total {found}: {title_of(metric)} {difference(metric, gain)}."
 
 
-def _meaning(total: Mapping[str, Any], answer: Mapping[str, Any]) -> str:
+def _meaning(total: SitesTotal, answer: SiteTable) -> str:
     """What the total is, and whom it covers."""
     title, counted, rounds = title_of(total["metric"]), len(total["peers"]), total["rounds"]
     text = f"It is the mean of the sites' {title}, weighted by their held-out records"

@@ -5,7 +5,7 @@ from typing import Annotated, TypedDict
 
 
 class OwnScales(TypedDict):
-    """This owner's scales beside the job's. A scale is a mean and a spread, in the column's unit."""
+    """This owner's scales and the job's. Each is a mean and a spread, in the column's unit."""
 
     run: Annotated[str, "the run's name"]
     figures: Annotated[Mapping[str, Sequence[float]], "this owner's rounded scales, by column"]

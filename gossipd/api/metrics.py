@@ -83,7 +83,7 @@ class ModelFigures(TypedDict, total=False):
     text: Annotated[str, "the main figures in words"]
 
 
-class BestModel(ModelFigures, total=False):
+class BestFigures(ModelFigures, total=False):
     """The best model of a run. One of an earlier release has fewer keys."""
 
     run: Annotated[str, "the run's name"]

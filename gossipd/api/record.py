@@ -3,7 +3,7 @@
 from typing import Annotated, Any, NotRequired, TypedDict
 
 from gossipd.api.comparison import ModelComparison
-from gossipd.api.metrics import BestModel, ModelFigures
+from gossipd.api.metrics import BestFigures, ModelFigures
 from gossipd.api.privacy import PrivacyAccount, SentEntry, TakenSteps
 from gossipd.api.sites import SiteFigures, SitesTotal
 
@@ -122,7 +122,7 @@ class RunHistory(TypedDict):
     model: NotRequired[Annotated[str, "the model in words"]]
     records: NotRequired[Annotated[int, "how many records this peer has trained on"]]
     part: NotRequired[Annotated[int | None, "its part of a partitioned data set, from 1"]]
-    best: NotRequired[Annotated[BestModel | None, "the best model"]]
+    best: NotRequired[Annotated[BestFigures | None, "the best model"]]
     last: NotRequired[Annotated[ModelFigures | None, "the last model; null while rounds go on"]]
     not_chosen: NotRequired[Annotated[str, "why no best model is chosen, or ''"]]
     patience_off: NotRequired[Annotated[str, "why training.patience did not count here, or ''"]]

@@ -8,7 +8,7 @@ from gossipd.api.regression import RegressionFit, RegressionTerm
 
 
 class PooledCalibration(TypedDict):
-    """Similar predictions at all sites: probabilities, numbers in their unit, or expected events."""
+    """Similar predictions: probabilities, numbers in their unit, or expected events."""
 
     predicted: Annotated[float, "their mean"]
     observed: Annotated[float, "the mean of what was observed for them"]

@@ -3,7 +3,7 @@
 from typing import Annotated, TypedDict
 
 from gossipd.api.jobs import JobBrief
-from gossipd.api.metrics import BestModel, ModelFigures, RoundFigures, StoredRound
+from gossipd.api.metrics import BestFigures, ModelFigures, RoundFigures, StoredRound
 
 
 class FeatureProgress(TypedDict):
@@ -43,7 +43,7 @@ class AwaitedPeer(TypedDict):
 class Waiting(TypedDict):
     """How much this peer waits, and for whom."""
 
-    share: Annotated[float, "of the last 20 rounds' time, 0 to 1"]
+    share: Annotated[float | None, "of the last 20 rounds' time, 0 to 1; null at first"]
     peers: Annotated[list[AwaitedPeer], "for whose training; the rest is transfers"]
     now: Annotated[list[str], "the names of those for whom it waits now"]
     stalled: Annotated[list[str], "the names of members that make no progress"]
@@ -101,7 +101,7 @@ class OwnProgress(RoundFigures):
     data_changed: Annotated[str, "how the data have changed during the run, or ''"]
     merged: Annotated[MergeState | None, "null before the end of the last round"]
     last: Annotated[ModelFigures | None, "the last model that was evaluated"]
-    best: Annotated[BestModel | None, "the best model so far"]
+    best: Annotated[BestFigures | None, "the best model so far"]
     not_chosen: Annotated[str, "why no best model is chosen, or ''"]
     patience_off: Annotated[str, "why training.patience does not count here, or ''"]
     not_shared: Annotated[list[str], "why neighbours do not get figures that share.metrics allows"]

@@ -93,9 +93,9 @@ def _script_job(target: Target) -> tuple[dict[str, Any], bool]:
         me = call(target, "node.info")["peer"]
     except ControlError:  # `attach` tells what is wrong with the daemon
         return {}, False
-    job = shown["job"]
-    if job is None or job["model"]["name"] != "script":
+    if shown["job"] is None or shown["job"]["model"]["name"] != "script":
         return {}, False
+    job = shown["job"]
     run, others = shown["run"], status["neighbour_states"].values()
     # A neighbour may still be in the run before; older daemons do not say in which it is.
     rounds = [peer["round"] for peer in others if peer.get("run", run) == run]

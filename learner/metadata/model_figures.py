@@ -14,11 +14,14 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from gossipd.tasks.metrics import shown, title_of
 from gossipd.tasks.withholding import SETTING
 from learner.metadata.checkpoint_facts import read_metadata
+
+if TYPE_CHECKING:
+    from gossipd.api.models import ExportNotes
 
 OTHER = "other records"
 SAME = "same records"
@@ -74,7 +77,7 @@ def _text(found: Figures) -> str:
     return f"{', '.join(words)} on {records}{how}".lstrip()
 
 
-def about_export(path: Path, *, wanted: str, not_chosen: str = "") -> dict[str, str]:
+def about_export(path: Path, *, wanted: str, not_chosen: str = "") -> ExportNotes:
     """`which` model an exported file has, and a `note` if its owner has to know more. `wanted` is
     LAST or BEST; `not_chosen` says why the run has no best model, if that is known."""
     try:
@@ -94,4 +97,7 @@ def about_export(path: Path, *, wanted: str, not_chosen: str = "") -> dict[str, 
     if withheld := facts.get("withheld"):
         names = ", ".join(title_of(str(name)) for name in withheld)
         notes.append(f"the file leaves out figures of fewer records than {SETTING}: {names}")
-    return {"which": model} | ({"note": "; ".join(notes)} if notes else {})
+    about: ExportNotes = {"which": model}
+    if notes:
+        about["note"] = "; ".join(notes)
+    return about

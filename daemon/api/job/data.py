@@ -5,19 +5,21 @@ from __future__ import annotations
 import dataclasses
 import json
 from contextlib import suppress
-from typing import Any
+from typing import Annotated
 
 import trio
 
 from daemon.advice.withdrawals import STILL_OUT
 from daemon.api.job.posting import post
 from daemon.control.declaring import method
-from daemon.control.errors import RpcError, job_invalid
+from daemon.control.errors import Code, RpcError, job_invalid
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import PostedJob
 from daemon.job.processes.programs import ask
 from daemon.job.state.messages import MAX_NOTICE
 from daemon.job.state.topics import FIGURES
+from gossipd.api.data import AgreedScales, OwnScales, ScaleChange, SharedScales
+from gossipd.api.jobs import SubmittedJob
 from learner.job import columns
 from learner.job.columns import Column
 from learner.job.scales import LEAST_ROWS, Figures, agreed, as_table, read
@@ -30,12 +32,9 @@ NO_COLUMNS = "the network's job does not say what columns mean (data.columns)"
 PRIVATE = "the job is private: nothing is sent that was computed from records"
 
 
-@method("data.figures")
-async def figures(job: LocalJob, /) -> dict[str, Any]:
-    """This owner's rounded means and spreads, beside the job's scale; nothing is sent.
-
-    `withheld` names the columns that have numbers in fewer than `least` rows or groups, and
-    `logarithms` those whose figures are of their logarithms."""
+@method("data.figures", errors=[Code.JOB_INVALID])
+async def figures(job: LocalJob, /) -> OwnScales:
+    """This owner's rounded means and spreads, beside the job's scale; nothing is sent."""
     posted = _agreeing(job)
     whole = await _whole(job, posted)
     config = job.config
@@ -59,8 +58,13 @@ async def figures(job: LocalJob, /) -> dict[str, Any]:
     }
 
 
-@method("data.share")
-async def share(job: LocalJob, /, run: str, figures: dict[str, Any]) -> dict[str, Any]:
+@method("data.share", errors=[Code.JOB_INVALID])
+async def share(
+    job: LocalJob,
+    /,
+    run: Annotated[str, "the `run` of data.figures"],
+    figures: Annotated[dict[str, list[float]], "the `figures` of data.figures"],
+) -> SharedScales:
     """Send figures that this owner has seen (`data.figures`) to the other members."""
     if _agreeing(job).run != run:
         raise job_invalid("the network has another job now; look at the figures again")
@@ -76,8 +80,8 @@ async def share(job: LocalJob, /, run: str, figures: dict[str, Any]) -> dict[str
     return {"run": run, "columns": len(figures)}
 
 
-@method("data.scales", read_only=True)
-async def scales(job: LocalJob, /) -> dict[str, Any]:
+@method("data.scales", read_only=True, errors=[Code.JOB_INVALID])
+async def scales(job: LocalJob, /) -> AgreedScales:
     """The scale that the owners' figures give, beside the job's."""
     try:
         posted = _agreeing(job)
@@ -87,17 +91,20 @@ async def scales(job: LocalJob, /) -> dict[str, Any]:
     owners = _owners(job, run := posted.run)
     before = await _columns_of(whole)
     after = agreed(before, owners.values())
-    changed = {
-        name: {"job": [before[name].typical, before[name].spread],
-               "agreed": [column.typical, column.spread]}
-        for name, column in after.items() if column != before[name]
-    }  # fmt: skip
+    changed: dict[str, ScaleChange] = {
+        name: {
+            "job": [before[name].typical, before[name].spread],
+            "agreed": [column.typical, column.spread],
+        }
+        for name, column in after.items()
+        if column != before[name]
+    }
     logarithms = [name for name in changed if before[name].log_around]
     return {"run": run, "owners": sorted(owners), "changed": changed, "logarithms": logarithms}
 
 
-@method("data.agree")
-async def agree(job: LocalJob, /, run: str) -> dict[str, Any]:
+@method("data.agree", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+async def agree(job: LocalJob, /, run: Annotated[str, "the `run` of data.scales"]) -> SubmittedJob:
     """Submit the job again with the scale of `data.scales`. Training begins anew."""
     posted = _agreeing(job)
     if posted.run != run:

@@ -10,10 +10,11 @@ import time
 from collections.abc import Iterator
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any, cast
 
 import trio
 
+from daemon.api.parameters import RunName, WantsBest
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob, NotTraining
@@ -32,6 +33,16 @@ from daemon.node import Node
 from daemon.results.contributions import record_for_export
 from daemon.results.stored_runs import StoredRuns
 from daemon.unused_bases import remove_unused_bases
+from gossipd.api.models import (
+    DeletedRuns,
+    ExportedFolder,
+    ExportedModel,
+    GatheredModels,
+    ImportedModel,
+    ListedRun,
+    ModelEvaluation,
+    RunList,
+)
 from gossipd.messages import Message, Remedy
 from learner.metadata.checkpoint_facts import RECORDS
 from learner.metadata.model_figures import BEST, LAST, about_export
@@ -49,25 +60,35 @@ WITHOUT_LEARNER = ("stopped", "failed", "off")
 NEXT_ROUND_S = 60.0  # of this peer, for a picture of the loss around its way
 
 
-@method("model.evaluate", read_only=True)
-async def evaluate(job: LocalJob, /, run: str = "") -> dict[str, Any]:
+@method(
+    "model.evaluate",
+    read_only=True,
+    errors=[Code.LEARNER_FAILED, Code.NETWORK_REFUSED, Code.NOT_TRAINING, Code.UNKNOWN_RUN],
+)
+async def evaluate(job: LocalJob, /, run: RunName = "") -> ModelEvaluation:
     """Evaluate the current model, or that of a run, on this peer's held-out data.
 
-    `run` is one from model.list. While no learner runs, the newest checkpoint is evaluated. Then
-    `has_same_data` says whether the run was trained on today's data, if that was recorded."""
+    While no learner runs, the newest checkpoint is evaluated."""
     if (saved := await _without_learner(job, run)) is not None:
         return await StoredRuns(job).evaluate(saved)
     reply: Evaluated = await _ask(job, Evaluate(), Evaluated)
     # `counted` only decides what is shared; beside `records` it would read as a second size.
-    return {key: value for key, value in asdict(reply).items() if key != "counted"}
+    evaluation = asdict(reply)
+    del evaluation["counted"]
+    return cast("ModelEvaluation", evaluation)
 
 
-@method("model.export")
-async def export(job: LocalJob, /, path: str, best: bool = False, run: str = "") -> dict[str, Any]:
+@method(
+    "model.export", errors=[Code.BAD_PATH, Code.LEARNER_FAILED, Code.NOT_TRAINING, Code.UNKNOWN_RUN]
+)
+async def export(
+    job: LocalJob,
+    /,
+    path: Annotated[str, "the absolute path of the file, in a folder that exists"],
+    best: WantsBest = False,
+    run: RunName = "",
+) -> ExportedModel:
     """Write a model as safetensors to an absolute path on the daemon's machine.
-
-    The current one, or that of a `run` from model.list. With `best`, the best one of
-    train.status, or the last one if none was chosen: then `which` and `note` say so.
 
     The file has the run's record and this member's signature, for `gossipctl verify`."""
     target = _absolute(path)
@@ -84,19 +105,24 @@ async def export(job: LocalJob, /, path: str, best: bool = False, run: str = "")
     if not best:
         return found
     reason = job.local.progress.results.not_chosen if run == job.run else ""
-    return found | await trio.to_thread.run_sync(
+    notes = await trio.to_thread.run_sync(
         lambda: about_export(target, wanted=BEST, not_chosen=reason)
     )
+    return {**found, **notes}
 
 
-@method("model.export_folder")
+@method(
+    "model.export_folder",
+    errors=[Code.BAD_PATH, Code.LEARNER_FAILED, Code.NOT_TRAINING, Code.UNKNOWN_RUN],
+)
 async def export_folder(
-    job: LocalJob, /, folder: str, best: bool = False, run: str = ""
-) -> dict[str, Any]:
-    """Write a script's model of transformers or PEFT as `from_pretrained` loads it.
-
-    `folder` is the absolute path of an empty folder on the daemon's machine. `best` and `run`
-    are those of model.export."""
+    job: LocalJob,
+    /,
+    folder: Annotated[str, "the absolute path of an empty folder on the daemon's machine"],
+    best: WantsBest = False,
+    run: RunName = "",
+) -> ExportedFolder:
+    """Write a script's model of transformers or PEFT as `from_pretrained` loads it."""
     target = _absolute(folder)
     with _file_errors():
         if not await trio.Path(target).is_dir() or [*await trio.Path(target).iterdir()]:
@@ -104,17 +130,17 @@ async def export_folder(
     file, run = target / ".model.part", run or job.run
     try:
         found = await export(job, str(file), best, run)
-        found |= await trio.to_thread.run_sync(
-            lambda: {} if best else about_export(file, wanted=LAST)
-        )
+        if not best:
+            notes = await trio.to_thread.run_sync(lambda: about_export(file, wanted=LAST))
+            found = {**found, **notes}
         files = await StoredRuns(job).as_folder(run, file, target)
     finally:
         file.unlink(missing_ok=True)
     size = sum([(await trio.Path(target / name).stat()).st_size for name in files])
-    return found | {"path": folder, "size_bytes": size, "files": files}
+    return {**found, "path": folder, "size_bytes": size, "files": files}
 
 
-async def _export_last(job: LocalJob, target: Path, run: str) -> dict[str, Any]:
+async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
     if (saved := await _without_learner(job, run)) is not None:
         with _file_errors():
             return await StoredRuns(job).export(saved, target)
@@ -146,7 +172,7 @@ async def _without_learner(job: LocalJob, run: str) -> SavedRun | None:
     return None
 
 
-async def _export_best(job: LocalJob, target: Path, run: str) -> dict[str, Any] | None:
+async def _export_best(job: LocalJob, target: Path, run: str) -> ExportedModel | None:
     """None if the run has no best model."""
     if run and run != job.run:
         await StoredRuns(job).named(run)
@@ -158,14 +184,15 @@ async def _export_best(job: LocalJob, target: Path, run: str) -> dict[str, Any] 
     return {"path": str(target), "size_bytes": (await trio.Path(target).stat()).st_size}
 
 
-@method("model.gather")
+@method("model.gather", errors=[Code.BAD_PATH, Code.LEARNER_FAILED, Code.NOT_TRAINING])
 async def gather(
-    job: LocalJob, /, folder: str, moments: int = 4, neighbours: bool = True
-) -> dict[str, Any]:
-    """Write this peer's next models, and its neighbours' newest ones, into a folder.
-
-    `folder` is an absolute path. `fetched_bytes` and `seconds` are the cost. Without
-    `neighbours`, only this peer's."""
+    job: LocalJob,
+    /,
+    folder: Annotated[str, "the absolute path of a folder on the daemon's machine"],
+    moments: Annotated[int, "of how many rounds this peer's model is written, 1 to 100"] = 4,
+    neighbours: Annotated[bool, "whether the neighbours' models are fetched"] = True,
+) -> GatheredModels:
+    """Write this peer's next models, and its neighbours' newest ones, into a folder."""
     target = _absolute(folder)
     if not await trio.Path(target).is_dir() or not 1 <= moments <= 100:
         message = f"{folder!r} must be a folder that exists, and moments 1 to 100"
@@ -177,7 +204,7 @@ async def gather(
 
 async def _gather(
     job: LocalJob, run: Run, folder: Path, moments: int, *, neighbours: bool
-) -> dict[str, Any]:
+) -> GatheredModels:
     """Write this peer's models after the next `moments` rounds (fewer if it does not train),
     and its neighbours' newest ones. Each is a file of raw float32 values, so that another
     process can evaluate them beside the training."""
@@ -240,30 +267,40 @@ async def _gather(
     }
 
 
-@method("model.import")
-async def import_file(job: LocalJob, /, path: str, name: str = "") -> dict[str, Any]:
-    """Continue from the model of a safetensors file or of a run.
-
-    `path` is an absolute path on the daemon's machine, or a run from model.list. If the file
-    is a copy, `name` says what the result, events and errors call it.
-    """
+@method(
+    "model.import", errors=[Code.BAD_PATH, Code.LEARNER_FAILED, Code.NOT_TRAINING, Code.UNKNOWN_RUN]
+)
+async def import_file(
+    job: LocalJob,
+    /,
+    path: Annotated[str, "an absolute path on the daemon's machine, or a run from model.list"],
+    name: Annotated[str, "if the file is a copy: what the result, events and errors call it"] = "",
+) -> ImportedModel:
+    """Continue from the model of a safetensors file or of a run."""
     target = await StoredRuns(job).newest(path) if is_run_name(path) else _absolute(path)
     try:
         with _learner_errors(), _file_errors():
-            return asdict(await (await _run(job)).import_model(str(target), name))
+            imported = await (await _run(job)).import_model(str(target), name)
     except RpcError as error:
         if name:  # confined code reads another copy, whose name ends like this one's
             data_dir = re.escape(str(job.config.data_dir))
             copies = rf"{re.escape(str(target))}|{data_dir}/\S*{re.escape(target.name)}"
             error.args = (re.sub(copies, lambda _: name, str(error)),)
         raise
+    return {
+        "path": imported.path,
+        "round": imported.round,
+        "trained": imported.trained,
+        "accuracy": imported.accuracy,
+        "test_loss": imported.test_loss,
+    }
 
 
 @method("model.list", read_only=True)
-async def runs(job: LocalJob, /) -> dict[str, Any]:
+async def runs(job: LocalJob, /) -> RunList:
     """The runs with checkpoints at this peer, newest first, and their size on disk."""
     runs = await StoredRuns(job).all()
-    shown = [
+    shown: list[ListedRun] = [
         {
             "run": saved.run,
             "name": saved.job_name,
@@ -277,8 +314,10 @@ async def runs(job: LocalJob, /) -> dict[str, Any]:
     return {"runs": shown, "size_bytes": sum(saved.size_bytes for saved in runs)}
 
 
-@method("model.delete")
-async def delete(node: Node, job: LocalJob, /, runs: list[str]) -> dict[str, Any]:
+@method("model.delete", errors=[Code.RUN_IN_FORCE, Code.UNKNOWN_RUN])
+async def delete(
+    node: Node, job: LocalJob, /, runs: Annotated[list[str], "their names, from model.list"]
+) -> DeletedRuns:
     """Permanently delete the checkpoints of runs; if one of them is refused, delete none.
     A pretrained model that nothing else needs is deleted with them."""
     found = [await StoredRuns(job).named(run) for run in dict.fromkeys(runs)]

@@ -6,7 +6,7 @@ from __future__ import annotations
 import dataclasses
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Annotated, Any
 
 import trio
 
@@ -14,10 +14,11 @@ from daemon.advice import secure_sums
 from daemon.advice.budgets import of_new_run, unlimited
 from daemon.advice.consent import on_threshold
 from daemon.advice.withdrawals import STILL_OUT
+from daemon.api.parameters import JobTable, JobToml, RunName
 from daemon.config.settings import Config
 from daemon.control.auditing import note_run
 from daemon.control.declaring import method
-from daemon.control.errors import job_invalid, refused
+from daemon.control.errors import Code, job_invalid, refused
 from daemon.job.bases.job_base import described
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import NotAnAuthor
@@ -30,6 +31,8 @@ from daemon.node import Node
 from daemon.results.stored_runs import StoredRuns
 from daemon.study.extension import study_run
 from daemon.study.totals import threshold
+from gossipd.api.approval import Approval, BroughtCode, NoJob, ShownJob
+from gossipd.api.jobs import JobOrder, SubmittedJob
 from gossipd.messages import Message, Remedy
 from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness
@@ -55,47 +58,9 @@ MIN_HASH = 16  # digits
 CHECK_S = 20.0  # less than gossipctl waits
 
 
-@method("job.show", read_only=True)
-async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
-    """The network's job, or that of a `run` from model.list.
-
-    `unapproved` says why it waits for this peer's owner, '' if it does not; `private_data` is
-    the source of the owner's data on which it trains, or ''. `changes`: what differs from the
-    job that the owner approved last, null if there was none. `unmeasured`: as under [data].
-
-    `code`: the text that the job brings along (null until a neighbour has given it), its
-    `hash`, the text `before`, of the job that the owner approved last, the files and folders
-    that it `reads` besides installed software, and what this machine cannot keep it from
-    (`not_prevented`).
-
-    `data_change`: null unless the job's totals wait because this site's data have changed: by how
-    many `records` (null if unknown), the `text` for the owner, a `digest` for job.approve, and
-    whether it `needs_owner`, so that no standing approval would cover it.
-
-    `lower_threshold`: null unless the job has `asked` for a threshold below this owner's `own`
-    share.least_records: the `text` that says what it reveals, whether it `is_approved`, and whether
-    it `is_too_late` for that.
-
-    `outside`: the job is a closed study, and this peer is not one of its sites.
-
-    `withdrawal`: declined or withdrawn after job.decline or job.withdraw, else ''. `unapproved` is
-    then set too, so a client that approves by itself must check this first.
-
-    `changed_keys`: the setting that each of the `changes` is about.
-
-    `budget`: of a private job, what earlier runs and the owner's limit mean for it, or ''.
-
-    `totals`: what a study's totals reveal, in sentences.
-
-    `base`: the job's pretrained model, or null: its `name`, `size_bytes`, `licence` and `origin` as
-    the author gives them, the `sources` that this peer would ask, and what it `lacks` to run it.
-
-    `sums`: null unless the job has secure aggregation. The `smallest` group, the `colluders` that
-    could see an update, and the `members` that an approval would name, each with whether it
-    `counts`. Their `origin` is approved, unasked, or open until the first sum. `sentences`, `whom`
-    and `question` ('' if no member is new) say this in words. Of the current run also the
-    `last_group`, how many of it were `counting`, its `slow` members, the `discarded` rounds and the
-    `last_failure`."""
+@method("job.show", read_only=True, errors=[Code.UNKNOWN_RUN])
+async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | NoJob:
+    """The network's job, or that of a `run` from model.list."""
     job = _with_run(node, run) or job
     board = job.board
     if (study := study_run(job)) is not None:
@@ -110,7 +75,7 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
     return {
         **posted.brief(),
         "unapproved": board.unapproved,
-        "data_change": study and study.records.question(),
+        "data_change": study.records.question() if study else None,
         "lower_threshold": threshold.request(job.local, posted),
         "outside": job.local.is_outside,
         "private_data": board.private_data(posted.job),
@@ -133,14 +98,25 @@ def _with_run(node: Node, run: str) -> LocalJob | None:
     return next((job for job in node.catalogue.shown() if job.run == run), None)
 
 
-async def _earlier(job: LocalJob, run: str) -> dict[str, Any]:
+async def _earlier(job: LocalJob, run: str) -> ShownJob:
     stored = await StoredRuns(job).job(run)
     version, _, digest = run.partition("-")
-    return {
-        "name": stored.name,
+    return unposted(stored, job.config) | {
         "version": int(version),
         "digest": digest,
         "run": run,
+        "code": await _code(job, stored, None),
+        "sums": secure_sums.described_run(job, run, stored),
+    }
+
+
+def unposted(settings: Job, config: Config) -> ShownJob:
+    """Show settings as a first version, without an author, code, sums or anything to approve."""
+    return {
+        "name": settings.name,
+        "version": 1,
+        "digest": "",
+        "run": "",
         "refused": "",
         "author": None,
         "unapproved": "",
@@ -154,15 +130,15 @@ async def _earlier(job: LocalJob, run: str) -> dict[str, Any]:
         "withdrawal": "",
         "changed_keys": [],
         "budget": "",
-        "totals": revealed(stored),
-        "code": await _code(job, stored, None),
-        "base": described(stored.base, job.config),
-        "sums": secure_sums.described_run(job, run, stored),
-        "job": as_table(stored),
+        "totals": revealed(settings),
+        "code": None,
+        "base": described(settings.base, config),
+        "sums": None,
+        "job": as_table(settings),
     }
 
 
-async def _code(job: LocalJob, settings: Job, before: Job | None) -> dict[str, Any] | None:
+async def _code(job: LocalJob, settings: Job, before: Job | None) -> BroughtCode | None:
     """What `show` says of the code that a job brings; None if it brings none."""
     if not settings.brings_code:
         return None
@@ -179,33 +155,34 @@ async def _code(job: LocalJob, settings: Job, before: Job | None) -> dict[str, A
     }
 
 
-@method("job.approve", on_page=True)
+@method("job.approve", on_page=True, errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
 async def approve(
     node: Node,
     job: LocalJob,
     /,
-    run: str,
-    later: bool = False,
-    code: str = "",
-    members: list[str] | None = None,
-    unseen: bool = False,
-    data_digest: str | None = None,
-    least_records: int = 0,
-) -> dict[str, Any]:
-    """Let another member's job train on this peer's data. `run` is its name in job.show.
+    run: Annotated[str, "the `run` of job.show"],
+    later: Annotated[bool, "also later jobs with the same model, data and privacy"] = False,
+    code: Annotated[
+        str, "if the job brings code: the `hash` of what was read, or its first 16 digits"
+    ] = "",
+    members: Annotated[
+        list[str] | None,
+        "with secure aggregation: the ids of those that count for the smallest group; null for"
+        " all that job.show names now",
+    ] = None,
+    unseen: Annotated[bool, "count all members that are there at this peer's next sum"] = False,
+    data_digest: Annotated[
+        str | None,
+        "of the `data_change` that was read, or '': another change goes on waiting. Null"
+        " approves any that waits now",
+    ] = None,
+    least_records: Annotated[
+        int, "approve the `lower_threshold` that is `asked`; 0 keeps this site's own"
+    ] = 0,
+) -> Approval:
+    """Let another member's job train on this peer's data.
 
-    With `later`, also later jobs with the same model, data and privacy. A job that brings code
-    needs the `hash` of the code that its owner has read, or its first 16 digits.
-
-    `data_digest` is that of the `data_change` that the owner has read, '' if there was none.
-    Another change then goes on waiting. Without it, any change that waits now is approved.
-
-    `least_records` approves the `lower_threshold` of job.show for this run, and must be the number
-    that is `asked`. Without it, the site takes part with its own threshold.
-
-    With secure aggregation, only `members` count for the smallest group: ids from `sums` of
-    job.show, by default all that it would show now. Approve again to change them. With `unseen`,
-    all members count that are there at this peer's next sum."""
+    Approve again to change the `members`."""
     job = _with_run(node, run) or job
     if (posted := job.posted) is None or posted.run != run:
         message = Message(
@@ -238,7 +215,7 @@ async def approve(
         job.withdrawals.end()
     except OSError as error:
         raise refused(f"the withdrawal cannot be ended: {error}; check the disk") from None
-    answer = {"run": run, "approved": True}
+    answer: Approval = {"run": run, "approved": True}
     if warning := unlimited(job):
         answer |= {"warning": str(warning), "page_warning": str(warning.for_page())}
     return answer
@@ -271,18 +248,15 @@ def _named(job: LocalJob, members: list[str] | None) -> frozenset[str]:
     return frozenset(members)
 
 
-@method("job.submit")
+@method("job.submit", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
 async def submit(
     current: LocalJob,
     /,
-    job: dict[str, Any] | None = None,
-    toml: str | None = None,
-    fresh: bool = False,
-) -> dict[str, Any]:
-    """Make a job (as an object, or as TOML text) the network's job.
-
-    `fresh` means training.start = "fresh".
-    """
+    job: JobTable = None,
+    toml: JobToml = None,
+    fresh: Annotated[bool, "set training.start to fresh"] = False,
+) -> SubmittedJob:
+    """Make a job (as an object, or as TOML text) the network's job."""
     parsed = await checked_job(current.config, job, toml)
     if fresh:
         training = dataclasses.replace(parsed.training, start="fresh")
@@ -290,7 +264,7 @@ async def submit(
     return await post(current, parsed)
 
 
-async def post(job: LocalJob, settings: Job) -> dict[str, Any]:
+async def post(job: LocalJob, settings: Job) -> SubmittedJob:
     """Make a job the network's job. Raises RpcError."""
     if reason := freezing.refusal(job.local, settings.model):
         raise job_invalid(reason)
@@ -301,7 +275,7 @@ async def post(job: LocalJob, settings: Job) -> dict[str, Any]:
     except (NotAnAuthor, JobRejected) as error:
         raise refused(Message.of(error)) from None
     await note_run(job.config.peer_dir, settings.name, posted.run)
-    answer = {"version": posted.version, "digest": posted.digest, "run": posted.run}
+    answer: SubmittedJob = {"version": posted.version, "digest": posted.digest, "run": posted.run}
     if job.board.withdrawal:
         answer["withdrawal"] = STILL_OUT
     if request := threshold.request(job.local, posted):
@@ -312,7 +286,9 @@ async def post(job: LocalJob, settings: Job) -> dict[str, Any]:
         answer["secure_aggregation"] = " ".join([*sums["sentences"], sums["whom"]]).strip()
     if budget := of_new_run(job):
         answer["budget"] = str(budget)
-    return answer | ({"warning": warning} if (warning := weakness(posted.job)) else {})
+    if warning := weakness(posted.job):
+        answer["warning"] = warning
+    return answer
 
 
 def check_company(job: LocalJob, settings: Job) -> None:
@@ -384,25 +360,25 @@ async def _try(question: CheckCode, reach: Reach | None = None) -> None:
             raise job_invalid(f"{message}; the job was not submitted", message) from None
 
 
-@method("job.pause")
-async def pause(job: LocalJob, /) -> dict[str, Any]:
+@method("job.pause", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+async def pause(job: LocalJob, /) -> JobOrder:
     """Pause the job at all peers, until job.resume. Needs the right to submit jobs."""
     return _order(job, PAUSE)
 
 
-@method("job.stop")
-async def stop(job: LocalJob, /) -> dict[str, Any]:
+@method("job.stop", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+async def stop(job: LocalJob, /) -> JobOrder:
     """Let all peers save a checkpoint and end their learners, until job.resume."""
     return _order(job, STOP)
 
 
-@method("job.resume")
-async def resume(job: LocalJob, /) -> dict[str, Any]:
+@method("job.resume", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+async def resume(job: LocalJob, /) -> JobOrder:
     """Continue at all peers after job.pause or job.stop, except where the owner has paused."""
     return _order(job, GO_ON)
 
 
-def _order(job: LocalJob, order: str) -> dict[str, Any]:
+def _order(job: LocalJob, order: str) -> JobOrder:
     if job.posted is None:
         message = "there is no job yet"
         raise job_invalid(message)

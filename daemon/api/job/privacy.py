@@ -6,11 +6,11 @@ import json
 import math
 import time
 from dataclasses import asdict
-from typing import Any
+from typing import Annotated, cast
 
 from daemon.advice import secure_sums
 from daemon.control.declaring import method
-from daemon.control.errors import job_invalid, refused
+from daemon.control.errors import Code, job_invalid, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.privacy.leak_meter import RESULT
 from daemon.job.privacy.ledger import SCRIPT, uncounted
@@ -20,27 +20,22 @@ from daemon.node import Node
 from daemon.results.stored_runs import StoredRuns
 from daemon.storage.backup import RESTORED
 from daemon.storage.sent import HOUR_S, TICKET
+from gossipd.api.privacy import (
+    DeclaredEpsilon,
+    JobPrivacy,
+    OwnerPrivacy,
+    PrivacyReset,
+    PrivacyStatus,
+    SentInHour,
+    SentList,
+)
 
 MAX_ENTRIES = 10_000
 
 
 @method("privacy.show", read_only=True)
-async def show(job: LocalJob, /) -> dict[str, Any]:
-    """What neighbours can learn about this peer's records, and the limits to it.
-
-    - `meter`: how well this peer's own messages tell its training records from others: the
-      share of pairs guessed `right` (0.5 is blind guessing) and its standard `error`; null
-      before the first result
-    - `job`: the job's [privacy], `owner`: that of gossipd.toml; `sums` as in job.show
-    - `taken`: the private steps on these data so far, by run
-    - `declared`: an ε that the owner said was spent besides, `restored`: whether private
-      training waits for the owner because the data directory is from a backup
-    - `declared_by_script`: whether only the owner's training script knows of the limit
-    - `uncounted`: what else has got into the job's model without a count: `script` (its
-      steps), `import` (a file's weights)
-    - `failed_epsilon`: a sentence on the stored runs whose ε did not hold, or ''
-    - `samples`, `batch_size`, `steps`, `rounds` of the job
-    """
+async def show(job: LocalJob, /) -> PrivacyStatus:
+    """What neighbours can learn about this peer's records, and the limits to it."""
     posted = job.posted
     store = job.local.store
     meter, restored = await store.in_thread(lambda: [store.get(key) for key in (RESULT, RESTORED)])
@@ -50,10 +45,10 @@ async def show(job: LocalJob, /) -> dict[str, Any]:
     return {
         "meter": json.loads(meter) if meter else None,
         "run": None if posted is None else posted.run,
-        "job": None if settings is None else asdict(settings.privacy),
+        "job": None if settings is None else cast("JobPrivacy", asdict(settings.privacy)),
         "sums": secure_sums.described(job),
-        "owner": asdict(job.config.privacy),
-        "taken": [asdict(one) for one in await store.in_thread(store.private_steps)],
+        "owner": cast("OwnerPrivacy", asdict(job.config.privacy)),
+        "taken": [steps.to_json() for steps in await store.in_thread(store.private_steps)],
         "declared": sum(by_run.values()),
         "declared_by_run": by_run,
         "restored": bool(restored),
@@ -68,29 +63,38 @@ async def show(job: LocalJob, /) -> dict[str, Any]:
 
 
 @method("privacy.sent", read_only=True)
-async def sent(node: Node, /, days: float = 30.0, limit: int = 1000) -> dict[str, Any]:
-    """What other peers were given in the last `days`, by hour, oldest first.
-
-    Each entry has the receiver's `name`, and that of the `job` unless its run was deleted."""
+async def sent(
+    node: Node,
+    /,
+    days: Annotated[float, "how many days to look back"] = 30.0,
+    limit: Annotated[int, "at most so many entries, up to 10,000"] = 1000,
+) -> SentList:
+    """What other peers were given in the last `days`, by hour, oldest first."""
     store, bounded = node.store, max(0, min(limit, MAX_ENTRIES))
     now = time.time()
     since = int((now - min(max(days, 0.0), now / 86400) * 86400) // HOUR_S)
     await node.catalogue.sent.write()
     entries = await store.in_thread(store.sent, since, bounded)
     members, sites = node.overlay.members, node.catalogue.first.local.sites
-    rows, jobs = [], {job.run: job.name for job in node.catalogue.jobs() if job.posted}
+    rows: list[SentInHour] = []
+    jobs = {job.run: job.name for job in node.catalogue.jobs() if job.posted}
     for job in node.catalogue.jobs():
         jobs |= {saved.run: saved.job.name for saved in await StoredRuns(job).all() if saved.job}
     for entry in entries:
         record = members.get(entry.peer)
         stranger = entry.peer if entry.peer.startswith(TICKET) else ""
         name = sites.ever_of(entry.peer) or (stranger if record is None else sites.name_in(record))
-        rows.append({**asdict(entry), "name": name, "job": jobs.get(entry.run, "")})
+        rows.append({**entry.to_json(name), "job": jobs.get(entry.run, "")})
     return {"sent": rows}
 
 
-@method("privacy.confirm")
-async def confirm(node: Node, job: LocalJob, /, epsilon: float) -> dict[str, Any]:
+@method("privacy.confirm", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+async def confirm(
+    node: Node,
+    job: LocalJob,
+    /,
+    epsilon: Annotated[float, "the ε spent since the backup, 0 or more"],
+) -> DeclaredEpsilon:
     """Say what was spent besides the counted steps, as ε, after a restore from a backup."""
     if not 0 <= epsilon < math.inf:
         message = f"epsilon must be 0 or more, not {epsilon}"
@@ -116,8 +120,8 @@ async def confirm(node: Node, job: LocalJob, /, epsilon: float) -> dict[str, Any
     return {"declared": sum(by_run.values())}
 
 
-@method("privacy.reset")
-async def reset(node: Node, /) -> dict[str, Any]:
+@method("privacy.reset", errors=[Code.NETWORK_REFUSED])
+async def reset(node: Node, /) -> PrivacyReset:
     """Count from 0 again. Only right if this peer has new data with other records."""
     store = node.store
     if any(job.local.progress.learner_pid is not None for job in node.catalogue.jobs()):

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any, cast
 
 from daemon.advice.delays import hold_up, waiting_to_json
+from daemon.api.parameters import RunName
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
@@ -12,6 +13,20 @@ from daemon.job.training import preparation
 from daemon.node import Node
 from daemon.results.contributions import has_share
 from daemon.results.stored_runs import StoredRuns
+from gossipd.api.metrics import StoredRound
+from gossipd.api.training import (
+    ChosenPreparation,
+    Influence,
+    MetricsHistory,
+    NeighbourTraining,
+    PausedTraining,
+    ResumedTraining,
+    SiteShare,
+    StoppedTraining,
+    TrainingState,
+    TrainProgress,
+    TrainStatus,
+)
 from gossipd.inputs.preparation import VERSIONS
 from learner.job import reasons
 from learner.job.sizes import counted, weighs_records
@@ -22,39 +37,19 @@ MAX_POINTS = 1000
 
 
 @method("train.status", read_only=True)
-async def status(job: LocalJob, /) -> dict[str, Any]:
-    """The state of training, at this peer and at its neighbours.
-
-    `shares`: if the job's sites tell their training records, for each member by id its `name`, the
-    `records` that it claims, how many of them are `counted`, and its `share` of the joint model.
-    After the end, only sites whose records are in the model.
-
-    `roster`: null unless the job has `study.sites`. Whether the study has `begun`, and its `sites`,
-    each with its `name`, its member (`peer`), whether it is `expected` for the first round, its
-    `state` (docs/studies.md) and a `detail`.
-
-    `waiting`: the `share` of the last 20 rounds' time that this peer has waited; the `peers` for
-    whose training it did, each with `peer`, `name` and `share` (the rest is transfers); the names
-    of those for whom it waits `now`, and of members that are `stalled`; and `advice`, or ''.
-
-    `final_models`: null before the end. The names of the members whose shared tensors have the
-    `same` hash or a `different` one, of those whose hash is `unknown` so far, and of those that
-    went `away` before the end; and all that as a `text`.
-
-    `not_shared`: why the neighbours do not get figures that `share.metrics` allows.
-
-    `features`, while a pretrained base computes them: `done` of `total` pictures or different
-    texts, and the seconds `left_s` (null at first)."""
+async def status(job: LocalJob, /) -> TrainStatus:
+    """The state of training, at this peer and at its neighbours."""
     local, posted = job.local, job.posted
     left_out = job.left_out.members()
-    neighbours = {
+    neighbours: dict[str, NeighbourTraining] = {
         peer: {
             "state": state.state,
             "run": state.run,
             "round": local.view.round_of(peer),
             "samples": state.samples,
             "reason": left_out.get(peer, ""),
-            **local.view.shared(peer),
+            "accuracy": local.view.shared(peer)["accuracy"],
+            "loss": local.view.shared(peer)["loss"],
             "influence": influence(local.influence.get(peer)),
         }
         for peer, state in local.view.states().items()
@@ -70,14 +65,16 @@ async def status(job: LocalJob, /) -> dict[str, Any]:
     }
 
 
-def progress_of(job: LocalJob) -> dict[str, Any]:
+def progress_of(job: LocalJob) -> TrainProgress:
     """Return this peer's progress, with its waits and the comparison of the final models."""
     local = job.local
-    answer = local.progress.to_json()
-    answer["waiting"] = waiting_to_json(job)
+    answer: TrainProgress = {
+        **local.progress.to_json(),
+        "waiting": waiting_to_json(job),
+        "final_models": None,
+    }
     if delay := hold_up(job):
         answer["warnings"].append(str(delay.message))
-    answer["final_models"] = None
     comparison = job.final_models.compare()
     if comparison is not None and job.posted is not None:
         answer["final_models"] = {
@@ -93,7 +90,7 @@ def progress_of(job: LocalJob) -> dict[str, Any]:
     return answer
 
 
-def shares(job: LocalJob) -> dict[str, dict[str, Any]]:
+def shares(job: LocalJob) -> dict[str, SiteShare]:
     """How much each site counts, the largest first."""
     sizes, posted, record = job.local.sizes, job.posted, job.record.current()
     claims = {peer: n for peer, n in sizes.claims.items() if has_share(job, record, peer)}
@@ -110,7 +107,7 @@ def shares(job: LocalJob) -> dict[str, dict[str, Any]]:
     }
 
 
-def influence(judged: Judged | None) -> dict[str, Any] | None:
+def influence(judged: Judged | None) -> Influence | None:
     """What a neighbour's model does to this peer's loss on its own held-out samples."""
     if judged is None:
         return None
@@ -122,16 +119,16 @@ def influence(judged: Judged | None) -> dict[str, Any] | None:
     }
 
 
-@method("train.start")
-async def start(node: Node, job: LocalJob, /) -> dict[str, Any]:
+@method("train.start", errors=[Code.NOT_TRAINING])
+async def start(node: Node, job: LocalJob, /) -> TrainingState:
     """Start the learner again after train.stop, or after job.leave for the first job."""
     _needs_learner(job)
     await node.catalogue.resume(job)
     return {"state": job.local.progress.state}
 
 
-@method("train.stop")
-async def stop(job: LocalJob, /) -> dict[str, Any]:
+@method("train.stop", errors=[Code.NOT_TRAINING])
+async def stop(job: LocalJob, /) -> StoppedTraining:
     """Save a checkpoint and end the learner, also after restarts of the daemon."""
     _needs_learner(job)
     await job.stop(True)
@@ -141,17 +138,17 @@ async def stop(job: LocalJob, /) -> dict[str, Any]:
     }
 
 
-@method("train.pause", on_page=True)
-async def pause(job: LocalJob, /) -> dict[str, Any]:
+@method("train.pause", on_page=True, errors=[Code.NOT_TRAINING])
+async def pause(job: LocalJob, /) -> PausedTraining:
     """Pause after the current batch; the learner keeps its state."""
     _needs_learner(job)
     job.pause(True)
     return {"paused": True, "state": job.local.progress.state}
 
 
-@method("train.resume", on_page=True)
-async def resume(job: LocalJob, /) -> dict[str, Any]:
-    """Continue after train.pause. `still`: by whom the job is paused for everybody, or ''."""
+@method("train.resume", on_page=True, errors=[Code.NOT_TRAINING])
+async def resume(job: LocalJob, /) -> ResumedTraining:
+    """Continue after train.pause."""
     _needs_learner(job)
     local = job.local
     job.pause(False)
@@ -159,11 +156,16 @@ async def resume(job: LocalJob, /) -> dict[str, Any]:
     return {"paused": False, "state": local.progress.state, "still": for_all}
 
 
-@method("train.prepare")
-async def prepare(job: LocalJob, /, version: int, run: str = "") -> dict[str, Any]:
+@method("train.prepare", errors=[Code.NETWORK_REFUSED, Code.UNKNOWN_RUN])
+async def prepare(
+    job: LocalJob,
+    /,
+    version: Annotated[int, "of the preparation (gossipd manual data)"],
+    run: RunName = "",
+) -> ChosenPreparation:
     """Choose the version of the preparation by which a run reads this peer's data.
 
-    For the current run, or one from model.list, if its job names none (data.preparation)."""
+    Only for a run whose job names none (data.preparation)."""
     posted = job.posted
     if version not in VERSIONS:
         raise refused(f"the versions of the preparation are {', '.join(map(str, VERSIONS))}")
@@ -186,23 +188,17 @@ def _needs_learner(job: LocalJob) -> None:
         raise RpcError(Code.NOT_TRAINING, "this daemon was started without a learner")
 
 
-@method("metrics.get", read_only=True)
+@method("metrics.get", read_only=True, errors=[Code.UNKNOWN_RUN])
 async def get(
     job: LocalJob,
     /,
-    since: int = 0,
-    limit: int = 1000,
-    points: int = 0,
-    before: int = 0,
-    run: str = "",
-) -> dict[str, Any]:
-    """The newest metrics, and those of the rounds from `since` on (the newest `limit`).
-
-    With `before`: only of earlier rounds than this one.
-
-    With `points`: those of so many rounds, spread over the whole run.
-
-    With `run`: the history of this one; model.list has the names."""
+    since: Annotated[int, "the first round that is wanted"] = 0,
+    limit: Annotated[int, "at most so many rounds, the newest; up to 10,000"] = 1000,
+    points: Annotated[int, "instead: so many rounds, spread over the whole run; up to 1,000"] = 0,
+    before: Annotated[int, "only rounds before this one; 0 for all"] = 0,
+    run: RunName = "",
+) -> MetricsHistory:
+    """The newest metrics, and those of earlier rounds."""
     if limit > 0 or points > 0 or run:
         await job.local.rounds.write()
     if run and run != job.local.progress.run:
@@ -218,4 +214,4 @@ async def get(
         history = await job.local.store.in_thread(
             lambda: job.local.store.rounds(run, since=first, limit=bounded, before=end)
         )
-    return {"current": progress_of(job), "history": history}
+    return {"current": progress_of(job), "history": cast("list[StoredRound]", history)}

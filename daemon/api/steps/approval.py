@@ -6,12 +6,13 @@ The functions take an answer of `job.show`.
 from __future__ import annotations
 
 from daemon.advice import consent, consent_summary
-from daemon.page.steps.state import View
 from daemon.page.steps.uploads import without_paths
+from gossipd.api.approval import ShownJob
+from gossipd.api.steps import StudyTerms
 from gossipd.printable import printable_answer, printable_lines
 
 
-def view_of(answer: View, neighbours: int, *, is_whole: bool = True) -> View:
+def view_of(answer: ShownJob, neighbours: int, *, is_whole: bool = True) -> StudyTerms:
     """Unless it `is_whole`, only the members are to be approved."""
     shown, code = printable_answer(answer), answer.get("code") if is_whole else None
     shown["private_data"] = without_paths(shown["private_data"])
@@ -24,8 +25,9 @@ def view_of(answer: View, neighbours: int, *, is_whole: bool = True) -> View:
         "question": consent.ASKS_JOB if is_whole else consent.ASKS_MEMBERS,
         "summary": consent_summary.summary(shown) if is_whole else [],
         "warnings": consent_summary.warnings(shown) if is_whole else [],
-        "threshold": request
-        and {"label": consent.threshold_choice(request), "asked": request["asked"]},
+        "threshold": {"label": consent.threshold_choice(request), "asked": request["asked"]}
+        if request
+        else None,
         "parts": [
             {
                 "title": title,
@@ -34,5 +36,5 @@ def view_of(answer: View, neighbours: int, *, is_whole: bool = True) -> View:
             for title, lines in parts.items()
             if lines
         ],
-        "code": code and printable_lines(consent.code_to_read(code)),
+        "code": printable_lines(consent.code_to_read(code)) if code else None,
     }

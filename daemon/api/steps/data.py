@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import trio
 
@@ -23,13 +23,14 @@ from daemon.api.steps.working import changed, look, renewed, working, wrong
 from daemon.config.remembered import OF_UPLOAD, remember_also
 from daemon.config.settings import DataSettings
 from daemon.control.declaring import method
-from daemon.control.errors import RpcError
+from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from daemon.page.steps import doubts
 from daemon.page.steps.state import Chosen, Form, Invited, State, View
 from daemon.page.steps.uploads import page_text, without_paths
 from daemon.previews import ATTACHMENTS_S
+from gossipd.api.steps import ColumnCorrection, ReadingCorrection, StepState
 from gossipd.messages import Message
 from learner.job.data_sources import TABLES, parquet_parts, path_of, upload_with
 from learner.job.proposal import (
@@ -79,8 +80,10 @@ class Correction:
 
 
 @method("steps.ticket", on_page=True)
-async def read_invitation(node: Node, /, text: str) -> dict[str, Any]:
-    """Ask the inviting member for its study. `text` is a ticket or a mail; it stays valid."""
+async def read_invitation(
+    node: Node, /, text: Annotated[str, "a ticket, or a mail with one"]
+) -> StepState:
+    """Ask the inviting member for its study. The ticket stays valid."""
     async with working(node, "Asking the inviting site", "ticket"):
         try:
             ticket = read_ticket(text)
@@ -102,7 +105,7 @@ async def read_invitation(node: Node, /, text: str) -> dict[str, Any]:
         if job.trains_script:
             raise wrong("ticket", "This study trains a script of yours, so join it in a terminal.")
         invited = Invited(
-            write_ticket(ticket), job_text, study_of(job), site_in(text, job.study.sites)
+            write_ticket(ticket), job_text, dict(study_of(job)), site_in(text, job.study.sites)
         )
         await settle(node, invited=invited, chosen=None, draft=None, form=Form())
     return await state_of(node)
@@ -126,7 +129,9 @@ async def _study(node: Node) -> Job | None:
 
 
 @method("steps.choose", on_page=True)
-async def choose(node: Node, job: LocalJob, /, upload: str) -> dict[str, Any]:
+async def choose(
+    node: Node, job: LocalJob, /, upload: Annotated[str, "the id that the page got for its upload"]
+) -> StepState:
     """Read an uploaded table or folder of pictures, and propose how it matches the study."""
     if not takes_data(job):
         raise wrong("upload", "This study's data cannot be chosen on the page.")
@@ -214,16 +219,11 @@ def without_upload_paths(view: View) -> View:
 async def correct(
     node: Node,
     /,
-    columns: dict[str, Any] | None = None,
-    reading: dict[str, Any] | None = None,
-    answers: dict[str, Any] | None = None,
-) -> dict[str, Any]:
-    """Read the chosen data again, with further corrections.
-
-    `columns` has, by the job's names, the owner's `heading`, `values` or `factor`, or `unmeasured`.
-    `reading` has the `sheet`, and `decimal`, `dates` and `missing` as under [data]; its
-    `brightness` confirms pictures that are unlike the job's. `answers` has true or false by the
-    ids of `doubts`."""
+    columns: Annotated[dict[str, ColumnCorrection] | None, "by the study's names"] = None,
+    reading: Annotated[ReadingCorrection | None, "how the file is written"] = None,
+    answers: Annotated[dict[str, bool] | None, "yes or no, by the ids of `doubts`"] = None,
+) -> StepState:
+    """Read the chosen data again, with further corrections."""
     async with working(node, READING, "upload"):
         try:
             chosen = doubts.answered(chosen_data(node), answers or {})
@@ -270,8 +270,8 @@ def _corrected(given: View, chosen: Chosen, name: str, correction: object) -> Vi
     return settings
 
 
-@method("steps.use", on_page=True)
-async def use(node: Node, /) -> dict[str, Any]:
+@method("steps.use", on_page=True, errors=[Code.BAD_ADDRESS, Code.JOIN_FAILED])
+async def use(node: Node, /) -> StepState:
     """Use the chosen data with their matching from now on, and join with the ticket, if any."""
     async with working(node, "Connecting to the other sites", "ticket"):
         chosen, study, invited = chosen_data(node), await _study(node), node.steps.state.invited
@@ -348,7 +348,7 @@ async def settle(node: Node, **changes: Any) -> None:
 
 
 @method("steps.cancel", on_page=True)
-async def cancel(node: Node, /) -> dict[str, Any]:
+async def cancel(node: Node, /) -> StepState:
     """Go back: delete the chosen data that are not in use yet, or else forget the invitation."""
     async with working(node, "Going back"):
         state = node.steps.state

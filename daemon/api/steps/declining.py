@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import trio
 
+from daemon.api.parameters import DeletesCopies
 from daemon.api.steps.data import join_as_partner, settle
 from daemon.api.steps.status import state_of
 from daemon.api.steps.working import errors_at, renewed, working
 from daemon.api.study import withdrawal
 from daemon.control.declaring import method
-from daemon.control.errors import RpcError
+from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.node import FIRST_LINK_S, Node
+from gossipd.api.steps import StepState
 from learner.job.reasons import DECLINED
 
 
-@method("steps.decline", on_page=True)
-async def decline(node: Node, job: LocalJob, /, delete: bool = False) -> dict[str, Any]:
+@method(
+    "steps.decline", on_page=True, errors=[Code.BAD_ADDRESS, Code.JOB_INVALID, Code.JOIN_FAILED]
+)
+async def decline(node: Node, job: LocalJob, /, delete: DeletesCopies = False) -> StepState:
     """As job.decline, also for an invitation whose ticket is not used yet.
 
     The others believe only a member, so this peer then joins with the ticket, without data."""

@@ -8,12 +8,13 @@ from __future__ import annotations
 import re
 import tomllib
 from dataclasses import asdict, replace
-from typing import Any
+from typing import Annotated
 
 import trio
 
-from daemon.advice.secure_sums import promises
-from daemon.api.job.posting import checked_job, post
+from daemon.advice.secure_sums import described_draft
+from daemon.api.job.posting import checked_job, post, unposted
+from daemon.api.parameters import FormChanges
 from daemon.api.steps.approval import view_of
 from daemon.api.steps.data import (
     check_answered,
@@ -28,9 +29,10 @@ from daemon.api.steps.status import state_of
 from daemon.api.steps.working import changed, errors_at, look, renewed, working, wrong
 from daemon.config.remembered import remember_also
 from daemon.control.declaring import method
-from daemon.job.bases.job_base import described
+from daemon.control.errors import Code
 from daemon.node import Node
 from daemon.page.steps.state import Form, View
+from gossipd.api.steps import ReviewedTerms, StepState
 from gossipd.inputs.columns import one_line
 from learner.job.choices import (
     CHOSEN_KINDS,
@@ -43,9 +45,7 @@ from learner.job.choices import (
 from learner.job.sections.study import MAX_TEXTS, Study, check_study, site_name
 from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
 from learner.job.settings import Job
-from learner.metadata.answer import revealed
 from learner.questions import DraftJob, ShowDraft
-from learner.schema import as_table
 
 NAME_WORDS, LONGEST_NAME = 4, 48  # of a job's name, which also names its downloads
 CODEBOOK = (
@@ -55,8 +55,13 @@ CODEBOOK = (
 
 
 @method("steps.save", on_page=True)
-async def save(node: Node, /, form: dict[str, Any] | None = None, step: str = "") -> dict[str, Any]:
-    """Store some keys of the page's `form`, and go to the `step` outcome, columns or study."""
+async def save(
+    node: Node,
+    /,
+    form: FormChanges = None,
+    step: Annotated[str, "outcome, columns or study; '' to stay"] = "",
+) -> StepState:
+    """Store some of the page's inputs, and go to a step."""
     state = node.steps.state
     if step not in ("", "outcome", *(("columns", "study") if state.draft else ())):
         raise wrong("outcome", "Choose the outcome first; then come the columns and the study.")
@@ -68,7 +73,7 @@ async def save(node: Node, /, form: dict[str, Any] | None = None, step: str = ""
 
 
 @method("steps.draft", on_page=True)
-async def draft(node: Node, /, form: dict[str, Any] | None = None) -> dict[str, Any]:
+async def draft(node: Node, /, form: FormChanges = None) -> StepState:
     """Store the `form`, and draft the columns of a study from the chosen data. Nothing is sent."""
     await save(node, form)
     async with working(node, "Drafting the study from your data", "outcome"):
@@ -106,20 +111,14 @@ def _question(node: Node, form: Form) -> DraftJob:
     )
 
 
-@method("steps.review", on_page=True)
-async def review(node: Node, /) -> dict[str, Any]:
+@method("steps.review", on_page=True, errors=[Code.JOB_INVALID])
+async def review(node: Node, /) -> ReviewedTerms:
     """As steps.approval, for the study that steps.submit would create. Nothing is sent."""
     async with working(node, "Drafting the study from your data"):
         job, view = await _planned(node)
-        sums = {"sentences": promises(job, {}, ""), "question": "", "whom": ""}
-        answer = {
-            "job": as_table(job),
-            "author": None,
-            "private_data": chosen_data(node).file["name"],
-            "base": described(job.base, node.config),
-            "sums": sums if job.privacy.secure_aggregation else None,
-            "totals": revealed(job),
-        }
+        answer = unposted(job, node.config)
+        answer["private_data"] = chosen_data(node).file["name"]
+        answer["sums"] = described_draft(job)
     result = view_of(answer, len(node.overlay.links))
     result["summary"].insert(1, CODEBOOK)
     if job.statistics.compare:
@@ -127,8 +126,7 @@ async def review(node: Node, /) -> dict[str, Any]:
             2, f"They read all values of “{job.statistics.compare}”, also rare ones."
         )
     result["warnings"] = [*result["warnings"], *_open_points(view)]
-    result["notes"] = view["notes"]
-    return result
+    return {**result, "notes": view["notes"]}
 
 
 def _open_points(draft: View) -> list[str]:
@@ -141,8 +139,8 @@ def _open_points(draft: View) -> list[str]:
     return warnings + [f"Still open: {question}" for question in draft.get("questions", ())]
 
 
-@method("steps.submit", on_page=True)
-async def submit(node: Node, /, form: dict[str, Any] | None = None) -> dict[str, Any]:
+@method("steps.submit", on_page=True, errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+async def submit(node: Node, /, form: FormChanges = None) -> StepState:
     """Store the `form`, and make its study the network's first job, with the chosen data."""
     await save(node, form)
     async with working(node, "Creating the study"):

@@ -7,24 +7,27 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from typing import Any
+from typing import Annotated
 
 from daemon.address_watch import NAMED, own_addresses
 from daemon.advice.invitation import mail
 from daemon.api import tickets
 from daemon.api.job.posting import post
+from daemon.api.parameters import AbsentSites, AddedSites
 from daemon.api.steps.status import state_of, unused_invitations
 from daemon.api.steps.working import errors_at, working, wrong
 from daemon.api.study import study
 from daemon.config.settings import DEFAULT_PORT
 from daemon.control.declaring import method
-from daemon.control.errors import refused
+from daemon.control.errors import Code, refused
 from daemon.identity.invitations import InvitationRefused
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing
 from daemon.node import Node
 from daemon.page.steps.state import View
 from daemon.page.steps.uploads import page_text
+from gossipd.api.network import NewTicket
+from gossipd.api.steps import PageInvitation, StepState
 from gossipd.messages import Message
 from learner.job.sections.study import site_name
 from learner.job.settings import Job
@@ -37,17 +40,22 @@ NO_PORT = (
 FIXED = "gossipd was started with the address {}. Enter that, or ask who runs it to change it."
 
 
-@method("steps.invite", on_page=True)
+@method("steps.invite", on_page=True, errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
 async def invite(
-    node: Node, job: LocalJob, /, address: str | None = None, site: str = ""
-) -> dict[str, Any]:
+    node: Node,
+    job: LocalJob,
+    /,
+    address: Annotated[
+        str | None,
+        "the host or host:port at which others reach this peer; '' for this machine's own, null"
+        " as before. A change replaces the unused invitations",
+    ] = None,
+    site: Annotated[str, "a site's name; '' for all that are not invited yet"] = "",
+) -> StepState:
     """Make an invitation for each site that is not invited yet, or a new one for a `site`.
 
-    `address` is the host, or host:port, at which the others reach this peer; '' for this machine's
-    own addresses. If it changes, the unused invitations are replaced.
-
-    A closed study that has not begun gets a new version with a `site` that its roster lacks. Later
-    that needs steps.repeat, so that an invitation ends no run."""
+    A closed study that has not begun gets a new version with a `site` that its roster lacks.
+    Later that needs steps.repeat, so that an invitation ends no run."""
     async with working(node, "Writing the invitations", "site"):
         if job.posted is None or node.registrar is None or not node.credentials.may_enrol:
             raise wrong("site", "Only the founder of a study can invite its sites.")
@@ -63,7 +71,8 @@ async def invite(
             await _amend(node, job.id, amended)
         for name in dict.fromkeys(wanted):
             answer, warnings = await tickets.make_ticket(node, site=name)
-            made[answer["site"]] = _invitation(answer, warnings, table)
+            invitation = _invitation(answer, warnings, table)
+            made[invitation["site"]] = invitation
             steps.change(invitations=dict(made))
         steps.change(address=address)
     return await state_of(node)
@@ -137,23 +146,33 @@ def _address(typed: str, port: int) -> str:
     raise wrong("address", f"Write a name or an IP address, as in study.example.org:{port}.")
 
 
-def _invitation(answer: View, warnings: list[Message], job: View) -> View:
-    kept = {key: answer[key] for key in ("site", "ticket", "expires_at")}
-    return kept | {"text": mail(answer, job), "warning": "\n".join(map(page_text, warnings))}
+def _invitation(answer: NewTicket, warnings: list[Message], job: View) -> PageInvitation:
+    assert answer["site"] is not None
+    return {
+        "site": answer["site"],
+        "ticket": answer["ticket"],
+        "expires_at": answer["expires_at"],
+        "text": mail(answer, job),
+        "warning": "\n".join(map(page_text, warnings)),
+    }
 
 
-@method("steps.begin", on_page=True)
-async def begin(node: Node, job: LocalJob, /, without: list[str] | None = None) -> dict[str, Any]:
+@method("steps.begin", on_page=True, errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+async def begin(node: Node, job: LocalJob, /, without: AbsentSites = None) -> StepState:
     """As job.begin, with errors in the page's words."""
     with errors_at("without"):
         await study.begin(job, without)
     return await state_of(node)
 
 
-@method("steps.repeat", on_page=True)
+@method("steps.repeat", on_page=True, errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
 async def repeat(
-    node: Node, job: LocalJob, /, without: list[str] | None = None, add: list[str] | None = None
-) -> dict[str, Any]:
+    node: Node,
+    job: LocalJob,
+    /,
+    without: Annotated[list[str] | None, "further sites to drop from the roster"] = None,
+    add: AddedSites = None,
+) -> StepState:
     """As job.repeat from fresh weights, with errors in the page's words."""
     with errors_at("without"):
         await study.repeat(job, without=without, add=add)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any
+from typing import Annotated, cast
 
 from daemon.advice import consent, roster, secure_sums
 from daemon.advice.budgets import of_new_run
@@ -20,16 +20,26 @@ from daemon.api.study.copies import find_copies
 from daemon.api.study.study import may_post_again
 from daemon.config.settings import DEFAULT_PORT
 from daemon.control.declaring import method
-from daemon.control.errors import refused
+from daemon.control.errors import Code, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing, in_words, missing
 from daemon.node import Node
 from daemon.page.steps import doubts
 from daemon.page.steps.answer import beside_answer
 from daemon.page.steps.site_list import site_list
-from daemon.page.steps.state import Chosen, View
+from daemon.page.steps.state import Chosen
 from daemon.page.steps.uploads import page_text, without_paths
 from daemon.study.extension import study_run
+from gossipd.api.previews import DataMatch, FilePreview, StudyDraft
+from gossipd.api.steps import (
+    PageForm,
+    PageInvitation,
+    PageWithdrawal,
+    StepState,
+    StepStatus,
+    StudyOutline,
+    TermsToApprove,
+)
 from gossipd.messages import Message
 from learner.job.choices import KINDS
 from learner.job.data_sources import OWN, missing_path, path_of
@@ -74,12 +84,8 @@ OF_ISSUER = {
 
 
 @method("steps.status", read_only=True)
-async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
-    """The owner's `step` on the page, whom the study `waits_for`, and what the owner `may` do.
-
-    The steps are start, data, match, outcome, columns, study, approve, wait, train and answer, or
-    withdrawn, with a `withdrawal`. `sites` also has members and invited sites not `on_roster`.
-    `busy` says what a slow step is doing, and `revision` changes with steps.state."""
+async def status(node: Node, job: LocalJob, /) -> StepStatus:
+    """The owner's step on the page, whom the study waits for, and what the owner may do."""
     state, progress, posted = node.steps.state, job.local.progress, job.posted
     step, me, invited = _step(node, job), node.overlay.my_id, None if posted else state.invited
     is_author = invited is None and not job.authors.own_objection()
@@ -104,7 +110,9 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
         "tone": top.tone,
         "sentence": without_paths(message.text),
         "advice": without_paths(message.advice),
-        "study": study_of(posted.job) if posted else invited and invited.study,
+        "study": study_of(posted.job)
+        if posted
+        else cast("StudyOutline | None", invited and invited.study),
         "site": invited.site if invited else job.local.sites.of(me),
         "sites": site_list(job),
         "withdrawal": _withdrawal(node, job),
@@ -112,7 +120,7 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
         "round": progress.position.round,
         "rounds": posted.job.training.rounds if posted and posted.job.trains else 0,
         "data": Path(path_of(job.config.data.source)).name,
-        "answer": beside_answer(job) | {"alert": _alert(job, top)} if step == "answer" else None,
+        "answer": {**beside_answer(job), "alert": _alert(job, top)} if step == "answer" else None,
         "may": {
             "choose_data": takes_data(job) and not is_summing(job),
             "invite": bool(progress.start.roster and node.registrar and node.credentials.may_enrol),
@@ -125,7 +133,7 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
     }
 
 
-def _withdrawal(node: Node, job: LocalJob) -> View | None:
+def _withdrawal(node: Node, job: LocalJob) -> PageWithdrawal | None:
     """Describe the owner's withdrawal, with the keys of job.withdraw; None if there is none."""
     if not job.board.withdrawal:
         return None
@@ -248,7 +256,7 @@ def _why_again(job: LocalJob) -> str:
     return ""
 
 
-def study_of(job: Job) -> View:
+def study_of(job: Job) -> StudyOutline:
     """Who asks what, and why."""
     study, data = job.study, job.data
     used = {name: one for name, one in data.columns.items() if one.get("kind") != "left out"}
@@ -273,26 +281,22 @@ def study_of(job: Job) -> View:
 
 
 @method("steps.state", on_page=True)
-async def state_of(node: Node, /) -> dict[str, Any]:
-    """What the owner has entered on the page, and what came of it. Each step returns this.
-
-    - `form`: the inputs; `kinds` and `options` explain some of them
-    - `file`: the chosen data with their first rows, or the `problem` with their `reading`
-    - `match`: whether they fit the study, by column, and their first rows as they will be read
-    - `draft`: the columns of a new study, and the `account` of what is left out
-    - `doubts`: questions about the data, which steps.match has to answer before they are used
-    - `invitations` that can still be used, and the `address` for which they were made"""
+async def state_of(node: Node, /) -> StepState:
+    """What the owner has entered on the page, and what came of it. Each step returns this."""
     state = node.steps.state
     chosen = state.chosen or Chosen("")
-    reading: View = {"decimal": "", "dates": "", "missing": {}}
     return {
         "revision": state.revision,
-        "form": asdict(state.form),
-        "reading": {"sheet": chosen.sheet}
-        | {k: chosen.given.get(k, v) for k, v in reading.items()},
-        "file": chosen.file or None,
-        "match": chosen.match,
-        "draft": state.draft,
+        "form": cast("PageForm", asdict(state.form)),
+        "reading": {
+            "sheet": chosen.sheet,
+            "decimal": chosen.given.get("decimal", ""),
+            "dates": chosen.given.get("dates", ""),
+            "missing": chosen.given.get("missing", {}),
+        },
+        "file": cast("FilePreview", chosen.file) or None,
+        "match": cast("DataMatch | None", chosen.match),
+        "draft": cast("StudyDraft | None", state.draft),
         "doubts": doubts.unanswered(state),
         "kinds": [*KINDS],
         "options": OPTIONS,
@@ -302,23 +306,25 @@ async def state_of(node: Node, /) -> dict[str, Any]:
     }
 
 
-async def unused_invitations(node: Node) -> dict[str, View]:
+async def unused_invitations(node: Node) -> dict[str, PageInvitation]:
     """Those of the page that can still be used, by their sites."""
     if (registrar := node.registrar) is None:
         return {}
     valid = {(registrar.site_of(one), one.expires_at) for one, _ in await registrar.tickets()}
-    made = node.steps.state.invitations
+    made = cast("dict[str, PageInvitation]", node.steps.state.invitations)
     return {site: one for site, one in made.items() if (site, one["expires_at"]) in valid}
 
 
-@method("steps.approval", read_only=True)
-async def approval(node: Node, job: LocalJob, /, again: bool = False) -> dict[str, Any] | None:
-    """What `gossipctl job approve` shows, as `warnings`, a `summary`, and details in `parts`.
-
-    Null if nothing is to be approved, unless the owner wants to read it `again`.
-    `params` are those of job.approve for an owner who has read the parts and the `code`."""
+@method("steps.approval", read_only=True, errors=[Code.NETWORK_REFUSED])
+async def approval(
+    node: Node,
+    job: LocalJob,
+    /,
+    again: Annotated[bool, "also if the owner has approved it"] = False,
+) -> TermsToApprove | None:
+    """What `gossipctl job approve` shows; null if nothing is to be approved."""
     answer = await show(node, job)
-    if not (answer["job"] if again else consent.waits_for_owner(answer)):
+    if answer["job"] is None or not (again or consent.waits_for_owner(answer)):
         return None
     is_whole = again or bool(answer["unapproved"])
     if is_whole and answer["code"] and answer["code"]["text"] is None:
@@ -328,7 +334,8 @@ async def approval(node: Node, job: LocalJob, /, again: bool = False) -> dict[st
     if not answer["unapproved"]:
         answer["changes"] = None
     answer["budget"] = page_text(of_new_run(job))
-    return view_of(answer, len(node.overlay.links), is_whole=is_whole) | {
+    return {
+        **view_of(answer, len(node.overlay.links), is_whole=is_whole),
         "later": f"Also approve {consent.LATER_VERSIONS}" if is_whole else "",
         "params": {"run": answer["run"], **consent.what_was_read(answer)},
     }

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import base64
-from dataclasses import asdict
-from typing import Any
+from typing import Annotated, Any, cast
 
 import trio
 
+from daemon.api.parameters import RunName
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
@@ -19,6 +19,14 @@ from daemon.study.extension import study_run
 from daemon.study.totals.integers import WORD, TotalFailed
 from daemon.study.totals.signatures import signatures_of
 from daemon.study.totals.study_run import OUTSIDE, Stage, StudyRun, stored_answer, stored_proof
+from gossipd.api.study import (
+    EndedTotals,
+    PendingTotal,
+    ScriptTotal,
+    ShortAnswer,
+    StudyAnswer,
+    StudyResults,
+)
 from gossipd.messages import Message
 from learner.metadata.answer import PAGE_WORDING
 from learner.metadata.in_short import InShort, of_one_site, of_study, question
@@ -31,21 +39,9 @@ NO_SCRIPT = (
 )
 
 
-@method("job.results", read_only=True)
-async def results(job: LocalJob, /, run: str = "") -> dict[str, Any]:
-    """The study's evaluation and statistics over all sites, of the current run or another one.
-
-    - `state`: none, not yet, computing, waiting, failed or done; `reason` says it in words
-    - `waits_for`: the sites that the next total needs; when done, those that have not ended yet
-    - `sites`, the number of their `totals`, and whether these were `masked`
-    - `records`, `evaluation` (docs/metrics.md), `regression` and the other statistics
-      (docs/statistics.md); null or empty until it is done
-    - `other_trainers`: names those that have trained the current model and are in no total, or ''
-    - `site_notes`: each `site`'s recodings of a `column`, and its warnings (`is_doubt`), as `text`
-    - `signatures`: the sites that have signed the `same` answer or a `different` one, those whose
-      signature is `missing`, and the `proof` for `gossipctl verify`; null until it is done
-    - `in_short`: the `question`, and the answer in up to three `sentences`, with `figures` and a
-      `tone`. Without an evaluation over all sites, a model's figures are this site's"""
+@method("job.results", read_only=True, errors=[Code.UNKNOWN_RUN])
+async def results(job: LocalJob, /, run: RunName = "") -> StudyResults:
+    """The study's evaluation and statistics over all sites, of the current run or another one."""
     study = study_run(job)
     store = job.local.store
     if study is None:
@@ -60,25 +56,29 @@ async def results(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     else:
         await StoredRuns(job).check(run)
         stage = Stage("none", Message("this run has ended without an answer at this site"))
-    empty: dict[str, Any] = {"records": None, "sites": [], "evaluation": None, "regression": []}
-    about = {
-        "state": stage.state,
-        "reason": str(stage.reason),
-        "waits_for": list(stage.waits_for),
-        "run": run,
-        "other_trainers": str(beyond_totals(job)) if answer and run == study.run else "",
-    }
+    other_trainers = str(beyond_totals(job)) if answer and run == study.run else ""
     short = await _in_short(job, study, run, answer)
     figures = {key: value for key, value in answer.items() if key != PAGE_WORDING}
     signatures = None
     if answer:
         signatures = await store.in_thread(lambda: signatures_of(answer, stored_proof(store, run)))
-    return empty | figures | about | {"in_short": short, "signatures": signatures}
+    empty: StudyAnswer = {"records": None, "sites": [], "evaluation": None, "regression": []}
+    return {
+        **empty,
+        **cast("StudyAnswer", figures),
+        "state": stage.state,
+        "reason": str(stage.reason),
+        "waits_for": list(stage.waits_for),
+        "run": run,
+        "other_trainers": other_trainers,
+        "in_short": short,
+        "signatures": signatures,
+    }
 
 
 async def _in_short(
     job: LocalJob, study: StudyRun, run: str, answer: dict[str, Any]
-) -> dict[str, Any]:
+) -> ShortAnswer:
     found = of_study(answer)
     progress = job.local.progress
     is_finished = run == progress.run and progress.state == "finished" and study.job.trains
@@ -91,18 +91,27 @@ async def _in_short(
         )
     except RpcError:  # the answer outlives the checkpoints, which have the job
         asked = ""
-    return {"question": asked, **asdict(found)}
+    return {
+        "question": asked,
+        "sentences": found.sentences,
+        "figures": [
+            {"title": figure.title, "value": figure.value, "note": figure.note}
+            for figure in found.figures
+        ],
+        "tone": found.tone,
+    }
 
 
-@method("job.total")
+@method("job.total", errors=[Code.NETWORK_REFUSED])
 async def total(
-    job: LocalJob, /, number: int, terms: str, label: str = "", run: str = ""
-) -> dict[str, Any]:
-    """Add this site's `terms` to the other sites', as gossipd.total does.
-
-    `terms` and `total` are little-endian int64 in base64. Totals have a `number` from 0, and the
-    same `label` at all sites. While `total` is null, `reason` says why: call again. From the second
-    total on, name the `run` of the first."""
+    job: LocalJob,
+    /,
+    number: Annotated[int, "which total of the script this is, from 0"],
+    terms: Annotated[str, "little-endian int64, in base64"],
+    label: Annotated[str, "what is added; it must be the same at all sites"] = "",
+    run: Annotated[str, "from the second total on: the `run` of the first"] = "",
+) -> ScriptTotal | PendingTotal:
+    """Add this site's `terms` to the other sites', as gossipd.total does."""
     try:
         data = base64.b64decode(terms, validate=True)
     except ValueError:
@@ -129,11 +138,9 @@ async def total(
     return {"total": None, "reason": job.obstacle or str(_of_script(job).stage().reason)}
 
 
-@method("job.end_totals")
-async def end_totals(job: LocalJob, /) -> dict[str, Any]:
-    """Tell the other sites that this site's script needs no more totals, if it has had any.
-
-    `waits_for` are the sites that may still need this daemon for their last one."""
+@method("job.end_totals", errors=[Code.NETWORK_REFUSED])
+async def end_totals(job: LocalJob, /) -> EndedTotals:
+    """Tell the other sites that this site's script needs no more totals, if it has had any."""
     study = _of_script(job)
     if study.totals.count and not study.answer:
         try:  # the script has the results, so the sites sign what they rest on

@@ -16,15 +16,17 @@ from __future__ import annotations
 import hashlib
 import json
 from dataclasses import replace
-from typing import Any
+from typing import Annotated
 
 from daemon.api.job.posting import post
+from daemon.api.parameters import AbsentSites, AddedSites
 from daemon.control.declaring import method
-from daemon.control.errors import job_invalid, refused
+from daemon.control.errors import Code, job_invalid, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import PostedJob
 from daemon.job.state.roster import Standing, fewest_sites, missing
 from daemon.study.extension import study_run
+from gossipd.api.jobs import BegunStudy, RepeatedJob, ResubmittedJob
 from gossipd.messages import Message, Remedy
 from learner.job.sections.study import Study, check_study, site_name
 from learner.job.secure_sums import MOST_MEMBERS, whole_rounds
@@ -48,14 +50,12 @@ HAS_BEGUN = Message(
 )
 
 
-@method("job.begin")
-async def begin(job: LocalJob, /, without: list[str] | None = None) -> dict[str, Any]:
-    """Let a study begin `without` some sites of its roster; by default those that are missing now.
+@method("job.begin", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+async def begin(job: LocalJob, /, without: AbsentSites = None) -> BegunStudy:
+    """Let a study begin without some sites of its roster.
 
-    That is a new version of the job. Owners who have approved the last one are asked again only if
-    `min_peers` had to be lowered, or totals would reveal more (`asks_again`).
-    The result is that of job.submit, with
-    `min_peers`, the `sites` for which the version waits, and those that it begins `without`."""
+    That is a new version of the job. Owners who have approved the last one are asked again only
+    if `min_peers` had to be lowered, or totals would reveal more."""
     settings = _posted(job).job
     progress = job.local.progress
     study = settings.study
@@ -79,24 +79,21 @@ async def begin(job: LocalJob, /, without: list[str] | None = None) -> dict[str,
     asks_again = (
         changed.training != settings.training or loses_masks or job.board.changes_group(changed)
     )
-    return await _post(job, changed) | {"without": list(left_out), "asks_again": asks_again}
+    return {**await _post(job, changed), "without": list(left_out), "asks_again": asks_again}
 
 
-@method("job.repeat")
+@method("job.repeat", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
 async def repeat(
     job: LocalJob,
     /,
-    continues: bool = False,
-    without: list[str] | None = None,
-    add: list[str] | None = None,
-) -> dict[str, Any]:
+    continues: Annotated[bool, "begin with the last model instead of fresh weights"] = False,
+    without: Annotated[list[str] | None, "further sites to drop from the roster"] = None,
+    add: AddedSites = None,
+) -> RepeatedJob:
     """Train the job anew with today's sites and data. Earlier runs keep their models.
 
-    It begins with fresh weights, or with the last model if it `continues`. Sites that have joined
-    since, and those in `add`, are `added` to a roster. Those that have declined or withdrawn, and
-    those in `without`, are `dropped`.
-    The result is that of job.submit, with these two, `min_peers`, all `sites`, those of them that
-    are `away`, and the dropped ones that are `still_members`. `closed` is study.closed."""
+    Sites that have joined since are added to a roster. Those that have declined or withdrawn are
+    dropped."""
     posted = _posted(job)
     local = job.local
     settings = posted.job
@@ -130,7 +127,8 @@ async def repeat(
     result = await _post(job, replace(settings, seed=seed, training=training))
     excluded.update(map(site_name, without or ()))
     local.remember({EXCLUDED_KEY: json.dumps(sorted(excluded))})
-    return result | {
+    return {
+        **result,
         "continues": continues,
         "closed": study.closed,
         "added": [site for site in new if site in sites],
@@ -214,8 +212,9 @@ def _for_peers(job: Job, count: int) -> Job:
     return replace(job, training=replace(job.training, min_peers=peers))
 
 
-async def _post(job: LocalJob, settings: Job) -> dict[str, Any]:
-    return await post(job, settings) | {
+async def _post(job: LocalJob, settings: Job) -> ResubmittedJob:
+    return {
+        **await post(job, settings),
         "sites": list(settings.study.expected),
         "min_peers": settings.peers_needed,
         "fewest_sites": fewest_sites(settings),

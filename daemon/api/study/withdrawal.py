@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from daemon.advice.secure_sums import LEAVING
+from daemon.api.parameters import DeletesCopies
 from daemon.api.study.copies import delete_copies, find_copies
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, job_invalid
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
+from gossipd.api.jobs import DataCopies, Withdrawal
 from gossipd.messages import Message, Remedy
 from learner.job.reasons import DECLINED, WITHDRAWN
 
@@ -29,32 +29,26 @@ EXPOSED = (
 )
 
 
-@method("job.decline", on_page=True)
-async def decline(node: Node, job: LocalJob, /, delete: bool = False) -> dict[str, Any]:
+@method("job.decline", on_page=True, errors=[Code.JOB_INVALID])
+async def decline(node: Node, job: LocalJob, /, delete: DeletesCopies = False) -> Withdrawal:
     """Say no to the job. As job.withdraw, but the others read that this site has declined."""
     return await _end_participation(node, job, DECLINED, delete=delete)
 
 
-@method("job.withdraw", on_page=True)
-async def withdraw(node: Node, job: LocalJob, /, delete: bool = False) -> dict[str, Any]:
-    """End the approval of the job and all its later versions, until job.approve.
-
-    With `delete`, the copies of job.copies are `deleted`. The result is that of job.copies
-    afterwards, with the job's `name`, the kind of `withdrawal`, and whether it `is_sent` to a
-    neighbour already. A `warning` says if further sums could reveal this peer's part."""
+@method("job.withdraw", on_page=True, errors=[Code.JOB_INVALID])
+async def withdraw(node: Node, job: LocalJob, /, delete: DeletesCopies = False) -> Withdrawal:
+    """End the approval of the job and all its later versions, until job.approve."""
     return await _end_participation(node, job, WITHDRAWN, delete=delete)
 
 
 @method("job.copies", read_only=True)
-async def copies(node: Node, job: LocalJob, /) -> dict[str, Any]:
-    """The `copies` of the owner's data that job.withdraw can delete, and what `stays`, in words."""
+async def copies(node: Node, job: LocalJob, /) -> DataCopies:
+    """The copies of the owner's data that job.withdraw can delete, and what stays."""
     deletable, stays = find_copies(node, job)
     return {"copies": [copy.description for copy in deletable], "stays": stays}
 
 
-async def _end_participation(
-    node: Node, job: LocalJob, kind: str, *, delete: bool
-) -> dict[str, Any]:
+async def _end_participation(node: Node, job: LocalJob, kind: str, *, delete: bool) -> Withdrawal:
     if job.posted is None:
         raise job_invalid(NO_JOB)
     is_exposed = bool(job.approval_keeper.summed())
@@ -67,14 +61,19 @@ async def _end_participation(
             "check the disk, and do this again",
         )
         raise RpcError(Code.STORE_FAILED, message) from None
-    answer = {
+    is_sent = job.withdrawals.is_sent
+    deleted = await delete_copies(node, job) if delete else []
+    remaining = await copies(node, job)
+    answer: Withdrawal = {
         "name": job.name,
         "withdrawal": kind,
-        "is_sent": job.withdrawals.is_sent,
-        "deleted": await delete_copies(node, job) if delete else [],
+        "is_sent": is_sent,
+        "deleted": deleted,
+        "copies": remaining["copies"],
+        "stays": remaining["stays"],
     }
     if is_exposed:
         answer |= {"warning": LEAVING, "page_warning": EXPOSED}
     elif job.extension.last_group():
         answer |= {"warning": IN_TOTALS, "page_warning": IN_TOTALS}
-    return answer | await copies(node, job)
+    return answer

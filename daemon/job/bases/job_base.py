@@ -11,7 +11,6 @@ Rules kept here:
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
 
 import trio
 
@@ -21,6 +20,8 @@ from daemon.job.bases.directory import BaseDirectory
 from daemon.job.bases.pieces import COMING, GATED, LACKS, read_piece
 from daemon.job.posting.board import JobBoard
 from daemon.job.state.local_peer import LocalPeer
+from gossipd.api.approval import BaseDescription
+from gossipd.api.node import BaseArrival
 from gossipd.bases import hub, libraries, storage
 from gossipd.bases.pin import Base, BaseError, megabytes
 from gossipd.messages import Message
@@ -135,7 +136,7 @@ class JobBase:
             had_problem = bool(arrival.problem)
             await trio.sleep(RETRY_S)
 
-    def to_json(self) -> dict[str, Any] | None:
+    def to_json(self) -> BaseArrival | None:
         """What the control API says of the base and its way here."""
         if self.base is None:
             return None
@@ -217,7 +218,7 @@ async def provide_piece(jobs: Sequence[JobBase], peer: str, want: Want) -> Blob:
     raise refusal
 
 
-def described(base: Base | None, config: Config) -> dict[str, Any] | None:
+def described(base: Base | None, config: Config) -> BaseDescription | None:
     """What an owner has to know of a base before approving its job."""
     if base is None:
         return None

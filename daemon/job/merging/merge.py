@@ -23,6 +23,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
 from daemon.job.state.trust import NOT_FINITE
 from daemon.job.state.waiting import merge_patience_s
+from gossipd.api.training import MergeState
 from learner.job.merging import EQUAL, MOST_PASSES, merging_job, robust_exchanges
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records, weights_by_masses
@@ -87,7 +88,8 @@ class MergeAtEnd:
         distance = None
         quiet = 0
         agrees = False
-        merged = local.progress.results.merged = {"models": 0, "equal": False}
+        merged: MergeState = {"models": 0, "equal": False}
+        local.progress.results.merged = merged
         while not self._is_over(step - first, quiet if agrees or self.exchange.is_alone else 0):
             await self._until_merging()
             step += 1

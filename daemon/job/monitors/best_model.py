@@ -16,7 +16,7 @@ from __future__ import annotations
 import json
 import math
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import trio
 
@@ -24,7 +24,8 @@ from daemon.job.monitors.choice import Choice
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
-from learner.metadata.model_figures import SAME, Figures, model_figures
+from gossipd.api.metrics import BestFigures
+from learner.metadata.model_figures import SAME, model_figures
 from learner.protocol.messages import Evaluated, Export, Exported
 
 FILE, STORED = "best.safetensors", "best_model"
@@ -45,7 +46,7 @@ class BestModel:
         self._next_at = -math.inf
         local.progress.results.best = self._stored() if self._path.exists() else None
 
-    def _stored(self) -> Figures | None:
+    def _stored(self) -> BestFigures | None:
         """What is known of the model in the file, unless it was chosen on other data."""
         progress = self._local.progress
         known: dict[str, Any] = json.loads(self._local.store.get(STORED, "{}"))
@@ -59,11 +60,11 @@ class BestModel:
                 self._fail(error)
             return None
         if "chosen_on" in known:
-            return known
+            return cast("BestFigures", known)
         if "score" not in known:  # stored before jobs could name another figure
             known["score"] = -known["test_loss"]
         figures = {"accuracy": known.get("accuracy"), "loss": known["test_loss"]}
-        return model_figures(known["round"], figures, chosen_on=SAME) | known
+        return cast("BestFigures", model_figures(known["round"], figures, chosen_on=SAME) | known)
 
     async def see(self, result: RoundResult) -> None:
         """After a round: keep the model if it is the best one."""
@@ -76,7 +77,8 @@ class BestModel:
         found = choice.score(result, chosen_on)
         if found is None or trio.current_time() < self._next_at:
             return
-        if progress.results.best is not None and found <= progress.results.best["score"]:
+        best_score = None if progress.results.best is None else progress.results.best["score"]
+        if best_score is not None and found <= best_score:
             return
         began = trio.current_time()
         part = self._path.with_suffix(".part")
@@ -96,7 +98,7 @@ class BestModel:
         figures = shown["figures"]
         if chosen_on == SAME:
             figures = {"loss": result.test_loss, "accuracy": result.accuracy_after}
-        progress.results.best = shown | {
+        progress.results.best = cast("BestFigures", shown) | {
             "run": progress.run,
             "round": result.round,
             "score": found,

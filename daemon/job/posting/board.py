@@ -43,6 +43,7 @@ from functools import cached_property
 from typing import Any
 
 from daemon.job.state.messages import MAX_VERSION, JobOffer, Proof
+from gossipd.api.jobs import JobBrief
 from gossipd.bases.pin import megabytes
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from learner.job.data_sources import OWN, is_public
@@ -96,7 +97,7 @@ class PostedJob:
         """The job with the highest rank wins."""
         return self.version, self.digest
 
-    def brief(self) -> dict[str, Any]:
+    def brief(self) -> JobBrief:
         """Return the job's summary for the control API."""
         return {
             "name": self.job.name,

@@ -12,10 +12,11 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Annotated, Any
+from typing import Annotated
 
 import msgspec
 
+from gossipd.api.record import ModelPart, SignedRecord
 from overlay.identity.certificates import Chain, site_of
 from overlay.identity.ids import MAX_CHAIN, short
 
@@ -56,6 +57,20 @@ class Part(msgspec.Struct, frozen=True, kw_only=True):
     def key(self) -> str:
         """What is equal in two parts of the same site."""
         return f"site {self.name}" if self.is_certified else self.peer
+
+    def to_json(self) -> ModelPart:
+        """Return the part as the control API has it."""
+        return {
+            "name": self.name,
+            "peer": self.peer,
+            "is_certified": self.is_certified,
+            "records": self.records,
+            "is_exact": self.is_exact,
+            "rounds": self.rounds,
+            "has_ended": self.has_ended,
+            "epsilon": self.epsilon,
+            "delta": self.delta,
+        }
 
 
 class Statement(msgspec.Struct, frozen=True, kw_only=True):
@@ -170,11 +185,10 @@ class Record:
         known = [part.epsilon for part in self.parts if part.epsilon is not None]
         return max(known) if known and len(known) == len(self.parts) and not self.gaps else None
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> SignedRecord:
         """For the control API and `gossipctl verify`; docs/studies.md explains the keys."""
         said = {one.peer: one.read() for one in self.signed}
         trained = [one for one in said.values() if one.rounds]
-        more = ("held_out", "data_digest", "gossipd", "model_sha256")
         deltas = [one.delta for one in said.values()] + [part.delta for part in self.parts]
         told_by = defaultdict(set)
         for one in self.signed:
@@ -186,13 +200,18 @@ class Record:
             "job_sha256": min((one.job_sha256 for one in said.values()), default=""),
             "model_sha256": self.model_sha256,
             "sites": [
-                msgspec.structs.asdict(part) | {key: getattr(said[part.peer], key) for key in more}
+                {
+                    **part.to_json(),
+                    "held_out": said[part.peer].held_out,
+                    "data_digest": said[part.peer].data_digest,
+                    "gossipd": said[part.peer].gossipd,
+                    "model_sha256": said[part.peer].model_sha256,
+                }
                 for part in self.sites
             ],
             "continues": sorted({one.continues for one in said.values()} - {""}),
             "inherited": [
-                msgspec.structs.asdict(part) | {"told_by": sorted(told_by[part.key])}
-                for part in self.inherited
+                {**part.to_json(), "told_by": sorted(told_by[part.key])} for part in self.inherited
             ],
             "epsilon": self.epsilon,
             "delta": max(deltas, default=0.0) or None,

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import time
-from dataclasses import asdict, dataclass, field
-from typing import Any, Literal
+from dataclasses import dataclass, field
+from typing import Any, Literal, cast
 
 from daemon.job.state.falls import Fall
 from daemon.job.state.roster import Site
 from daemon.job.state.round_result import IN_STATUS, RoundResult
 from daemon.job.state.waits import Waits
+from gossipd.api.metrics import BestFigures, ModelFigures, RoundFigures
+from gossipd.api.training import FeatureProgress, MergeState, OwnProgress
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from gossipd.quantities import duration
 from learner.protocol.messages import Evaluated
@@ -35,6 +37,10 @@ class Features:
     done: int
     total: int
     left_s: float | None  # None until the speed is known
+
+    def to_json(self) -> FeatureProgress:
+        """Return the counts as the control API has them."""
+        return {"done": self.done, "total": self.total, "left_s": self.left_s}
 
     def __str__(self) -> str:
         count = f"{self.done:,} of {self.total:,}"
@@ -121,12 +127,12 @@ class Results:
     pace_s: float = 0.0  # duration of a round, smoothed
     counted: int = 0  # the newest accuracy, if it is a script's own, rests on at least so many
     not_shared: dict[str, Message] = field(default_factory=dict)  # why, by a figure's name
-    best: dict[str, Any] | None = None  # round and figures of the best model (`best_model`)
-    last: dict[str, Any] | None = None  # the same of the last model (`last_model`)
+    best: BestFigures | None = None  # round and figures of the best model (`best_model`)
+    last: ModelFigures | None = None  # the same of the last model (`last_model`)
     not_chosen: str = ""  # why no best model is chosen at this peer, '' if one is
     # From the end of the last round on: how many models this peer has exchanged to merge them, and
     # whether all peers had the same then. The status compares them anew.
-    merged: dict[str, Any] | None = None
+    merged: MergeState | None = None
 
 
 @dataclass(slots=True)
@@ -255,7 +261,7 @@ class Progress:
     def on_evaluated(self, seen: Evaluated, *, is_mixed: bool = True) -> None:
         """The last model was evaluated. `is_mixed`: its figures also replace those after the last
         round's mixing."""
-        self.results.last = seen.last or None
+        self.results.last = cast("ModelFigures", seen.last) or None
         if not seen.last:
             return
         self.results.not_chosen = seen.not_chosen
@@ -275,8 +281,9 @@ class Progress:
             return None
         return (self.position.rounds - self.position.round) * self.results.pace_s
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> OwnProgress:
         """The figures as returned by the control API, where parts are numbered from 1."""
+        figures = {name: self.results.figures.get(name) for name in IN_STATUS}
         return {
             "state": self.state,
             "reason": str(self.reason),
@@ -285,7 +292,7 @@ class Progress:
             "left_s": self.left_s,
             "step": self.position.step,
             "steps": self.position.steps,
-            "features": self.start.features and asdict(self.start.features),
+            "features": self.start.features.to_json() if self.start.features else None,
             "roster": {
                 "begun": self.start.has_begun,
                 "sites": [site.to_json() for site in self.start.roster],
@@ -317,5 +324,5 @@ class Progress:
             "learner_problem": str(self.health.failing),
             "checkpoint_round": self.checkpoint.round,
             "checkpoint_error": str(self.checkpoint.error),
-            **{name: self.results.figures.get(name) for name in IN_STATUS},
+            **cast("RoundFigures", figures),
         }

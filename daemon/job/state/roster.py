@@ -5,9 +5,9 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass, replace
-from typing import Any
+from dataclasses import dataclass, replace
 
+from gossipd.api.training import RosterSite
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.settings import Job
 
@@ -44,9 +44,15 @@ class Site:
     peer: str | None = None
     expected: bool = True
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> RosterSite:
         """Return the site as the control API has it."""
-        return asdict(self) | {"detail": str(self.detail)}
+        return {
+            "name": self.name,
+            "state": self.state,
+            "detail": str(self.detail),
+            "peer": self.peer,
+            "expected": self.expected,
+        }
 
 
 def missing(roster: Iterable[Site]) -> list[Site]:

@@ -17,6 +17,7 @@ from typing import Any
 import trio
 
 from daemon.storage.job_store import JobStore
+from gossipd.api.training import TrustCounts
 from learner.job.byzantine.tolerance import advice
 
 Report = Callable[[str, dict[str, Any]], None]
@@ -99,7 +100,7 @@ class Trust:
         self._dropped.clear()
         self._short_rounds = 0
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> TrustCounts:
         """The counts and blocks as returned by the control API."""
         suspicious = {p: n for p, n in self._dropped.items() if n >= SUSPICIOUS_ROUNDS}
         return {

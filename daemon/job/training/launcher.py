@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager
+from typing import cast
 
 import trio
 
@@ -29,6 +30,7 @@ from daemon.job.training.extension import Extension
 from daemon.job.training.failures import Failures
 from daemon.job.training.preparation import Choice
 from daemon.job.training.run import Run
+from gossipd.api.metrics import ModelFigures
 from gossipd.inputs.preparation import UNNAMED
 from learner.protocol.messages import (
     Configured,
@@ -120,7 +122,9 @@ class Launcher:
                 finally:
                     # Before the nursery closes, because the learner cannot answer after it.
                     if self.current is not None and progress.run == posted.run:
-                        progress.results.last = self.current.checkpoints.figures
+                        progress.results.last = cast(
+                            "ModelFigures | None", self.current.checkpoints.figures
+                        )
                     self.current = None
                     progress.is_ready = False
         finally:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from daemon.job.local_job import LocalJob
-from daemon.page.steps.state import View
 from daemon.study.beyond_totals import beyond_totals
 from daemon.study.extension import study_run
+from gossipd.api.steps import AnswerWording
 from learner.metadata.in_short import cautions, of_study, on_within, regression_failure
 from learner.metadata.study_evaluation import ALONE, NEW_SITE
 
@@ -25,11 +25,8 @@ ELSEWHERE = "“At a new site” is how a model does within a site whose records
 ALL_DONE = "All sites have the answer. You can stop gossipd and switch this computer off."
 
 
-def beside_answer(job: LocalJob) -> View:
-    """Word a study's answer for the page.
-
-    Returns its `sentences` (none without an answer over all sites), its `warnings`, the `meanings`
-    of its figures, and whether this peer is still `needed`."""
+def beside_answer(job: LocalJob) -> AnswerWording:
+    """Word a study's answer for the page."""
     study = study_run(job)
     answer = study.answer if study else {}
     evaluation = answer.get("evaluation") or {}

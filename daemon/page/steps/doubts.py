@@ -8,12 +8,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from daemon.page.steps.state import Chosen, State, View
+from daemon.page.steps.state import Chosen, State
+from gossipd.api.previews import CellDoubt
 
 ONLY_TWO = "No further spelling can be joined. Replace “{cell}” in your file, and choose it again."
 
 
-def unanswered(state: State) -> list[View]:
+def unanswered(state: State) -> list[CellDoubt]:
     """The open doubts about those columns of the chosen data that the study uses."""
     if (chosen := state.chosen) is None:
         return []

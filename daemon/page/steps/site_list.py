@@ -6,11 +6,11 @@ import time
 
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Site, Standing
-from daemon.page.steps.state import View
 from daemon.page.steps.uploads import page_text
+from gossipd.api.steps import PageSite
 
 
-def site_list(job: LocalJob) -> list[View]:
+def site_list(job: LocalJob) -> list[PageSite]:
     """Return the `sites` of steps.status."""
     local = job.local
     roster = local.progress.start.roster

@@ -19,7 +19,6 @@ from __future__ import annotations
 import contextlib
 import time
 from dataclasses import dataclass
-from typing import Any
 
 import trio
 
@@ -28,6 +27,7 @@ from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFa
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training.extension import OpenTable
 from daemon.study.totals.record_states import RecordStates, State
+from gossipd.api.approval import DataChange
 from gossipd.quantities import counted
 from learner.protocol.records import CompareRecords, Difference, RecordsCompared
 
@@ -195,7 +195,7 @@ class ApprovedRecords:
                 async with self._previewing:
                     pass
 
-    def question(self) -> dict[str, Any] | None:
+    def question(self) -> DataChange | None:
         """Return the `data_change` of job.show."""
         change = self._question
         if change is None:

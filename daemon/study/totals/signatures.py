@@ -22,6 +22,7 @@ import msgspec
 from daemon.job.record.sealing import CHANGED, UNSIGNED, NotVerified, author_of
 from daemon.job.record.statements import NOTICE, Signed, Word
 from daemon.job.state.topics import TOTALS
+from gossipd.api.study import AnswerSignatures
 from learner.metadata.answer import PAGE_WORDING
 from overlay.identity.certificates import BadCertificate, authority_key
 from overlay.identity.ids import id_of_key
@@ -82,10 +83,15 @@ def fingerprint_of(answer: Mapping[str, Any], site: str = "") -> Fingerprint:
     return Fingerprint(site, _sha256(content), tuple(rounded))
 
 
-def signatures_of(answer: Mapping[str, Any], proof: Proof) -> dict[str, Any]:
+def signatures_of(answer: Mapping[str, Any], proof: Proof) -> AnswerSignatures:
     """Sort an answer's sites into those that signed the `same`, a `different` or no answer."""
     own = fingerprint_of(answer)
-    sites: dict[str, list[str]] = {"same": [], "different": [], "missing": []}
+    sites: AnswerSignatures = {
+        "same": [],
+        "different": [],
+        "missing": [],
+        "proof": json.loads(msgspec.json.encode(proof)),
+    }
     for site in answer["sites"]:
         if site not in proof.signed:
             sites["missing"].append(site)
@@ -93,7 +99,7 @@ def signatures_of(answer: Mapping[str, Any], proof: Proof) -> dict[str, Any]:
             sites["same"].append(site)
         else:
             sites["different"].append(site)
-    return {**sites, "proof": json.loads(msgspec.json.encode(proof))}
+    return sites
 
 
 def verify_answer(text: bytes) -> dict[str, Any]:

@@ -11,12 +11,11 @@ Rules kept here:
 
 from __future__ import annotations
 
-from typing import Any
-
 from daemon.job.posting.board import PostedJob
 from daemon.job.posting.spreading import LOWERED_KEY
 from daemon.job.state.local_peer import LocalPeer
 from daemon.study.totals.integers import TotalFailed
+from gossipd.api.approval import LowerThreshold
 from gossipd.messages import Message, Remedy
 from learner.job.settings import Job
 from learner.metadata.answer import asked_threshold, revealed_by_threshold
@@ -50,7 +49,7 @@ async def threshold_for_totals(local: LocalPeer, job: Job, run: str) -> int:
     return asked
 
 
-def request(local: LocalPeer, posted: PostedJob) -> dict[str, Any] | None:
+def request(local: LocalPeer, posted: PostedJob) -> LowerThreshold | None:
     """Return the `lower_threshold` of job.show."""
     asked = asked_threshold(posted.job)
     if not 0 < asked < local.least_records:

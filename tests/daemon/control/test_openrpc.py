@@ -2,7 +2,7 @@ import json
 
 import pytest
 
-from daemon.control.jsonrpc import document
+from daemon.control.openrpc import document
 from tests.daemon.method_table import method_table
 
 TYPES = {"string", "integer", "number", "boolean", "object", "array", "null"}

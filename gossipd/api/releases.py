@@ -1,0 +1,16 @@
+"""Reads the answers of daemons of earlier releases, which lack some of the declared keys."""
+
+from collections.abc import Mapping
+from typing import TypeVar, cast
+
+Answer = TypeVar("Answer", bound=Mapping[str, object])
+
+
+def has_key(answer: Mapping[str, object], key: str) -> bool:
+    """Whether an answer has a key. For a declared one, type checkers take `in` to be true."""
+    return key in answer
+
+
+def with_defaults(answer: Answer, defaults: Mapping[str, object]) -> Answer:
+    """Return an answer with these values for the keys that it lacks."""
+    return cast("Answer", {**defaults, **answer})
