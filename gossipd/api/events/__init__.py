@@ -1,7 +1,12 @@
-"""The events of the control API, and the data of each kind."""
+"""The events of the control API, and the data of each kind.
+
+A key called `from` is declared in a base of its own, because a class body cannot have that name.
+"""
 
 from collections.abc import Mapping
 from typing import Annotated, Any, TypedDict
+
+from gossipd.api.events import jobs, network, node, training
 
 
 class Event(TypedDict):
@@ -13,13 +18,5 @@ class Event(TypedDict):
     data: Annotated[dict[str, Any], "the details; their type depends on `kind`"]
 
 
-class GapEvent(TypedDict):
-    """The subscriber was too slow, and has lost events."""
-
-    lost: Annotated[int, "how many events"]
-
-
 # The type of `data`, by kind.
-EVENTS: Mapping[str, object] = {
-    "gap": GapEvent,
-}
+EVENTS: Mapping[str, object] = {**network.EVENTS, **jobs.EVENTS, **training.EVENTS, **node.EVENTS}
