@@ -6,7 +6,7 @@ something to answer: a method that ends a peer comes last.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -41,11 +41,13 @@ MAPS = (
     "data.columns", "members", "versions",
 )  # fmt: skip
 # Described elsewhere: the OpenRPC document, and the data of events.
-OPAQUE = ("methods", "info", "events.data")
+OPAQUE = ("methods", "info", "components", "x-events", "events.data")
 
 
-def from_answers() -> set[str]:
-    """The lines of the surface: `result METHOD KEY`, with dots between nested keys."""
+def from_answers(keep: Callable[[tuple[str, Any]], None] = lambda _: None) -> set[str]:
+    """The lines of the surface: `result METHOD KEY`, with dots between nested keys.
+
+    `keep` gets each method with its answer."""
     with TemporaryDirectory(prefix="gossipd-") as folder, ExitStack() as stack:
         root = Path(folder)
         first = root / "job.toml"
@@ -55,6 +57,7 @@ def from_answers() -> set[str]:
         _wait(one, lambda train: train["state"] == "finished")
         found = {f"result gossipd start --json {key}" for key in one.facts}
         for method, answer in _answers(one, other, root):
+            keep((method, answer))
             found |= {f"result {method} {key}" for key in _keys(answer, "")}
             if method == "events.list":
                 # The source code does not spell out the keys of this event.

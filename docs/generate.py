@@ -1,5 +1,5 @@
-"""Writes the pages of docs/reference from the code, and the public surface (`surface`):
-`make reference`.
+"""Writes the pages of docs/reference from the code, the public surface (`surface`) and the client's
+overloads (`overloads`): `make reference`.
 
 With --check, it writes nothing, and says which of them are old and what is missing in the code.
 tests/system/test_surface.py does the same for the results of the control API, with real daemons.
@@ -12,26 +12,28 @@ from __future__ import annotations
 
 import argparse
 import dataclasses
-import re
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, get_type_hints
-
-from daemon.control.errors import MEANINGS, Code
 
 ROOT = Path(__file__).parents[1]
 sys.path.insert(0, str(ROOT))
 
+import api_pages
+import example_answers
 import limits
+import overloads
 import surface
 from answers import from_answers
+from page_parts import NOTE, code, table
 
 from cli import gossipctl, gossipd
 from daemon.api import methods
 from daemon.api.prometheus import FIGURES, JOB_LABEL, OF_JOB
 from daemon.config.settings import Config
-from daemon.control.jsonrpc import describe
+from daemon.control.openrpc import document
+from daemon.version import VERSION
 from learner.job.algorithms import ALGORITHMS, TRAITS
 from learner.job.columns import Column
 from learner.job.combinations import FEATURES
@@ -39,7 +41,7 @@ from learner.job.reading import job_from_table
 from learner.job.settings import Job
 from learner.schema import SchemaError, default_of, settable, toml_value
 
-NOTE = "<!-- Written by `make reference` from the code; change it there. -->"
+DOCUMENT = document(methods.declared(), version=VERSION)
 
 
 def pages() -> dict[str, str]:
@@ -63,7 +65,7 @@ def pages() -> dict[str, str]:
         + f"{_table_of_settings(dataclasses.fields(Column))}\n",
         "combinations.md": _combinations(),
         "limits.md": _limits(),
-        "api.md": _api(),
+        **api_pages.pages(DOCUMENT, example_answers.stored(DOCUMENT)),
         "command-line.md": _command_line(),
         "metrics.md": _metrics(),
     }
@@ -88,10 +90,10 @@ def _table_of_settings(fields: Any) -> str:
     for field in fields:
         choices = field.metadata["choices"]
         also = [field.metadata["also"][0]] if field.metadata["also"] else []
-        one_of = f". One of: {', '.join([*map(_code, choices), *also])}" if choices else ""
-        default = _code(toml_value(default_of(field)))
-        rows.append((_code(field.name), default, field.metadata["help"] + one_of))
-    return _table(("key", "default", "meaning"), rows)
+        one_of = f". One of: {', '.join([*map(code, choices), *also])}" if choices else ""
+        default = code(toml_value(default_of(field)))
+        rows.append((code(field.name), default, field.metadata["help"] + one_of))
+    return table(("key", "default", "meaning"), rows)
 
 
 def _combinations() -> str:
@@ -110,41 +112,16 @@ def _combinations() -> str:
                 words = list(dict.fromkeys(p.message.replace(name, "it") for p in error.problems))
                 notes = [str(reasons.setdefault(word, len(reasons) + 1)) for word in words]
                 cells.append(", ".join(notes))
-        rows.append((_code(name), *cells))
+        rows.append((code(name), *cells))
     parts = [
         "# What goes together", NOTE,
         "A number is the reason below the table for which a job is refused. `sparse` goes with"
         " what `topk` goes with. Peers that speak"
         " protocol version 12 know fewer combinations; a job that they would refuse is not"
         " submitted.",
-        _table(("algorithm", *FEATURES), rows),
+        table(("algorithm", *FEATURES), rows),
         "\n".join(f"{number}. {reason}" for reason, number in reasons.items()),
     ]  # fmt: skip
-    return "\n\n".join(parts) + "\n"
-
-
-def _api() -> str:
-    parts = [
-        "# Methods of the control API", NOTE,
-        "[The control API](../control-api.md) says how to reach it, and which events"
-        " there are. `gossipctl rpc METHOD` calls a method. Those marked *read-only* can be called"
-        " with the read-only token.",
-    ]  # fmt: skip
-    for name, method in methods.declared().items():
-        parts.append(f"## {name}" + (" *(read-only)*" if method.read_only else ""))
-        parts.append(method.text)
-        rows = [
-            (_code(key), describe(p.annotation), "" if p.default is p.empty else _code(p.default))
-            for key, p in method.parameters.items()
-        ]
-        if rows:
-            parts.append(_table(("parameter", "type", "default"), rows))
-    errors = [
-        (str(code.value), _code(code.name.lower()), MEANINGS.get(code, "as in JSON-RPC 2.0"))
-        for code in Code
-    ]
-    parts += ["## Errors", "Every error has a `code`, a `message` and a `data.kind`."]
-    parts.append(_table(("code", "kind", "meaning"), errors))
     return "\n\n".join(parts) + "\n"
 
 
@@ -180,8 +157,8 @@ def _options(parser: argparse.ArgumentParser) -> str:
         names = [*action.option_strings[-1:]] or [str(action.metavar or value)]
         takes_value = action.option_strings and action.nargs != 0
         words = [*names, str(value)] if takes_value else names
-        rows.append((_code(" ".join(words)), action.help or ""))
-    return _table(("argument", "meaning"), rows) if rows else ""
+        rows.append((code(" ".join(words)), action.help or ""))
+    return table(("argument", "meaning"), rows) if rows else ""
 
 
 def _metrics() -> str:
@@ -189,50 +166,57 @@ def _metrics() -> str:
     for figure in FIGURES:
         kind = "counter" if figure.is_counter else "gauge"
         labels = [*figure.labels, JOB_LABEL] if figure in OF_JOB else figure.labels
-        rows.append((_code(figure.full_name), kind, ", ".join(map(_code, labels)), figure.text))
+        rows.append((code(figure.full_name), kind, ", ".join(map(code, labels)), figure.text))
     text = (
         "`GET /metrics` of the [control API](../control-api.md), for Prometheus. Figures that are"
         " not known have a name, but no value. The daemon's CPU time, memory and open files have"
         " the usual names (`process_…`)."
     )
-    return (
-        f"# Metrics\n\n{NOTE}\n\n{text}\n\n{_table(('name', 'type', 'label', 'meaning'), rows)}\n"
-    )
+    return f"# Metrics\n\n{NOTE}\n\n{text}\n\n{table(('name', 'type', 'label', 'meaning'), rows)}\n"
 
 
 def _limits() -> str:
-    rows = _table(("input", "what", "limit"), limits.rows())
+    rows = table(("input", "what", "limit"), limits.rows())
     return f"# Limits\n\n{NOTE}\n\n{limits.ABOVE}\n\n{rows}\n\n{limits.BELOW}\n"
 
 
-def _code(value: Any) -> str:
-    return f"`{value}`" if str(value) else '`""`'
+def _files() -> dict[Path, str]:
+    files = {ROOT / "docs" / "reference" / name: text for name, text in pages().items()}
+    return files | {overloads.FILE: overloads.source()}
 
 
-def _table(head: tuple[str, ...], rows: Sequence[tuple[str, ...]]) -> str:
-    lines = [head, ("---",) * len(head), *rows]
-    return "\n".join(f"| {' | '.join(map(_cell, line))} |" for line in lines)
+def _check() -> list[str]:
+    """List what is old or missing, without a daemon."""
+    old = [path.name for path, text in _files().items() if path.read_text() != text]
+    problems = [f"make reference: {', '.join(old)}"] if old else []
+    released = {line for line in surface.released() if not line.startswith(surface.RESULT)}
+    return [*problems, *surface.problems(surface.from_code(), released)]
 
 
-def _cell(text: str) -> str:
-    return re.sub(r"\s+", " ", text).replace("|", "\\|")
+def _write() -> list[str]:
+    """Write all files, and list the released names that are gone."""
+    answers: list[tuple[str, Any]] = []
+    offered = surface.from_code() | from_answers(answers.append)
+    surface.write(offered)
+    example_answers.add(DOCUMENT, answers)
+    if example_answers.missing(DOCUMENT):
+        from further_answers import further_answers  # imported here: it loads PyTorch
+
+        example_answers.add(DOCUMENT, further_answers().items())
+    for path, text in _files().items():
+        path.write_text(text)
+    return list(surface.problems(offered, surface.released()))
 
 
 def main() -> None:
     """Write or check the pages."""
-    found = {ROOT / "docs" / "reference" / name: text for name, text in pages().items()}
-    file = surface.released()
-    results = {line for line in file if line.startswith(surface.RESULT)}
-    offered = surface.from_code()
-    if "--check" in sys.argv:
-        old = [path.name for path, text in found.items() if path.read_text() != text]
-        wrong = [f"make reference: {', '.join(old)}"] if old else []
-        sys.exit("\n".join([*wrong, *surface.problems(offered, file - results)]) or 0)
-    for path, text in found.items():
-        path.write_text(text)
-    offered |= from_answers()
-    surface.write(offered)
-    sys.exit("\n".join(surface.problems(offered, surface.released())) or 0)
+    problems = _check() if "--check" in sys.argv else _write()
+    if missing := ", ".join(example_answers.missing(DOCUMENT)):
+        problems.append(
+            f"no example fits the result of {missing}: see that docs/answers.py or"
+            " docs/further_answers.py calls it, then make reference"
+        )
+    sys.exit("\n".join(problems) or 0)
 
 
 if __name__ == "__main__":

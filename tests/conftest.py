@@ -4,6 +4,7 @@ tests has made. No test reaches the Hugging Face Hub or the user's bases, unless
 `hub`."""
 
 import atexit
+import functools
 import gc
 import json
 import os
@@ -17,6 +18,7 @@ import trio
 from hypothesis import HealthCheck, settings
 
 from gossipd.bases.hub import cache
+from tests import published_api
 from tests.forks import client as forks
 
 # Tests run beside each other, and threads of PyTorch and numpy spin while they wait for a core.
@@ -60,6 +62,30 @@ def same_order_of_tasks():
     """Trio picks the order of ready tasks at random; these are its switches for test tools."""
     trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING = True
     trio._core._run._r.seed(int(os.environ.get("TRIO_SEED", "0")))
+
+
+@pytest.fixture(autouse=True)
+def api_as_published():
+    """Fail a test that has met an answer, an error or an event unlike its declaration."""
+    yield
+    violations = sorted(published_api.violations)
+    published_api.violations.clear()
+    if violations:
+        pytest.fail("\n".join(["gossipd/api or @method says otherwise:", *violations]), False)
+
+
+@functools.cache
+def uses_releases(file):
+    return file.parent.name == "releases" or "tests.releases" in file.read_text()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_protocol(item):
+    """Begin to watch the API before any fixture calls it."""
+    published_api.checks_clients = not uses_releases(item.path)
+    published_api.watch_clients()
+    if "daemon.events" in sys.modules:  # other tests need not wait for the daemon's imports
+        published_api.watch_peers()
 
 
 @pytest.fixture

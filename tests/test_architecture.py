@@ -2,7 +2,6 @@
 
 import ast
 import functools
-import re
 import subprocess
 import sys
 from pathlib import Path
@@ -164,17 +163,3 @@ def test_every_module_opens_by_saying_what_it_is_for():
         if not ast.get_docstring(ast.parse(path.read_text()))
     ]
     assert silent == []
-
-
-def test_the_documentation_names_every_event():
-    text = (ROOT / "docs" / "control-api.md").read_text()
-    source = "\n".join(path.read_text() for path in sorted((ROOT / "daemon").rglob("*.py")))
-    source += "\n".join(path.read_text() for path in sorted((ROOT / "overlay").rglob("*.py")))
-    reported = set(re.findall(r'(?:report|events\.add)\(\s*"([a-z]+\.[a-z_]+)"', source))
-    assert len(reported) >= 15
-    written = {
-        f"{kind}.{word}"
-        for kind, words in re.findall(r"`([a-z]+)\.([a-z_/]+)`", text)
-        for word in words.split("/")
-    }
-    assert reported - written == set()

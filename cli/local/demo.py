@@ -228,9 +228,9 @@ class Demo:
         histories = {
             p.name: p.daemon.call("metrics.get", limit=10_000)["history"] for p in self._peers
         }
-        accuracy = {p.name: float(p.train["accuracy_after"]) for p in self._peers}
+        accuracy = {p.name: float(p.status["train"]["accuracy_after"]) for p in self._peers}
         survivors = [p.name for p in self._peers if p is not newcomer]
-        survivor_parts = [p.train["part"] - 1 for p in self._peers]
+        survivor_parts = [p.status["train"]["part"] - 1 for p in self._peers]
         sent = [row["bytes_sent"] for rows in histories.values() for row in rows]
         return {
             "accuracy": accuracy,

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from cli.arguments import described
 from cli.peer import start
 from cli.printable import printable_lines
-from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target, call
+from gossipd.client import REFUSED, ControlError, Target
 from gossipd.launch import module_command
 
 if TYPE_CHECKING:
@@ -42,13 +42,14 @@ def _add_own_flags(parser: argparse.ArgumentParser) -> argparse.ArgumentParser:
 
 def _open(arguments: argparse.Namespace) -> int:
     from cli.control.pages import link, new_link, opens_browser
+    from gossipd.starting import is_running
 
     recalled = start.recalled(arguments)
     config = recalled.config
     target = Target(config.control_socket)
     _, flags = _add_own_flags(argparse.ArgumentParser()).parse_known_args(arguments.words[1:])
     try:
-        if not _answers(target):
+        if not is_running(target):
             for warning in recalled.warnings:
                 print(f"gossipd: {printable_lines(warning)}", file=sys.stderr)
             _start_daemon(config, flags)
@@ -76,21 +77,12 @@ def _unused(flags: list[str]) -> str:
     return ", ".join(sorted(names - {"--data-dir", "--json"}))
 
 
-def _answers(target: Target) -> bool:
-    """Raises ControlError if a daemon is there but refuses."""
-    try:
-        call(target, "node.info")
-    except ControlError as error:
-        if error.exit_code != UNREACHABLE:
-            raise
-        return False
-    return True
-
-
 def _start_daemon(config: Config, flags: list[str]) -> None:
     """Return when it answers. It has a session of its own, so it outlives the terminal. Raises
     ControlError with what the daemon said, if that ends."""
     import subprocess  # imported here: --help should not wait for it
+
+    from gossipd.starting import is_running
 
     file = config.background_log
     try:
@@ -110,7 +102,7 @@ def _start_daemon(config: Config, flags: list[str]) -> None:
         raise ControlError(REFUSED, message) from None
     print(f"starting gossipd; its log is {file}", file=sys.stderr)
     shown = 0
-    while not _answers(Target(config.control_socket)):
+    while not is_running(Target(config.control_socket)):
         has_ended = daemon.poll() is not None
         lines = file.read_bytes()[begins_at:].decode(errors="replace").splitlines()
         if has_ended:

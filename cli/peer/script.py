@@ -29,12 +29,11 @@ from cli.peer.foreground import noted_signals, run_command, say
 from gossipd.client import USAGE, ControlError, Target, locate
 from gossipd.daemon import Daemon, connect
 from gossipd.launch import module_command
+from gossipd.starting import STOP_S, stop_daemon
 from learner.job.reading import default_script_job, read_table
 from learner.job.settings import Job
 from learner.schema import as_table
 
-# How long a daemon may take to save the model and leave its network.
-STOP_S = 60.0
 # States in which a daemon still takes part in the job, and how often they are looked at.
 MIXING, POLL_S, QUIET_POLLS = ("bootstrapping", "training", "waiting", "paused"), 0.3, 5
 # Settings that a script may decide.
@@ -138,16 +137,8 @@ def _new_daemon(arguments: argparse.Namespace, signals: list[int]) -> Iterator[D
 
 
 def _stop_daemon(process: subprocess.Popen[bytes], socket: Path) -> None:
-    """Ask the daemon to stop, and wait for it. A scheduler may have sent it SIGTERM already, and
-    after a second one it would not save."""
-    if process.poll() is not None:
-        return
-    process.send_signal(signal.SIGCONT)
-    with contextlib.suppress(ControlError):  # it is stopping already
-        Daemon(Target(socket)).call("node.stop")
-    try:
-        process.wait(STOP_S)
-    except subprocess.TimeoutExpired:
+    """Stop the daemon, and tell the owner if it had to be killed."""
+    if not stop_daemon(process, Target(socket)):
         finding = f"the daemon has not stopped within {STOP_S:g} s, and is ended"
         say(f"{finding}; gossipctl model list shows its last checkpoint")
 

@@ -174,7 +174,7 @@ def _merge_small_bins(bins: Sequence[CalibrationBin]) -> list[dict[str, float]]:
 
     The observed share of a single record is 0 or 1, however good the model is."""
     merged = []
-    pending: list[Mapping[str, float]] = []
+    pending: list[CalibrationBin] = []
     for index, next_bin in enumerate(bins):
         # Close a full bin only if the remaining records can fill another.
         if min(_records_in(pending), _records_in(bins[index:])) >= MIN_BIN_RECORDS:

@@ -142,7 +142,7 @@ def _reported(row: StoredRound) -> str:
 def _mixed(row: StoredRound) -> str:
     """The models that were averaged, of how many neighbours."""
     mixed = row.get("mixed")  # missing in rounds that an older version stored
-    return f"{'?' if mixed is None else mixed} of {row['neighbours']}"
+    return f"{'?' if mixed is None else mixed} of {row.get('neighbours', '?')}"
 
 
 def _events(target: Target, arguments: Arguments) -> None:

@@ -28,6 +28,7 @@ from daemon.control.refusals import Refusals
 from daemon.control.responses import Receive, Send, read_body, refuse, reply
 from daemon.control.transfers import PATHS, Transfers
 from daemon.events import EventLog
+from gossipd.api.events import Event
 
 MAX_WEBSOCKETS = 16
 MAX_SUBSCRIPTIONS = 8
@@ -257,5 +258,5 @@ class Connection:
                 if seen is None or event.seq > seen or event.kind == "gap":
                     await self._notify(event.to_json())
 
-    async def _notify(self, event: dict[str, Any]) -> None:
+    async def _notify(self, event: Event) -> None:
         await self.send(json.dumps({"jsonrpc": "2.0", "method": "event", "params": event}))

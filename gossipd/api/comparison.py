@@ -48,7 +48,7 @@ ClassFigures.__doc__ = "The models' accuracies in one class, 0 to 1."
 class CalibrationBin(TypedDict):
     """Records with similar predictions."""
 
-    predicted: Annotated[float | None, "their mean predicted probability"]
+    predicted: Annotated[float, "their mean predicted probability"]
     observed: Annotated[float, "the share for which it came true, 0 to 1"]
     records: Annotated[int, "how many they are"]
 

@@ -2,6 +2,8 @@
 
 from typing import Annotated, NotRequired, TypedDict
 
+from gossipd.api.average import Why
+
 
 class ErrorData(TypedDict):
     """What every error has for programs."""
@@ -34,3 +36,10 @@ class LearnerErrorData(ErrorData):
     """The details of learner_failed."""
 
     cause: Annotated[str, "data, model, disk, layout (the tensors do not match), or another cause"]
+
+
+class AverageErrorData(ErrorData):
+    """The details of average_failed."""
+
+    why: Annotated[Why, "the cause (gossipd manual average)"]
+    peers: Annotated[list[str], "the names of the members that it is about"]

@@ -7,12 +7,15 @@ direction is claimed only where the interval shows one.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from learner.metadata.statistics import KINDS, is_of_column
 
-Json = Mapping[str, Any]
+if TYPE_CHECKING:
+    from gossipd.api.regression import RegressionFit, RegressionTerm, StudyArm
+    from gossipd.api.study import StudyAnswer
+
 
 ARMS_ARE_SITES = "the arms cannot be told apart from the sites"  # why a term is not estimated
 IGNORES_SITES = (
@@ -23,36 +26,38 @@ SIGNIFICANT = 0.05  # a p value below this goes with a 95 % interval that exclud
 MAX_DECIMALS = 8  # beyond these, a number is written with an exponent
 
 
-def effect_title(fit: Json) -> str:
+def effect_title(fit: RegressionFit) -> str:
     """Return what a regression's effects are called. Only an exposure gives rates."""
     if fit["kind"] == "poisson" and not fit.get("exposure"):
         return "ratio of mean counts"
     return KINDS[fit["kind"]][1]
 
 
-def effect_of(term: Json, fit: Json) -> tuple[float, float, float] | None:
+def effect_of(term: RegressionTerm, fit: RegressionFit) -> tuple[float, float, float] | None:
     """Return (value, low, high) of a term's ratio, or in a linear regression of its coefficient."""
     if fit["kind"] == "linear":
-        effect = (term["estimate"], term["low"], term["high"])
-    else:
-        effect = (term["ratio"], term["ratio_low"], term["ratio_high"])
-    return None if None in effect else effect
+        return term["estimate"], term["low"], term["high"]
+    if term["ratio"] is None or term["ratio_low"] is None or term["ratio_high"] is None:
+        return None
+    return term["ratio"], term["ratio_low"], term["ratio_high"]
 
 
-def contrast_of(term: Json) -> str:
+def contrast_of(term: RegressionTerm) -> str:
     """Return what a term's effect compares: 'against placebo', or 'per kg'."""
     return f"against {term['reference']}" if term["reference"] else f"per {term['unit'] or 'unit'}"
 
 
-def adjustments(fit: Json) -> list[str]:
+def adjustments(fit: RegressionFit) -> list[str]:
     """List what the estimates of the arms are adjusted for, and the crude ones are not."""
+    assert fit["comparison"] is not None
     columns = list(fit["comparison"]["adjusted_for"])
     return [*columns, "site"] if fit["site_effects"] else columns
 
 
-def leading_terms(answer: Json) -> list[Json]:
+def leading_terms(answer: StudyAnswer) -> list[RegressionTerm]:
     """Return the terms that a headline is about: the arms, or else the clearest columns."""
     fit = answer["regression_fit"]
+    assert fit is not None
     terms = [
         term for term in answer["regression"] if is_of_column(term["term"], fit, answer["sites"])
     ]
@@ -62,7 +67,7 @@ def leading_terms(answer: Json) -> list[Json]:
     return [term for term in terms if term["p"] < SIGNIFICANT] or terms[:1]
 
 
-def effect_figure(term: Json, fit: Json) -> tuple[str, str]:
+def effect_figure(term: RegressionTerm, fit: RegressionFit) -> tuple[str, str]:
     """Format a term's effect, and its interval."""
     effect = effect_of(term, fit)
     if effect is None:
@@ -71,9 +76,10 @@ def effect_figure(term: Json, fit: Json) -> tuple[str, str]:
     return value, f"95 % interval {low} to {high}"
 
 
-def effects_sentence(answer: Json) -> str:
+def effects_sentence(answer: StudyAnswer) -> str:
     """Say how the outcome differs between the arms, or else with the clearest terms."""
     fit = answer["regression_fit"]
+    assert fit is not None
     comparison = fit.get("comparison")
     terms = leading_terms(answer)
     lacking = [name for name in fit["not_estimated"] if is_of_column(name, fit, answer["sites"])]
@@ -104,7 +110,7 @@ def effects_sentence(answer: Json) -> str:
     return f"{sentence}."
 
 
-def crude_sentence(fit: Json) -> str:
+def crude_sentence(fit: RegressionFit) -> str:
     """Give the arms' risks, or else the crude effect of a single arm; '' if there is neither."""
     comparison = fit.get("comparison")
     if not comparison:
@@ -113,9 +119,9 @@ def crude_sentence(fit: Json) -> str:
         return IGNORES_SITES
     if fit["kind"] == "logistic" and comparison["arms"]:
         reference, *others = comparison["arms"]
-        risks = [f"{percent(arm['mean'])} % with {arm['value']}" for arm in others]
+        risks = [f"{_risk(arm)} % with {arm['value']}" for arm in others]
         sentence = (
-            f"Unadjusted, the risk is {listed(risks)} against {percent(reference['mean'])} % with"
+            f"Unadjusted, the risk is {listed(risks)} against {_risk(reference)} % with"
             f" {reference['value']}"
         )
         if len(others) == 1 and (ratio := others[0]["risk_ratio"]):
@@ -127,6 +133,11 @@ def crude_sentence(fit: Json) -> str:
         value, interval = effect_figure(comparison["crude"][0], fit)
         return f"The crude {effect_title(fit)} is {value} ({interval})."
     return ""
+
+
+def _risk(arm: StudyArm) -> str:
+    assert arm["mean"] is not None  # an arm of a logistic regression has one
+    return percent(arm["mean"])
 
 
 def percent(share: float) -> str:
@@ -141,7 +152,7 @@ def listed(names: Sequence[str]) -> str:
     return " and ".join(filter(None, [", ".join(names[:-1]), names[-1]]))
 
 
-def _subject(fit: Json) -> str:
+def _subject(fit: RegressionFit) -> str:
     outcome = fit.get("event") or fit["outcome"]
     match fit["kind"]:
         case "logistic":
@@ -156,7 +167,7 @@ def _subject(fit: Json) -> str:
             return f"The mean of {outcome} is"
 
 
-def _clause(term: Json, name: str, fit: Json) -> str:
+def _clause(term: RegressionTerm, name: str, fit: RegressionFit) -> str:
     direction = "higher" if term["estimate"] > 0 else "lower"
     if term["p"] >= SIGNIFICANT:
         direction = "not clearly different"

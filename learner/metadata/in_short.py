@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, cast
 
 from gossipd.messages import NO_MESSAGE, Message
 from gossipd.tasks.metrics import shown, title_of
@@ -26,6 +26,9 @@ from learner.metadata.study_evaluation import (
     Figure,
     StudyEvaluation,
 )
+
+if TYPE_CHECKING:
+    from gossipd.api.study import StudyAnswer
 
 Json = Mapping[str, Any]
 Tone = Literal["good", "quiet", "attention"]
@@ -152,7 +155,7 @@ def of_study(answer: Json, *, on_page: bool = False) -> InShort:
     of_model = _of_evaluation(StudyEvaluation.from_json(answer["evaluation"]), sites)
     if not (answer.get("regression_fit") or {}).get("comparison"):
         return of_model
-    of_arms = _of_regression(answer)
+    of_arms = _of_regression(cast("StudyAnswer", answer))
     return InShort(
         [*of_arms.sentences, *of_model.sentences][:MAX_SENTENCES],
         [*of_arms.figures, *of_model.figures][:MAX_FIGURES],
@@ -223,7 +226,7 @@ def _of_statistics(answer: Json, sites: int, *, on_page: bool) -> InShort:
         sentences.append(worded(regression_failure(answer)))
         tone = "attention"
     elif fit:
-        regression = _of_regression(answer)
+        regression = _of_regression(cast("StudyAnswer", answer))
         if fit.get("comparison") and fit["records"] < answer["records"]:
             sentences = [f"This rests on {fit['records']:,} of {records} records at {sites} sites."]
         tone = regression.tone
@@ -242,9 +245,10 @@ def _of_statistics(answer: Json, sites: int, *, on_page: bool) -> InShort:
     return InShort(sentences[:MAX_SENTENCES], figures, tone)
 
 
-def _of_regression(answer: Json) -> InShort:
+def _of_regression(answer: StudyAnswer) -> InShort:
     """Summarise a fitted regression in two sentences, with figures if it compares arms."""
     fit = answer["regression_fit"]
+    assert fit is not None
     sentences = [effects.effects_sentence(answer)]
     if doubt := _doubt(answer):
         return InShort([*sentences, doubt.text], tone="attention")

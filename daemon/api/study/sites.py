@@ -20,7 +20,10 @@ from gossipd.api.sites import KeptComparison, ShownComparison, SiteTable, Worded
 async def keep(
     job: LocalJob,
     /,
-    result: Annotated[dict[str, Any], "the keys of SiteResult, without `main`"],
+    result: Annotated[
+        dict[str, Any],
+        "`figure`, `records`, `round`, `alone`, `together` and `at_home`, as in model.sites",
+    ],
     whole: Annotated[
         ModelComparison | None,
         "all that `gossipctl compare --json` prints; it stays on this machine",
