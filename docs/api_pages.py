@@ -87,7 +87,7 @@ def _types(document: OpenRpcDocument) -> list[str]:
         "# Types of the control API",
         NOTE,
         "The objects in the results, parameters and errors of the [methods](api.md). An *optional*"
-        " key can be missing. Later releases add keys. A number that is not finite arrives as null.",
+        " key can be missing. Later releases add keys. A number that is not finite is null.",
     ]
     # A type that is only the data of an event stands on the page of events.
     references = json.dumps([document["methods"], document["components"]])

@@ -8,16 +8,8 @@ from __future__ import annotations
 
 import sys
 from difflib import unified_diff
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from gossipd.api.approval import (
-    ApprovalParams,
-    BaseDescription,
-    BroughtCode,
-    LowerThreshold,
-    SecureSums,
-    ShownJob,
-)
 from gossipd.api.releases import has_key
 from gossipd.bases.pin import megabytes
 from gossipd.inputs.columns import UNSEEN
@@ -25,6 +17,17 @@ from gossipd.printable import printable
 from gossipd.quantities import counted
 from learner.job.analysis import KINDS, without_complete_rows
 from learner.job.columns import group_column
+
+if TYPE_CHECKING:
+    from gossipd.api.approval import (
+        ApprovalParams,
+        BaseDescription,
+        BroughtCode,
+        LowerThreshold,
+        SecureSums,
+        ShownJob,
+    )
+
 
 Lines = list[tuple[str, str | None]]  # labels and texts; one without a text is not shown
 

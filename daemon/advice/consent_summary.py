@@ -13,13 +13,16 @@ from __future__ import annotations
 
 import textwrap
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from daemon.advice.consent import TRUST, lacking, on_threshold, open_threshold
-from gossipd.api.approval import SecureSums, ShownJob
 from gossipd.bases.pin import megabytes
 from gossipd.inputs.columns import UNSEEN
 from learner.job.columns import group_column
+
+if TYPE_CHECKING:
+    from gossipd.api.approval import SecureSums, ShownJob
+
 
 MAX_LISTED = 5  # columns or changes: about one line of a terminal
 MAX_PURPOSE = 200  # characters: a sentence or two, so that an author cannot bury the rest

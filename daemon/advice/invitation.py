@@ -5,10 +5,13 @@ from __future__ import annotations
 import shlex
 import time
 from collections.abc import Iterable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from daemon.version import VERSION
-from gossipd.api.network import NewTicket
+
+if TYPE_CHECKING:
+    from gossipd.api.network import NewTicket
+
 
 MOST_NAMES = 12
 CPU_BUILDS = "https://download.pytorch.org/whl/cpu"

@@ -4,11 +4,15 @@ report. It also takes the answers of earlier releases, which have fewer keys."""
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-from gossipd.api.comparison import MeanFigure
-from gossipd.api.metrics import Interval
-from gossipd.api.sites import ModelIntervals, SiteFigures, SitesTotal, SiteTable
 from gossipd.tasks.metrics import form_of, is_larger_better, shown, title_of
+
+if TYPE_CHECKING:
+    from gossipd.api.comparison import MeanFigure
+    from gossipd.api.metrics import Interval
+    from gossipd.api.sites import ModelIntervals, SiteFigures, SitesTotal, SiteTable
+
 
 Cell = str | None
 MODELS = (

@@ -65,19 +65,29 @@ class PickedSettings(TypedDict):
     complete: Annotated[bool, "whether there was time for all"]
 
 
+class ComparedFigure(Interval):
+    """A figure of a comparison, with its 95 % interval."""
+
+    standard_error: Annotated[float | None, "in the figure's unit; null if records are too few"]
+
+
 class ComparedModel(TypedDict, total=False):
     """One model of a comparison."""
 
     counts: Annotated[RecordCounts, "the records that report it"]
-    figures: Annotated[dict[str, Interval], "by metric"]
+    figures: Annotated[dict[str, ComparedFigure], "by metric"]
     roc: Annotated[list[list[float]] | None, "points of 1 − specificity and sensitivity"]
     calibration: Annotated[list[CalibrationBin] | None, "null unless it gives probabilities"]
     picked: Annotated[PickedSettings | None, "null unless it was trained for the comparison"]
     round: Annotated[int | None, "of a joint model: its round"]
-    over_constant: Annotated[dict[str, Interval], "its figures minus those of the constant answer"]
-    over_alone: Annotated[dict[str, Interval], "its figures minus those of the model trained alone"]
+    over_constant: Annotated[
+        dict[str, ComparedFigure], "its figures minus those of the constant answer"
+    ]
+    over_alone: Annotated[
+        dict[str, ComparedFigure], "its figures minus those of the model trained alone"
+    ]
     constant: Annotated[
-        dict[str, Interval], "of the best model: the constant answer on its records"
+        dict[str, ComparedFigure], "of the best model: the constant answer on its records"
     ]
 
 

@@ -29,6 +29,9 @@ def test_the_document_is_json(table):
 
 def test_parameters_carry_type_and_default(table):
     found = {m["name"]: m["params"] for m in document(table, version="1")["methods"]}
+    for parameters in found.values():
+        for parameter in parameters:
+            assert parameter.pop("description"), parameter
     assert found["overlay.join"] == [
         {"name": "address", "required": True, "schema": {"type": "string"}}
     ]
@@ -37,7 +40,7 @@ def test_parameters_carry_type_and_default(table):
         "name": "since", "required": False, "schema": {"type": "integer", "default": 0},
     }  # fmt: skip
     job = next(p for p in found["job.submit"] if p["name"] == "job")
-    assert job["schema"]["anyOf"] == [{"type": "object"}, {"type": "null"}]
+    assert [choice["type"] for choice in job["schema"]["anyOf"]] == ["object", "null"]
 
 
 def test_the_callers_connection_is_no_parameter(table):
@@ -50,7 +53,16 @@ def test_every_schema_is_of_a_json_type(table):
         for parameter in method["params"]:
             schema = parameter["schema"]
             for one in schema.get("anyOf", [schema]):
-                assert one["type"] in TYPES
+                assert "$ref" in one or one["type"] in TYPES
+
+
+def test_every_result_has_a_declared_type_that_allows_later_keys(table):
+    described = document(table, version="1")
+    for method in described["methods"]:
+        assert "$ref" in json.dumps(method["result"]), method["name"]
+    for name, schema in described["components"]["schemas"].items():
+        assert schema["description"], name
+        assert "additionalProperties" not in schema
 
 
 async def test_the_api_describes_itself(table):

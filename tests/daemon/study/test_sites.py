@@ -25,7 +25,8 @@ def estimate(value, half=0.1):
 
 def whole(classes=(20, 20), main="auroc", constant=0.5, **more):
     """An answer of gossipctl compare, with so many held-out groups of each class."""
-    counts = {"groups": sum(classes), "classes": [{"groups": count} for count in classes]}
+    rows = [{"class": str(n), "records": count, "groups": count} for n, count in enumerate(classes)]
+    counts = {"records": sum(classes), "groups": sum(classes), "events": None, "classes": rows}
     values = {"constant": constant, "alone": 0.7, "last": 0.8, "at home": 0.82, "best": 0.8765}
     models = {
         name: {
