@@ -118,10 +118,10 @@ def commands_in(parser):
 
 
 def test_a_command_shows_a_result_with_a_view_of_its_type():
-    runs = [run for run in commands_in(gossipctl.parser()) if "shows.<locals>" in repr(run)]
+    runs = [run for run in commands_in(gossipctl.parser()) if " shows.<locals>" in repr(run)]
     assert runs
     for run in runs:
-        given = inspect.getclosurevars(run).nonlocals
+        given = inspect.getclosurevars(inspect.unwrap(run)).nonlocals
         view = given["view"]
         if view is not plain and view.__name__ != "<lambda>":
             result = declared()[given["method"]].handler.__annotations__["return"]
