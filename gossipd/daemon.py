@@ -26,7 +26,6 @@ def _typed_by_method(function: Callable[..., Any]) -> CallMethod:
     return function
 
 
-
 class Daemon:
     """A running daemon."""
 
