@@ -22,11 +22,11 @@ import socket
 import threading
 import time
 from functools import partial
-from typing import TYPE_CHECKING, get_args
+from typing import TYPE_CHECKING
 
 from learner.protocol.channel import Channel, ChannelClosed
 from learner.protocol.libraries import NO_TORCH, lacks_torch
-from learner.protocol.means import MeanCommand
+from learner.protocol.means import CheckValues
 from learner.protocol.messages import Failed, GoOn, ReadRows, Working
 from learner.protocol.shared_memory import Pool
 
@@ -54,7 +54,7 @@ def main() -> int:
     with socket.socket(fileno=arguments.fd) as sock:
         if Channel(sock).next_is(ReadRows):
             _serve_statistics(sock)
-        elif any(map(Channel(sock).next_is, get_args(MeanCommand))):
+        elif Channel(sock).next_is(CheckValues):
             _serve_averages(sock)
         elif lacks_torch():
             _refuse_all(sock, Failed("library", NO_TORCH))

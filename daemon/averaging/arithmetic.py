@@ -16,7 +16,7 @@ from daemon.averaging.request import AverageFailed
 from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFailed
 from daemon.job.training.launcher import StartLearner
 from learner.protocol.channel import Buffer
-from learner.protocol.means import MeanCommand, MeanStepDone
+from learner.protocol.means import CheckValues, MeanCommand, MeanStepDone
 from learner.protocol.shared_memory import Payload, Pool
 
 SCOPE = "average"  # stands for a run: in the names of transfers, and for their memory
@@ -70,6 +70,8 @@ class Arithmetic:
 
     async def _serve(self, learner: Learner) -> None:
         """Carry out orders until there is none for a while, or one takes too long."""
+        # A first command without a payload tells the process that it needs no PyTorch.
+        await learner.call(CheckValues((), is_masked=False), MeanStepDone)
         while self._current is not None:
             with trio.move_on_after(MAX_COMMAND_S) as limit:
                 self._current.answer = await learner.call(

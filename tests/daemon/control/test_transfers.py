@@ -204,7 +204,7 @@ async def test_a_download_ends_when_its_client_has_gone(served):
 
 
 async def test_half_a_download_does_not_replace_the_file(served, monkeypatch):
-    monkeypatch.setattr(transfers, "_size", lambda part: len(MODEL) + 1)
+    monkeypatch.setattr(bodies, "_size", lambda part: len(MODEL) + 1)
     async with served() as daemon:
         file = daemon.mine / "m"
         file.write_text("earlier")
