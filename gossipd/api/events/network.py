@@ -1,4 +1,4 @@
-"""The events about members, links and certificates."""
+"""The events about members, links, certificates and averages."""
 
 from collections.abc import Mapping
 from typing import Annotated, NotRequired, TypedDict
@@ -119,6 +119,14 @@ class CertificateRenewedEvent(TypedDict):
     expires_at: Annotated[float, "when it expires, Unix time in seconds"]
 
 
+class AverageProblemEvent(TypedDict):
+    """Why an average was not completed."""
+
+    key: Annotated[str, "the key of the average"]
+    reason: Annotated[str, "why, in words"]
+    peers: Annotated[list[str], "the ids of the members that the reason is about"]
+
+
 EVENTS: Mapping[str, object] = {
     "member.joined": Annotated[
         MemberEvent, "This peer has learned of a member for the first time."
@@ -151,4 +159,6 @@ EVENTS: Mapping[str, object] = {
         ReasonEvent, "This peer's certificate could not be renewed."
     ],
     "identity.duplicated": Annotated[ReasonEvent, "Another daemon uses this peer's identity."],
+    "average.retry": Annotated[AverageProblemEvent, "A sum was given up, and is tried again."],
+    "average.failed": Annotated[AverageProblemEvent, "An average has ended with an error."],
 }
