@@ -120,6 +120,9 @@ FORMS = [
         (write_mnist,),
     ),
     Form("overlay --only crash --peers 10 --seeds 1", "median, s #…false deaths #"),
+    Form(
+        "round_memory --peers 2 --parameters 1e6 --runs 1 --rounds 2", "shared #…median: # models"
+    ),
     Form("personal_layers --seeds 1 --rounds 1", "| 1.0 | 1 | # (#) | # (#) | # (#) |"),
     Form(
         "pretrained --data DIR resnet --base DIR/base --owners 1 --rounds 2 --no-privacy",
@@ -254,7 +257,10 @@ def as_a_program(monkeypatch):
 @pytest.mark.parametrize(
     "form",
     # `rounds` finds the learners among the daemons' children.
-    [pytest.param(form, marks=[pytest.mark.cold] * (form.name == "rounds")) for form in FORMS],
+    [
+        pytest.param(form, marks=[pytest.mark.cold] * (form.name in ("rounds", "round_memory")))
+        for form in FORMS
+    ],
     ids=lambda form: form.name,
 )
 def test_a_benchmark_gives_its_figures(form, tmp_path, capsys):
