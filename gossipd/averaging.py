@@ -14,8 +14,19 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from urllib.parse import urlencode
 
-from gossipd import client
-from gossipd.client import ControlError, Target
+from gossipd.client import (
+    MAX_TIMEOUT_S,
+    NOT_ALLOWED,
+    REFUSED,
+    TIMED_OUT,
+    USAGE,
+    ControlError,
+    Target,
+    closed,
+    connection_errors,
+    request,
+    text_of,
+)
 
 if TYPE_CHECKING:
     from http.client import HTTPResponse
@@ -40,7 +51,7 @@ DTYPES = {
     "uint8": "U8",
     "bool": "BOOL",
 }
-EXIT_CODES = {"timeout": client.TIMED_OUT, "refused": client.NOT_ALLOWED, "invalid": client.USAGE}
+EXIT_CODES = {"timeout": TIMED_OUT, "refused": NOT_ALLOWED, "invalid": USAGE}
 
 
 @dataclass(frozen=True)
@@ -79,13 +90,13 @@ def average(target: Target, x: T, parameters: Mapping[str, Any]) -> Average[T]:
         "Content-Length": str(sum(map(len, body))),
     }
     # The daemon keeps the timeout, because it can say who is missing. It also refuses a wrong one.
-    timeout_s = min(client.MAX_TIMEOUT_S, max(0.0, parameters["timeout"]) + target.timeout_s)
+    timeout_s = min(MAX_TIMEOUT_S, max(0.0, parameters["timeout"]) + target.timeout_s)
     target = target._replace(timeout_s=timeout_s)
     path = f"/average?{urlencode(parameters, doseq=True)}"
-    with client.request(target, "POST", path, body, headers) as response:
+    with request(target, "POST", path, body, headers) as response:
         if response.status != 200:
             raise _failure(target, response)
-        with client.connection_errors(target):
+        with connection_errors(target):
             means, metadata = _read_file(response, arrays)
 
     means = {name: _like(value, means[name]) for name, value in given.items()}
@@ -102,12 +113,12 @@ def average(target: Target, x: T, parameters: Mapping[str, Any]) -> Average[T]:
 def _failure(target: Target, response: HTTPResponse) -> ControlError:
     if response.status == 404:
         message = "this daemon has no average; upgrade gossipd there, and restart it"
-        return ControlError(client.REFUSED, message)
-    error = json.loads(client.text_of(target, response, also=422))["error"]
+        return ControlError(REFUSED, message)
+    error = json.loads(text_of(target, response, also=422))["error"]
     data = error["data"]
     if data["kind"] != "average_failed":
-        return ControlError(client.REFUSED, error["message"], data)
-    return AverageFailed(EXIT_CODES.get(data["why"], client.REFUSED), error["message"], data)
+        return ControlError(REFUSED, error["message"], data)
+    return AverageFailed(EXIT_CODES.get(data["why"], REFUSED), error["message"], data)
 
 
 # The format: the length of a JSON header in 8 bytes, the header, and the tensors' bytes.
@@ -135,7 +146,7 @@ def _read_file(
 
     def fill(memory: Any) -> Any:
         if len(memory) and response.readinto(memory) < len(memory):
-            raise client.closed("the mean is not complete")
+            raise closed("the mean is not complete")
         return memory
 
     length = int.from_bytes(fill(bytearray(8)), "little")

@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from gossipd import averaging
+from gossipd.averaging import GRACE_S, TIMEOUT_S, Average, average
 from gossipd.client import Target, call, locate
 
 if TYPE_CHECKING:
@@ -51,11 +51,11 @@ class Daemon:
         key: str,
         weight: float = 1,
         min_peers: int = 2,
-        timeout: float = averaging.TIMEOUT_S,
-        grace: float = averaging.GRACE_S,
+        timeout: float = TIMEOUT_S,
+        grace: float = GRACE_S,
         peers: Iterable[str] | None = None,
         masked: bool = False,
-    ) -> averaging.Average[T]:
+    ) -> Average[T]:
         """Return the weighted mean of `x` over the members that call with the same `key`.
 
         `x` is a numpy array, a PyTorch tensor, or a dictionary of them. Once `min_peers` have
@@ -77,7 +77,7 @@ class Daemon:
             names = [peers] if isinstance(peers, str) else list(peers)
             # An empty list would vanish from the URL, and so admit all members.
             parameters["peers"] = names or [self.call("node.info")["peer"]]
-        return averaging.average(self.target, x, parameters)
+        return average(self.target, x, parameters)
 
 
 def connect(

@@ -2,7 +2,7 @@
 
 Rules kept here:
 - the daemon has its own session, so Ctrl-C and an interrupted cell do not reach it;
-- it ends with the program, however that ends (`cli.peer.child`), unless it is detached;
+- it ends with the program, however that ends (`cli.child`), unless it is detached;
 - its flags pass through a pipe. Other users could read a ticket on its command line, and a job's
   code could read it in the environment;
 - only the process that has started a daemon stops it, and a `with` block only stops a daemon that
@@ -232,7 +232,7 @@ def _launch(target: Target, flags: Sequence[str], *, detach: bool) -> subprocess
     with output:
         offset = output.tell()
         process = subprocess.Popen(
-            [*module_command("cli.peer.child"), str(folder)],
+            [*module_command("cli.child"), str(folder)],
             stdin=subprocess.PIPE,
             stdout=output,
             stderr=output,

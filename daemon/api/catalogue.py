@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from daemon.advice.secure_sums import LEAVING
 from daemon.api.job.posting import NO_ORDERS, check_company, checked_job
-from daemon.api.parameters import DataSource, JobName, JobTable, JobToml, Priority, ScriptCommand
 from daemon.catalogue import Terms, has_revoked_author
 from daemon.control.auditing import note_run
 from daemon.control.declaring import method
@@ -15,6 +14,7 @@ from daemon.job.posting.board import JobRejected
 from daemon.job.posting.orders import REMOVE
 from daemon.node import Node
 from gossipd.api.jobs import JobList, JobMembership, ListedJob
+from gossipd.api.parameters import DataSource, JobName, JobTable, JobToml, Priority, ScriptCommand
 from gossipd.messages import Message, Remedy
 
 SHORT = 4  # digits of an id

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated
 
-from daemon.api.parameters import PeerName
 from daemon.api.tickets import PLAIN
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, refused
@@ -16,6 +15,7 @@ from daemon.job.posting.board import JobRejected
 from daemon.node import Node
 from daemon.storage.store import StoreFailed
 from gossipd.api.network import JobsOfRevoked, NamedPeer, RevokedMember, RotatedKey, TakenOver
+from gossipd.api.parameters import PeerName
 from learner.metadata.answer import asked_threshold
 from overlay.identity.certificates import read_chain, site_of
 from overlay.identity.ids import Mistyped, read_id, spelled

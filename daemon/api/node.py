@@ -18,7 +18,6 @@ from daemon.advice.headline import headline
 from daemon.advice.identity_watch import other_daemon
 from daemon.advice.network_checks import reach
 from daemon.api.job.training import progress_of
-from daemon.api.parameters import KindPrefix
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
@@ -36,6 +35,7 @@ from gossipd.api.node import (
     Stopping,
     Subscribed,
 )
+from gossipd.api.parameters import KindPrefix
 from gossipd.messages import Message, Remedy
 from overlay.runtime import Overlay
 

@@ -6,11 +6,11 @@ from __future__ import annotations
 from typing import Annotated
 
 from daemon.api.network import peer_named
-from daemon.api.parameters import PeerName
 from daemon.config.checks import check_allowed
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.node import Node
+from gossipd.api.parameters import PeerName
 from gossipd.api.training import AllowedNames, BlockedPeer
 
 

@@ -3,7 +3,6 @@
 from typing import Annotated, Any, TypedDict
 
 from gossipd.api.approval import SecureSums
-from gossipd.api.events import Event
 from gossipd.api.jobs import JobBrief
 from gossipd.api.training import TrainProgress
 
@@ -135,6 +134,15 @@ class Stopping(TypedDict):
     """The daemon is about to end."""
 
     stopping: Annotated[bool, "always true"]
+
+
+class Event(TypedDict):
+    """Something that has happened in the daemon."""
+
+    seq: Annotated[int, "its number, from 1 since the daemon's start"]
+    at: Annotated[float, "when it happened, Unix time in seconds"]
+    kind: Annotated[str, "what has happened"]
+    data: Annotated[dict[str, Any], "the details; their type depends on `kind`"]
 
 
 class EventList(TypedDict):

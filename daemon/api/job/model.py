@@ -14,7 +14,6 @@ from typing import Annotated, Any, cast
 
 import trio
 
-from daemon.api.parameters import RunName, WantsBest
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob, NotTraining
@@ -43,6 +42,7 @@ from gossipd.api.models import (
     ModelEvaluation,
     RunList,
 )
+from gossipd.api.parameters import RunName, WantsBest
 from gossipd.messages import Message, Remedy
 from learner.metadata.checkpoint_facts import RECORDS
 from learner.metadata.model_figures import BEST, LAST, about_export

@@ -14,7 +14,6 @@ from daemon.advice import secure_sums
 from daemon.advice.budgets import of_new_run, unlimited
 from daemon.advice.consent import on_threshold
 from daemon.advice.withdrawals import STILL_OUT
-from daemon.api.parameters import JobTable, JobToml, RunName
 from daemon.config.settings import Config
 from daemon.control.auditing import note_run
 from daemon.control.declaring import method
@@ -33,6 +32,7 @@ from daemon.study.extension import study_run
 from daemon.study.totals import threshold
 from gossipd.api.approval import Approval, BroughtCode, NoJob, ShownJob
 from gossipd.api.jobs import JobOrder, SubmittedJob
+from gossipd.api.parameters import JobTable, JobToml, RunName
 from gossipd.messages import Message, Remedy
 from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 
-from daemon.api.parameters import RunName
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
@@ -19,6 +18,7 @@ from daemon.results.run_record import read_history
 from daemon.results.stored_runs import StoredRuns
 from daemon.storage.sent import TICKET
 from daemon.study.comparisons import whole_result
+from gossipd.api.parameters import RunName
 from gossipd.api.record import RunRecord
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Annotated, Any, cast
 
 from daemon.advice.delays import hold_up, waiting_to_json
-from daemon.api.parameters import RunName
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
@@ -14,6 +13,7 @@ from daemon.node import Node
 from daemon.results.contributions import has_share
 from daemon.results.stored_runs import StoredRuns
 from gossipd.api.metrics import StoredRound
+from gossipd.api.parameters import RunName
 from gossipd.api.training import (
     ChosenPreparation,
     Influence,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import trio
 
-from daemon.api.parameters import DeletesCopies
 from daemon.api.steps.data import join_as_partner, settle
 from daemon.api.steps.status import state_of
 from daemon.api.steps.working import errors_at, renewed, working
@@ -13,6 +12,7 @@ from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.node import FIRST_LINK_S, Node
+from gossipd.api.parameters import DeletesCopies
 from gossipd.api.steps import StepState
 from learner.job.reasons import DECLINED
 

@@ -14,7 +14,6 @@ import trio
 
 from daemon.advice.secure_sums import described_draft
 from daemon.api.job.posting import checked_job, post, unposted
-from daemon.api.parameters import FormChanges
 from daemon.api.steps.approval import view_of
 from daemon.api.steps.data import (
     check_answered,
@@ -32,6 +31,7 @@ from daemon.control.declaring import method
 from daemon.control.errors import Code
 from daemon.node import Node
 from daemon.page.steps.state import Form, View
+from gossipd.api.parameters import FormChanges
 from gossipd.api.steps import ReviewedTerms, StepState
 from gossipd.inputs.columns import one_line
 from learner.job.choices import (

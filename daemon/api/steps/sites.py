@@ -13,7 +13,6 @@ from daemon.address_watch import NAMED, own_addresses
 from daemon.advice.invitation import mail
 from daemon.api import tickets
 from daemon.api.job.posting import post
-from daemon.api.parameters import AbsentSites, AddedSites
 from daemon.api.steps.status import state_of, unused_invitations
 from daemon.api.steps.working import errors_at, working, wrong
 from daemon.api.study import study
@@ -27,6 +26,7 @@ from daemon.node import Node
 from daemon.page.steps.state import View
 from daemon.page.steps.uploads import page_text
 from gossipd.api.network import NewTicket
+from gossipd.api.parameters import AbsentSites, AddedSites
 from gossipd.api.steps import PageInvitation, StepState
 from gossipd.messages import Message
 from learner.job.sections.study import site_name

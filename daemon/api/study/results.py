@@ -7,7 +7,6 @@ from typing import Annotated, Any, cast
 
 import trio
 
-from daemon.api.parameters import RunName
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
@@ -19,6 +18,7 @@ from daemon.study.extension import study_run
 from daemon.study.totals.integers import WORD, TotalFailed
 from daemon.study.totals.signatures import signatures_of
 from daemon.study.totals.study_run import OUTSIDE, Stage, StudyRun, stored_answer, stored_proof
+from gossipd.api.parameters import RunName
 from gossipd.api.study import (
     EndedTotals,
     PendingTotal,

@@ -19,7 +19,6 @@ from dataclasses import replace
 from typing import Annotated
 
 from daemon.api.job.posting import post
-from daemon.api.parameters import AbsentSites, AddedSites
 from daemon.control.declaring import method
 from daemon.control.errors import Code, job_invalid, refused
 from daemon.job.local_job import LocalJob
@@ -27,6 +26,7 @@ from daemon.job.posting.board import PostedJob
 from daemon.job.state.roster import Standing, fewest_sites, missing
 from daemon.study.extension import study_run
 from gossipd.api.jobs import BegunStudy, RepeatedJob, ResubmittedJob
+from gossipd.api.parameters import AbsentSites, AddedSites
 from gossipd.messages import Message, Remedy
 from learner.job.sections.study import Study, check_study, site_name
 from learner.job.secure_sums import MOST_MEMBERS, whole_rounds

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from daemon.advice.secure_sums import LEAVING
-from daemon.api.parameters import DeletesCopies
 from daemon.api.study.copies import delete_copies, find_copies
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, job_invalid
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from gossipd.api.jobs import DataCopies, Withdrawal
+from gossipd.api.parameters import DeletesCopies
 from gossipd.messages import Message, Remedy
 from learner.job.reasons import DECLINED, WITHDRAWN
 

@@ -7,16 +7,9 @@ from collections.abc import Mapping
 from typing import Annotated, Any, TypedDict
 
 from gossipd.api.events import jobs, network, node, training
+from gossipd.api.node import Event
 
-
-class Event(TypedDict):
-    """Something that has happened in the daemon."""
-
-    seq: Annotated[int, "its number, from 1 since the daemon's start"]
-    at: Annotated[float, "when it happened, Unix time in seconds"]
-    kind: Annotated[str, "what has happened"]
-    data: Annotated[dict[str, Any], "the details; their type depends on `kind`"]
-
+__all__ = ["EVENTS", "Event"]
 
 # The type of `data`, by kind.
 EVENTS: Mapping[str, object] = {**network.EVENTS, **jobs.EVENTS, **training.EVENTS, **node.EVENTS}
