@@ -4,7 +4,6 @@ A key called `from` is declared in a base of its own, because a class body canno
 """
 
 from collections.abc import Mapping
-from typing import Annotated, Any, TypedDict
 
 from gossipd.api.events import jobs, network, node, training
 from gossipd.api.node import Event
