@@ -76,7 +76,7 @@ def api_as_published():
 
 @functools.cache
 def uses_releases(file):
-    return file.parent.name == "releases" or "tests.releases" in file.read_text()
+    return file.parent.name in ("releases", "deploy") or "tests.releases" in file.read_text()
 
 
 @pytest.hookimpl(tryfirst=True)
