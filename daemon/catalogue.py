@@ -354,7 +354,7 @@ class Catalogue:
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """The blob that a neighbour requests. Raises FetchFailed."""
-        if want.scope.startswith(f"{SCOPE} "):
+        if want.scope.startswith(f"{SCOPE}#"):
             return await self.averages.provide(peer, want)
         jobs = self.jobs()
         if is_piece(want):

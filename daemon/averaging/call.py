@@ -60,7 +60,7 @@ class Call:
         self.request = request
         self.number = number
         self.next_number = number
-        self.scope = f"{SCOPE} {digest((request.key, number))}"
+        self.scope = f"{SCOPE}#{digest((request.key, number))}"
         self.callers = Callers(partners, request, layout, number)
         self._served = Served()
         self._attempts: dict[str, Mask] = {}  # by the digests of their groups

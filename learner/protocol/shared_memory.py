@@ -108,10 +108,10 @@ class Pools:
             self._pools.remove(entry)
 
     def allocate(self, size_bytes: int, scope: str) -> memoryview:
-        """As `Pool.allocate`, for data of the run that is the first word of `scope`. Memory for
+        """As `Pool.allocate`, for data of the run `scope`, or 'RUN#anything'. Memory for
         other data is used once; so it is if two jobs have the same text, and with it the same name
         for their runs."""
-        pools = [pool for run, pool in self._pools if run == scope.partition(" ")[0]]
+        pools = [pool for run, pool in self._pools if run == scope.partition("#")[0]]
         return (pools[0] if len(pools) == 1 else Pool()).allocate(size_bytes)
 
 

@@ -26,8 +26,9 @@ HINT = "say what it reveals: put it into ANY_JOB, or into the `ways` of the exch
 
 
 def calls(method):
-    """Each call of a method with this name in the daemon, with the name of its module."""
-    for path in sorted(SOURCE.rglob("*.py")):
+    """Each call of a method with this name in the daemon, with the name of its module. `average`
+    belongs to no job, and sends only what its caller gives it."""
+    for path in sorted({*SOURCE.rglob("*.py")} - {*SOURCE.glob("averaging/*.py")}):
         if f".{method}(" in (text := path.read_text()):
             module = ".".join(path.relative_to(SOURCE.parent).with_suffix("").parts)
             for node in ast.walk(ast.parse(text)):
