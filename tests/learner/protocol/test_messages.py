@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gossipd.messages import Message, Remedy
-from learner.protocol import messages, sums
+from learner.protocol import means, messages, sums
 from learner.protocol.records import Difference
 
 CLASSES = [*typing.get_args(messages.Command), *typing.get_args(messages.Reply)]
@@ -21,6 +21,8 @@ BY_TYPE = {
     float: FLOAT,
     bool: st.booleans(),
     float | None: st.none() | FLOAT,
+    int | None: st.none() | st.integers(0, 2**40),
+    means.Runs: st.lists(st.tuples(TEXT, st.integers(0, 2**40)), max_size=3).map(tuple),
     tuple[str, ...]: st.lists(TEXT, max_size=4).map(tuple),
     tuple[int, ...]: st.lists(st.integers(0, 2**31), max_size=4).map(tuple),
     tuple[float, ...] | None: st.none() | st.lists(FLOAT, max_size=4).map(tuple),
