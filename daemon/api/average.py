@@ -9,6 +9,7 @@ Rules kept here:
 from __future__ import annotations
 
 import json
+import traceback
 from collections.abc import Iterable
 from typing import Annotated, Any
 from urllib.parse import parse_qs
@@ -107,11 +108,19 @@ async def _answer(
             parts = [layout.header(metadata), *mean.parts]
             nursery.cancel_scope.cancel()
     except AverageFailed as error:
+        _release_frames(error)
         data = {"key": parameters.key, "reason": str(error), "peers": error.peers}
         node.report("average.failed", data)
         names = sorted(map(name_of, error.peers))
         raise RpcError(Code.AVERAGE_FAILED, str(error), why=error.why, peers=names) from None
     return parts
+
+
+def _release_frames(error: BaseException | None) -> None:
+    """Free the tensors in an error's frames, which would wait for the next garbage collection."""
+    while error is not None:
+        traceback.clear_frames(error.__traceback__)
+        error = error.__context__
 
 
 def _check_owners_limits(node: Node, parameters: Parameters, size_bytes: int) -> None:
@@ -165,8 +174,7 @@ async def _request(node: Node, parameters: Parameters) -> Request:
         peers=peers,
         is_masked=parameters.masked,
         timeout_s=parameters.timeout,
-        # A mean of those who have called is better than a timeout.
-        grace_s=min(parameters.grace, parameters.timeout / 2),
+        grace_s=parameters.grace,
     )
 
 

@@ -71,7 +71,10 @@ class Arithmetic:
     async def _serve(self, learner: Learner) -> None:
         """Carry out orders until there is none for a while, or one takes too long."""
         # A first command without a payload tells the process that it needs no PyTorch.
-        await learner.call(CheckValues((), is_masked=False), MeanStepDone)
+        with trio.move_on_after(MAX_COMMAND_S) as limit:
+            await learner.call(CheckValues((), is_masked=False), MeanStepDone)
+        if limit.cancelled_caught:
+            return
         while self._current is not None:
             with trio.move_on_after(MAX_COMMAND_S) as limit:
                 self._current.answer = await learner.call(

@@ -29,7 +29,7 @@ from learner.job.secure_sums import MOST_MEMBERS
 from learner.protocol import means
 from learner.protocol.channel import Buffer
 from learner.protocol.shared_memory import Payload
-from learner.protocol.sums import MOST_EXPONENT, Term
+from learner.protocol.sums import Term
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.transport.websocket import open_unwrapping_nursery
 from overlay.wire.messages import Offer, Want
@@ -75,7 +75,7 @@ class Call:
                 async with open_unwrapping_nursery() as nursery:
                     exponents = await self._check_values()
                     nursery.start_soon(callers.run)
-                    await callers.gather()
+                    await callers.gather(deadline)
                     while self._mean is None:
                         if callers.is_over:
                             await self._fetch_mean()
@@ -116,10 +116,10 @@ class Call:
         if checked.invalid is not None:
             name = self._layout.name_at(checked.invalid)[:200]
             text = f"the tensor {name!r} of this peer, {self._names(me)}, has {BAD_NUMBER}"
-            raise AverageFailed("values", text, "nothing was sent; replace such numbers", me)
+            raise AverageFailed("values", text, "nothing was sent; mend it, or leave it out", me)
         if checked.problem:
-            text = f"a masked average takes only numbers below 2**{MOST_EXPONENT}"
-            raise AverageFailed("values", text, "nothing was sent; scale them down", me)
+            remedy = "nothing was sent; leave the largest numbers out, or scale them down"
+            raise AverageFailed("values", checked.problem, remedy, me)
         return checked.exponents
 
     async def _attempt(self, exponents: tuple[int, int], nursery: trio.Nursery) -> None:
@@ -159,6 +159,8 @@ class Call:
 
         given_up = callers.given_up
         assert given_up is not None
+        if given_up.cause is events.Cause.GAVE_UP and (lost := callers.lost(mask.members)):
+            given_up = events.GiveUp(events.Cause.GONE, lost)  # another member has seen it first
         reason = given_up.cause.value.replace("{}", self._names(given_up.peers))
         if self.request.is_masked and not callers.is_over:
             remedy = "a masked average is not repeated with fewer members; call again with all"
@@ -263,7 +265,10 @@ class Call:
             f"this call is late: the mean with the key {self.request.key!r} is already complete at"
             f" {self._names(peers)}"
         )
-        remedy = "go on with the next mean; others wait longer with a higher min_peers or grace"
+        remedy = "call again for its next mean, or give all a higher min_peers or grace"
+        if peers & self.callers.ever_called:
+            text = f"{self._names(peers)} made the mean {self.request.key!r} without this peer"
+            remedy = "its sum had begun, or the members differ in min_peers, peers= or their blocks"
         if len(self.callers.ever_called) >= MOST_MEMBERS:
             remedy = f"a mean has at most {MOST_MEMBERS} members; use several keys"
         return AverageFailed("late", text, remedy, peers)
@@ -290,7 +295,7 @@ class Call:
         else:
             peers = set(others)
             reason = f"no group was agreed with {self._names(peers) or 'other members'}"
-            remedy = f"give all the same min_peers and peers=, lower the grace, or {remedy}"
+            remedy = f"give all the same min_peers, peers= and blocks, or {remedy}"
         text = f"no mean with the key {request.key!r} within {request.timeout_s:g} s: {reason}"
         return AverageFailed("timeout", text, remedy, peers)
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 import hashlib
 import secrets
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 import msgspec
@@ -72,7 +72,7 @@ class Callers:
 
     # Waiting.
 
-    async def gather(self) -> None:
+    async def gather(self, deadline: float) -> None:
         """Wait until the group can be chosen, or the mean is over. Raises AverageFailed if a caller
         has another layout."""
         request = self._request
@@ -94,12 +94,20 @@ class Callers:
             hear_all = all(group <= set(member.terms.hears) for member in others.values())
             return hear_all and not is_linking
 
-        await self.until(lambda: self.is_over or is_quorum())
-        with trio.move_on_after(request.grace_s):
-            await self.until(lambda: self.is_over or is_closed())
+        def at_most(seconds: float) -> trio.CancelScope:
+            """Leave half of the remaining time to the sum: a smaller mean beats a timeout."""
+            now = trio.current_time()
+            return trio.move_on_at(min(now + seconds, (now + deadline) / 2))
+
+        while True:
+            await self.until(lambda: self.is_over or is_quorum())
+            with at_most(request.grace_s):
+                await self.until(lambda: self.is_over or is_closed() or not is_quorum())
+            if self.is_over or is_quorum():
+                break
         if mismatch := self.mismatch():
             raise mismatch
-        with trio.move_on_after(LINKING_S):
+        with at_most(LINKING_S):
             await self.until(lambda: self.is_over or is_settled())
 
     async def until(self, is_done: Callable[[], object]) -> None:
@@ -142,6 +150,10 @@ class Callers:
         now = trio.current_time()
         members = self.agreement.members.items()
         return {peer: member for peer, member in members if member.is_heard(now)}
+
+    def lost(self, group: Iterable[str]) -> tuple[str, ...]:
+        """Return the other members of a group that have no link now."""
+        return tuple(sorted({*group} - self._linked - {self._partners.overlay.my_id}))
 
     def absent(self) -> set[str]:
         """Return the members that could be in the mean, and are not calling."""
@@ -193,7 +205,7 @@ class Callers:
 
     def on_note(self, peer: str, note: AverageNote) -> None:
         """Take a member's note with this call's key."""
-        if peer not in self._linked:
+        if peer not in self._linked or peer not in self._partners.overlay.links:
             return
         if isinstance(note, AverageOver):
             if note.number > self._number:
@@ -213,6 +225,8 @@ class Callers:
             if peer not in self._approved.members:
                 self._approved = replace(self._approved, members=self._approved.members | {peer})
                 self.handle(events.Approved(self._approved))
+            # Peers without learners have no data link by themselves, also after a lost link.
+            self._partners.overlay.links[peer].data_wanted.set()
             self.handle(events.Received(peer, note.note))
         self.wake()
 

@@ -291,7 +291,7 @@ class ShareSettings:
 class PrivacySettings:
     """What models may tell about this peer's records, over all jobs (gossipd manual privacy)."""
 
-    require: bool = setting(False, "train only jobs with privacy.mechanism")
+    require: bool = setting(False, "train only jobs with privacy.mechanism; refuse average")
     epsilon: float = setting(
         0.0, "the limit for all private jobs on these data together; 0: only each job's own",
         minimum=0, maximum=1000,
@@ -299,7 +299,9 @@ class PrivacySettings:
     delta: float = setting(
         1e-5, "the probability with which that limit may fail", minimum=1e-12, maximum=0.1
     )
-    secure_aggregation: bool = setting(False, "train only jobs with privacy.secure_aggregation")
+    secure_aggregation: bool = setting(
+        False, "train only jobs with privacy.secure_aggregation; average only with masks"
+    )
 
 
 @dataclass(frozen=True, slots=True)

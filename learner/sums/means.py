@@ -36,6 +36,8 @@ STORED_AS = {
     "BOOL": "?",
 }
 MAX_INTEGER = 2**53  # float64 has all integers up to this one
+MASKED_INTEGER_BITS = 24  # those of float32
+MASKED_RANGE_BITS = 22  # a number so far below the largest keeps 8 bits, as many as bfloat16 has
 NO_PAYLOAD = memoryview(b"")
 
 Answer = tuple[MeanStepDone, memoryview]
@@ -62,7 +64,23 @@ def _check(command: means.CheckValues, values: Bytes) -> MeanStepDone:
     invalid = _first_invalid(command.runs, values)
     if invalid is not None or not command.is_masked:
         return MeanStepDone(invalid)
-    return MeanStepDone(exponents=_update(command.runs, values).exponents)
+    exponents = _update(command.runs, values).exponents
+    if exponents[1] > MASKED_INTEGER_BITS:
+        raise SumFailed(f"a masked sum would round integers from 2**{MASKED_INTEGER_BITS} on")
+    min_size = 2.0 ** (exponents[0] - MASKED_RANGE_BITS)
+    kept = 0
+    nonzero = 0
+    for dtype, piece, _ in _floats_first(command.runs):
+        if dtype in FLOATS:
+            sizes = np.abs(_read(values[piece], dtype), dtype=np.float64)
+            kept += int(np.count_nonzero(sizes >= min_size))
+            nonzero += int(np.count_nonzero(sizes))
+    if 2 * kept < nonzero:
+        raise SumFailed(
+            f"beside a number near {2.0 ** exponents[0]:.0e}, a masked sum would round most of the"
+            " others away"
+        )
+    return MeanStepDone(exponents=exponents)
 
 
 def _mask(command: means.MaskValues, values: Bytes, pool: Pool) -> Answer:

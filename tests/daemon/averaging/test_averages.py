@@ -2,6 +2,7 @@
 
 import dataclasses
 import json
+import weakref
 
 import pytest
 import torch
@@ -10,6 +11,7 @@ import trio
 from daemon.averaging import arithmetic, averages
 from daemon.job.state.topics import AVERAGES
 from daemon.storage import audit
+from learner.protocol.shared_memory import Pool
 from tests.daemon.averaging.callers import average, members, together
 
 ABC = ["a", "b", "c"]
@@ -68,6 +70,21 @@ async def test_small_numbers_keep_their_precision_beside_large_ones(peers):
     assert torch.equal(mean.value, x)
 
 
+@pytest.mark.parametrize("numbers", [[0.01, 0.5, -1e9], [7, 2**40], [1e30]])
+async def test_what_a_masked_sum_would_round_away_is_refused(peers, numbers):
+    async with peers() as start:
+        a, *_ = await members(start, ABC)
+        assert (await average(a, torch.tensor(numbers), peers=ABC, masked=True)).why == "values"
+
+
+async def test_after_one_block_two_average_in_time_and_the_third_hears_why(peers):
+    async with peers() as start:
+        group = await members(start, ABC)
+        await group[0].call("train.block", peer="c")
+        answers = await together(*(average(peer, 1, timeout=4) for peer in group))
+    assert ["blocks" in answer.message for answer in answers if answer.why] == [True]
+
+
 async def test_masked_shares_do_not_show_the_tensor(peers):
     shares = []
 
@@ -96,6 +113,60 @@ async def test_a_caller_within_the_grace_is_in_and_a_later_one_is_told(peers):
         assert (late.why, late.took_s) == ("late", 0)
         again = await together(*(average(peer, 4) for peer in (a, b, c, d)))
         assert [len(mean.peers) for mean in again] == [4] * 4
+
+
+async def test_the_grace_begins_anew_with_a_new_quorum_and_leaves_time_for_the_sum(peers):
+    async with peers() as start:
+        a, b, c, d = await members(start, "abcd")
+        mean, *_ = await together(
+            average(a, 1),
+            average(b, 1, leaves_after_s=1),
+            average(c, 1, after_s=10),
+            average(d, 1, after_s=10.2),
+        )
+        assert mean.peers == ["a", "c", "d"]
+        mean, _ = await together(average(a, 1, timeout=3), average(c, 1, after_s=2))
+        assert (mean.why, mean.peers) == (None, ["a", "c"])
+
+
+@pytest.mark.parametrize("ahead", [0, 1])
+async def test_peers_without_learners_get_over_a_lost_link(peers, ahead):
+    cuts = []
+
+    async def cut(receiver, kind, blob):
+        if kind == "slice" and not cuts:
+            cuts.append(receiver)
+            await trio.sleep(1)
+            group[ahead].overlay.links[receiver].scope.cancel()
+            await trio.sleep(0.1)
+        return blob
+
+    async with peers() as start:
+        group = await members(start, "ab")
+        for peer in group:
+            peer.overlay.describe_me(learner=False)
+        intercept(group[ahead], cut)
+        means = await together(*(average(peer, 1) for peer in group))
+    assert [(mean.why, mean.took_s < 5) for mean in means] == [(None, True)] * 2
+
+
+@pytest.mark.parametrize("number", [1.0, torch.nan])
+async def test_a_failed_call_frees_its_tensor_without_the_garbage_collector(
+    peers, monkeypatch, number
+):
+    leases = []
+    allocate = Pool.allocate
+
+    def watched(pool, size_bytes):
+        memory = allocate(pool, size_bytes)
+        leases.append(weakref.ref(memory.obj))
+        return memory
+
+    monkeypatch.setattr(Pool, "allocate", watched)
+    async with peers() as start:
+        (a,) = await members(start, "a")
+        assert (await average(a, torch.full((50_000,), number), timeout=1)).why
+        assert [lease() for lease in leases] == [None]
 
 
 async def test_a_loop_with_one_key_stays_in_step_and_within_the_rate_limit(peers, monkeypatch):
