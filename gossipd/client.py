@@ -48,6 +48,10 @@ class ControlError(Exception):
         self.data = data
 
 
+class NotFound(ControlError):
+    """The daemon does not know the path of a request, or the job in it."""
+
+
 class Target(NamedTuple):
     """Where the daemon is: a Unix socket, or `http(s)://host:port` with a token file.
 
@@ -279,7 +283,8 @@ def text_of(target: Target, response: HTTPResponse, *, also: int = 200) -> str:
         raise ControlError(NOT_ALLOWED, text.strip())
     if response.status == 503:
         raise ControlError(UNREACHABLE, text.strip() or "HTTP 503")
-    raise ControlError(REFUSED, f"HTTP {response.status}: {text.strip()}")
+    failure = NotFound if response.status == 404 else ControlError
+    raise failure(REFUSED, f"HTTP {response.status}: {text.strip()}")
 
 
 @contextmanager

@@ -48,6 +48,7 @@ LOG_NAME = "daemon.log"  # the daemon limits the size of this file
 # with a reason, which is worth waiting for.
 START_S = 180.0
 STOP_S = 60.0  # enough to save a large model
+ENDING_S = 2.0  # from the end of its control API to that of its process
 POLL_S = 0.02  # a small part of the fastest start
 SHOWN_LINES = 20  # of the log of a failed start: enough for a traceback
 
@@ -141,13 +142,15 @@ def start(
     folder = data_dir_of(data_dir).expanduser().absolute()
     # GOSSIPD_URL and GOSSIPD_JOB are about another daemon.
     target = locate(data_dir=folder, timeout_s=timeout_s, job="")._replace(url="")
+    _wait_while_stopping(target)
+    settings = [*given, "detach=True"] if detach else given
     if is_running(target):
-        return _reuse(target, given, tickets)
+        return _reuse(target, settings, tickets)
 
     if previous := _children.get(folder.resolve()):
         previous.stop()  # it still runs if a cell has deleted its directory
     process = _launch(target, [*given, *(f"--join={ticket}" for ticket in tickets)], detach=detach)
-    child = _Child(process, target, given, os.getpid())
+    child = _Child(process, target, settings, os.getpid())
     _children[folder.resolve()] = child
     if not detach:
         atexit.register(child.stop)
@@ -165,12 +168,33 @@ def is_running(target: Target) -> bool:
     return True
 
 
+def _wait_while_stopping(target: Target) -> None:
+    """Wait for the end of a daemon that was told to stop. Raises ControlError."""
+    deadline = time.monotonic() + STOP_S
+    was_stopping = False
+    while time.monotonic() < deadline:
+        try:
+            if not call(target, "node.info").get("stopping"):
+                return
+        except ControlError as error:
+            if error.exit_code != UNREACHABLE:
+                raise
+            if was_stopping:
+                time.sleep(ENDING_S)
+            return
+        was_stopping = True
+        time.sleep(POLL_S)
+    raise ControlError(TIMED_OUT, "the daemon is still stopping; try again, or see its log")
+
+
 def stop_daemon(process: subprocess.Popen[bytes], target: Target) -> bool:
     """Stop a daemon and wait for it. Returns False if it had to be killed."""
     if process.poll() is not None:
         return True
     process.send_signal(signal.SIGCONT)
     if not ask_to_stop(process.pid, target):
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            process.wait(ENDING_S)
         process.terminate()
     try:
         process.wait(STOP_S)

@@ -59,7 +59,10 @@ def _global_flags_first(words: Iterable[str], with_value: Collection[str]) -> li
     rest: list[str] = []
     remaining = iter(words)
     for word in remaining:
-        if word == "--":
+        # The script of `compare` has flags of its own.
+        is_value = bool(rest) and rest[-1].startswith("--") and "=" not in rest[-1]
+        is_script = rest[:1] == ["compare"] and not word.startswith("-") and not is_value
+        if word == "--" or is_script:
             rest += [word, *remaining]
         elif word in with_value:
             value = next(remaining, None)

@@ -109,7 +109,7 @@ def _show(target: Target, arguments: Arguments) -> None:
 
 
 def _with_spent(answer: PrivacyStatus) -> SpentPrivacy:
-    """Add the ε that the job and all jobs have spent; None where it cannot be computed."""
+    """Add the ε that the job and all jobs have spent. Raises ControlError."""
     taken = [(one["run"], one["noise"], one["rate"], one["steps"]) for one in answer["taken"]]
     spent = 0.0
     spent_by_job = 0.0
@@ -178,10 +178,8 @@ def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
         lines.append(("job", f"no private training: nothing limits what {what}"))
     else:
         limit = f"ε ≤ {job['epsilon']:g} at δ = {job['delta']:g}"
-        spent, besides = (
-            answer["spent_by_job"],
-            answer["declared_by_run"].get(answer["run"] or "", 0.0),
-        )
+        spent = answer["spent_by_job"]
+        besides = answer["declared_by_run"].get(answer["run"] or "", 0.0)
         known = _spent(None if spent is None else spent + besides)
         if answer["declared_by_script"]:
             known = "declared by the script, not checked"
@@ -228,7 +226,7 @@ def sent(answer: SentList) -> str:
             row["name"] or row["peer"][:SHORT],
             f"{row.get('job', '')} v{row['run'].partition('-')[0]}".strip() if row["run"] else "",
             row["what"],
-            f"{row['first_round']}-{row['last_round']}",
+            f"{row['first_round']}-{row['last_round']}" if row["run"] else "",
             row["messages"],
             size(row["bytes"]),
         )

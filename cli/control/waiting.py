@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 from cli.control.command import Arguments, Commands
 from cli.printable import printable_lines
-from gossipd.client import REFUSED, TIMED_OUT, UNREACHABLE, ControlError, Target, call
+from gossipd.client import REFUSED, TIMED_OUT, UNREACHABLE, ControlError, NotFound, Target, call
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 
 if TYPE_CHECKING:
@@ -105,9 +105,12 @@ def _wait(target: Target, arguments: Arguments) -> None:
             status = call(bounded, "node.status")
             unmet = _unmet(bounded, status, arguments)
         except ControlError as error:
-            if error.exit_code != UNREACHABLE or time.monotonic() >= min(answer_due, deadline):
+            if target.job and isinstance(error, NotFound):
+                unmet = [Unmet(f"the job ({error})")]
+            elif error.exit_code == UNREACHABLE and time.monotonic() < min(answer_due, deadline):
+                unmet = [Unmet(f"the daemon ({error})")]
+            else:
                 raise
-            unmet = [Unmet(f"the daemon ({error})")]
         else:
             if not unmet:
                 if arguments.json:

@@ -293,11 +293,12 @@ def _times(facts: Facts) -> str:
         began = moment(contributions["began_at"])
         ended = moment(contributions["ended_at"])
         return f"The rounds took {duration(contributions['seconds'])}, between {began} and {ended}."
-    if not facts.rounds:
+    durations_s = [row["round_s"] for row in facts.rounds if row["round_s"] is not None]
+    if not durations_s:
         return ""
     began = moment(facts.rounds[0]["at"])
     ended = moment(facts.rounds[-1]["at"])
-    median_round_s = statistics.median(row["round_s"] or 0.0 for row in facts.rounds)
+    median_round_s = statistics.median(durations_s)
     return (
         f"This site's rounds are from {began} to {ended}; the median of a round is"
         f" {number(median_round_s, 2)} s."

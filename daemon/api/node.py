@@ -59,6 +59,7 @@ async def info(node: Node, /) -> NodeInfo:
         "data_dir": str(node.config.data_dir),
         "config": config if await trio.Path(config := node.config.file).is_file() else "",
         "learner": node.config.learner.enabled,
+        "stopping": node.stopping and not node.wants_restart,
     }
 
 

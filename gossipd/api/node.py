@@ -32,6 +32,7 @@ class NodeInfo(OwnCertificate):
     data_dir: Annotated[str, "the path of its data directory"]
     config: Annotated[str, "the path of its gossipd.toml, or ''"]
     learner: Annotated[bool, "whether it may train"]
+    stopping: Annotated[bool, "whether it has begun to end"]
 
 
 class StatusHeadline(TypedDict):

@@ -155,3 +155,12 @@ def test_a_detached_daemon_outlives_its_program():
     pid = run_program("", detach=True)
     assert gossipd.connect("a").call("node.stop") == {"stopping": True}
     wait_until(lambda: has_ended(pid), 60, "the daemon ends")
+
+
+def test_a_daemon_that_is_stopping_is_replaced_and_one_that_runs_is_not_detached():
+    with gossipd.start("a", learner=False) as first:
+        with pytest.warns(UserWarning, match="detach=True"):
+            gossipd.start("a", learner=False, detach=True)
+        first.call("node.stop")
+        with gossipd.start("a", learner=False) as second:
+            assert second.is_new

@@ -21,6 +21,8 @@ PARSER = gossipctl.parser()
         ("job join x --dat a", {"data": "a", "data_dir": None}),
         ("invite --u 2 --s lake", {"uses": 2, "site": "lake", "url": None, "socket": None}),
         ("allow a --job b c", {"names": ["a", "c"], "job": "b"}),
+        ("compare t.py --job a", {"script": ["t.py", "--job", "a"], "job": None}),
+        ("compare --limit 3 --job a t.py --json", {"script": ["t.py", "--json"], "job": "a"}),
         ("block -- --job", {"peer": "--job", "job": None}),
     ],
 )

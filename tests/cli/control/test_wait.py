@@ -6,9 +6,10 @@ import pytest
 
 from cli.control import waiting
 from daemon.job.state.messages import STATES
-from gossipd.client import UNREACHABLE, ControlError
+from gossipd.client import UNREACHABLE, ControlError, NotFound
 
 GONE = None
+NO_JOB = object()
 
 
 class Timeline:
@@ -30,6 +31,8 @@ class Timeline:
         facts = self._changes[max(at for at in self._changes if at <= self.now)]
         if facts is GONE:
             raise ControlError(UNREACHABLE, "no daemon")
+        if facts is NO_JOB:
+            raise NotFound(1, "no job is called so")
         if method == "job.results":
             return {"state": facts["answer"], "reason": "the study's reason"}
         train = {"state": "training", "reason": "", "round": 1, "rounds": 10}
@@ -44,6 +47,7 @@ FINISHED = {"state": "finished"}
     ("words", "changes", "exit_code", "seconds", "text"),
     [
         ("", {0: GONE, 5: {}}, 0, 5, ""),
+        ("--job x", {0: NO_JOB, 50: {}}, 0, 50, "no job is called so"),
         ("", {0: GONE}, 3, 30, "no daemon"),
         ("--timeout 2", {0: GONE}, 3, 2, "no daemon"),
         ("--round 5", {0: {}, 100: {"round": 7}}, 0, 100, "waiting for round 5 (now 1,"),
