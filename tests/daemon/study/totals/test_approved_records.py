@@ -133,6 +133,7 @@ async def test_a_standing_approval_warns(peers, tmp_path, closed, added):
         assert "standing approval" in (await south.call("node.status"))["headline"]["advice"]
 
 
+@pytest.mark.long
 async def test_a_closed_study_asks_about_a_small_difference_to_any_earlier_run(peers, tmp_path):
     async with peers() as start:
         north, south = await first_run(start, tmp_path, study_job(), later=True)
@@ -264,6 +265,7 @@ async def test_a_new_missing_code_and_other_terms_are_changes(peers, tmp_path):
         assert f"Your complete records differ by {count} " in (await question(south))["text"]
 
 
+@pytest.mark.long
 async def test_a_change_that_was_taken_back_is_not_approved_for_later(peers, tmp_path):
     async with peers() as start:
         north, south = await first_run(start, tmp_path, study_job(), later=True)
@@ -278,6 +280,7 @@ async def test_a_change_that_was_taken_back_is_not_approved_for_later(peers, tmp
 
 @pytest.mark.parametrize("is_added", [False, True], ids=["withdraws", "is added"])
 @pytest.mark.parametrize("survivors", [4, 40])
+@pytest.mark.long
 async def test_a_sites_only_death_is_not_the_difference_of_two_tables(
     peers, tmp_path, is_added, survivors
 ):
