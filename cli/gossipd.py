@@ -42,11 +42,11 @@ def parser() -> argparse.ArgumentParser:
     )
     top.add_argument("--version", action=ShowVersion)
     from cli.local import commands as local  # the laboratory does not wait for these
-    from cli.peer import backup, bundle, data, gpu, init, manual, run, start
+    from cli.peer import backup, bundle, data, gpu, init, manual, relay, run, start
     from cli.peer import open as open_page
 
     commands = top.add_subparsers(metavar="COMMAND", required=True)
-    for command in (open_page, start, run, init, data, backup, bundle, gpu, manual):
+    for command in (open_page, start, run, relay, init, data, backup, bundle, gpu, manual):
         command.add_command(commands)
     local.add_commands(commands)
     # Only for the list of commands. `main` passes the arguments on, because argparse would handle

@@ -334,7 +334,7 @@ class Catalogue:
 
     def may_change_network(self) -> bool:
         """Whether this peer may join another network: it knows no other member and no job."""
-        is_alone = len(self._overlay.members.records()) == 1
+        is_alone = len(self._overlay.table.records()) == 1
         return is_alone and self.first.posted is None and not self._added
 
     def network_adopted(self, network_id: str) -> None:

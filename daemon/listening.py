@@ -36,7 +36,7 @@ def listen_address(config: Config, store: Store) -> str:
     if config.overlay.listen and port != 0:
         return config.overlay.listen
     candidates = [remembered] if config.overlay.listen else [remembered, DEFAULT_PORT]
-    free = (port for port in candidates if port and _is_free(host, port))
+    free = (port for port in candidates if port and is_free(host, port))
     return joined_address(host, next(free, 0))
 
 
@@ -52,7 +52,8 @@ def explain_listen_error(error: OSError, address: str, flag: str) -> str:
     return str(error)
 
 
-def _is_free(host: str, port: int) -> bool:
+def is_free(host: str, port: int) -> bool:
+    """Whether this process could listen at a port."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     host = host.replace("*", "")
     with socket.socket(family) as probe:

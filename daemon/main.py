@@ -10,12 +10,10 @@ from __future__ import annotations
 
 import logging
 import random
-import resource
 import secrets
 import signal
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
-from pathlib import Path
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import trio
 
@@ -36,14 +34,18 @@ from daemon.job.processes.learner_process import Learner, open_learner
 from daemon.job.processes.process_log import bound_log
 from daemon.job.training.launcher import StartLearner
 from daemon.listening import explain_listen_error, is_undecided, listen_address
-from daemon.migration import DirectoryTooNew, open_store
 from daemon.node import Node
 from daemon.participation import enter_network, keep_members, leave_network
 from daemon.service_manager import keep_notifying, notify
 from daemon.signals import handle_signals
-from daemon.storage.lock import Unusable, locked
+from daemon.starting import (
+    MAX_INCARNATION_STEP,
+    StartFailed,
+    allow_many_files,
+    open_own_store,
+    own_directory,
+)
 from daemon.storage.members import MemberKeeper
-from daemon.storage.permissions import close_to_others
 from daemon.storage.store import Store, StoreFailed
 from daemon.unused_bases import keep_bases_tidy
 from daemon.version import VERSION
@@ -59,16 +61,12 @@ from overlay.transport.tls import Tls
 from overlay.transport.websocket import Network, Tcp, open_unwrapping_nursery
 from overlay.wire.records import Record
 
+__all__ = ["StartFailed", "run_node"]
+
 log = logging.getLogger("gossipd")
 
-MANY_FILES = 65_536
-MAX_INCARNATION_STEP = 100
 # Before it leaves, the daemon answers the client that stopped it.
 ANSWER_S = 0.1
-
-
-class StartFailed(Exception):
-    """The daemon cannot start; the message says why and what to do."""
 
 
 async def run_node(
@@ -87,9 +85,9 @@ async def run_node(
     if signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
         signal.signal(signal.SIGUSR1, signal.SIG_IGN)
     let_tasks_run_soon()
-    _allow_many_files()
-    with _own(config.data_dir):
-        store = _open_store(config.data_dir)
+    allow_many_files()
+    with own_directory(config.data_dir):
+        store = open_own_store(config.data_dir)
         try:
             joins = bool(config.overlay.join)
             submits = job.name if job else ""
@@ -119,16 +117,6 @@ async def run_node(
                 nursery.cancel_scope.cancel()
         finally:
             store.close()
-
-
-def _allow_many_files() -> None:
-    """Raise this process's limit of open files, as far as the system allows. A neighbour needs
-    about six: its connections, and the memory of its models."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = MANY_FILES if hard == resource.RLIM_INFINITY else min(MANY_FILES, hard)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        with suppress(OSError, ValueError):  # macOS has another limit as well
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 async def _serve_control(control: ControlApi, node: Node) -> None:
@@ -256,26 +244,6 @@ async def _open_overlay(
         if not config.overlay.advertise:
             node.overlay.describe_me(addresses=own_addresses(node))
         yield node
-
-
-@contextmanager
-def _own(data_dir: Path) -> Iterator[None]:
-    """Hold the data directory, and close it to other users. Raises AlreadyRunning, StartFailed."""
-    try:
-        with locked(data_dir):
-            close_to_others(data_dir)
-            yield
-    except Unusable as error:
-        raise StartFailed(str(error)) from error
-
-
-def _open_store(data_dir: Path) -> Store:
-    try:
-        return open_store(data_dir)
-    except DirectoryTooNew as error:
-        raise StartFailed(str(error)) from error
-    except Exception as error:
-        raise StartFailed(f"cannot open {data_dir / 'state.db'}: {error}") from error
 
 
 def _open_credentials(config: Config) -> Credentials:

@@ -76,7 +76,7 @@ async def leave_network(node: Node) -> None:
 
 
 async def _save_members(node: Node) -> None:
-    await node.keeper.save(node.overlay.members, node.overlay.network_id)
+    await node.keeper.save(node.overlay.table, node.overlay.network_id)
 
 
 async def _post(node: Node, job: Job) -> None:

@@ -5,6 +5,8 @@ Rules kept here:
 - a ticket for a site that has a member replaces that member, which is revoked when the ticket is
   used. Only the founder can revoke every member, so only the founder invites a replacement;
 - a member that uses a ticket again keeps its site, and with a site's ticket also its role;
+- if the founder does not train, an issuer gets the first site of its own roster in the same way. It
+  renews its certificate, and the founder adds the site;
 - issuers tell all members which sites are invited and which have joined, but no secret;
 - the site is stored beside its ticket, under a key that earlier releases ignore. After a downgrade,
   such a ticket admits a member without a site.
@@ -25,6 +27,8 @@ import trio
 from daemon.catalogue import Catalogue
 from daemon.identity.credentials import Credentials
 from daemon.identity.invitations import InvitationRefused
+from daemon.identity.renewal import NotRenewed
+from daemon.job.local_job import LocalJob
 from daemon.job.state.topics import SITES
 from daemon.storage.store import Store
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
@@ -42,6 +46,8 @@ STORED = "site_tickets"  # in the store: for each site, the hash of its ticket a
 JOINED = 0  # in a notice, in place of the time at which a site's ticket expires
 MAX_TOLD = MAX_SITES  # tickets, and as many sites with members; overflow rule: the last ones stay
 LOOK_S = 60.0  # after the disk was full, and for the rosters of added jobs
+FIRST_RETRY_S = 1.0  # the founder may get the job a moment after the request; doubles up to LOOK_S
+NO_SITE = "this peer is not certified for %s (%s); ask the founder for: gossipctl invite --site %s"
 
 
 class SiteTickets:
@@ -181,29 +187,53 @@ class SiteTickets:
     async def keep(self, certify_own: Callable[[str], Awaitable[None]]) -> None:
         """Give the founder its site, and exchange with the others which sites are invited. Runs
         until cancelled."""
+        retry_s = FIRST_RETRY_S
+        retry_at = trio.current_time()
         while True:
-            if site := self._founders_site():
+            site = self._founders_site()
+            if site and trio.current_time() >= retry_at:
                 try:
                     await certify_own(site)
                 except OSError as error:
                     log.error("the certificate for %s cannot be stored yet: %s", site, error)
                     await trio.sleep(LOOK_S)
                     continue
+                except NotRenewed as error:
+                    if retry_s == LOOK_S:
+                        log.warning(NO_SITE, site, error, shlex.quote(site))
+                    retry_at = trio.current_time() + retry_s
+                    retry_s = min(2 * retry_s, LOOK_S)
             if self._open is None:
                 self._open = self._unused()
             self._tell(self._open)
             self._listen()
-            with trio.move_on_after(LOOK_S):
+            with trio.move_on_after(retry_s if site else LOOK_S):
                 await self._catalogue.news()
 
     def _founders_site(self) -> str:
-        """The first site of a roster that this peer has submitted, if it has founded the network,
-        trains, has no site, and no other member has been invited for that one."""
-        mine, sites = self._credentials, self._sites
-        if not mine.is_founder or mine.deputy_key is not None or mine.certified.site:
+        """Return the site that this peer should take as the founder of a study, or ''."""
+        mine = self._credentials
+        if not mine.may_enrol or mine.deputy_key is not None or mine.certified.site:
             return ""
-        posted = filter(None, (job.posted for job in self._catalogue.trained()))
-        studies = [one.job.study for one in posted if one.brief()["author"] == mine.peer_id]
+        site = self._free_first_site(mine.peer_id, self._catalogue.trained())
+        if not site or mine.is_founder:
+            return site
+        trackers = [record for record in self._overlay.members.live() if not record.learner]
+        return site if any(read_chain(r.chain).role == "founder" for r in trackers) else ""
+
+    def site_for_issuer(self, issuer: str) -> str:
+        """Return the site that an issuer without one gets with its next certificate, or ''."""
+        members = self._overlay.members
+        record = members.get(issuer)
+        if members.me.learner or record is None or not record.learner:
+            return ""
+        return self._free_first_site(issuer, self._catalogue.shown())
+
+    def _free_first_site(self, author: str, jobs: list[LocalJob]) -> str:
+        """Return the first site of an author's roster, unless another peer is invited for it."""
+        sites = self._sites
+        posted = filter(None, (job.posted for job in jobs))
+        studies = [offer.job.study for offer in posted if offer.brief()["author"] == author]
         site = next((study.sites[0] for study in studies if study.sites), "")
         is_taken = sites.members_of(site) or sites.is_excluded(site)
         return "" if is_taken or site in sites.invited or site in self._tickets else site

@@ -3,6 +3,10 @@
 Each connection has its own task with one catch boundary: a misbehaving peer loses its connection,
 nothing else. These tasks and one timer call the machine. Its effects are performed at once and
 never wait (a full outbox ends the link instead).
+
+Members that only relay are hidden from the program above: `members`, `links`, `graph.wanted`, the
+mixing graphs, notes, blobs and the events about members and links leave them out. Only `table`,
+`all_links` and the event `relay.changed` show them.
 """
 
 from __future__ import annotations
@@ -17,7 +21,7 @@ from typing import Any, Protocol, TypeVar, cast
 
 import trio
 
-from overlay.addresses import NOWHERE, is_local
+from overlay.addresses import NOWHERE, is_local, split_relayed
 from overlay.enrolment.protocol import Registrar
 from overlay.identity.ids import new_id
 from overlay.links.acceptor import Acceptor
@@ -39,6 +43,7 @@ from overlay.machine.machine import OverlayMachine
 from overlay.machine.versions import VersionConflict
 from overlay.membership.clocks import ahead_s
 from overlay.membership.neighbours import Neighbourhood
+from overlay.membership.participants import Participants
 from overlay.membership.signatures import NoSigner, Signer
 from overlay.membership.table import Membership
 from overlay.membership.view import Report
@@ -105,6 +110,7 @@ class Overlay:
         self._resources = resources
         self.address = ""
         self._machine = machine
+        self._participants = Participants(machine.table)
         self._profile = profile
         self._nursery = nursery
         self._stepped = trio.Event()  # set after each event that the machine handled
@@ -128,8 +134,13 @@ class Overlay:
         return self._machine.network_id
 
     @property
-    def members(self) -> Membership:
-        """The member table; read-only."""
+    def members(self) -> Participants:
+        """The members, without those that only relay."""
+        return self._participants
+
+    @property
+    def table(self) -> Membership:
+        """The whole member table, with relays; read-only."""
         return self._machine.table
 
     @property
@@ -139,7 +150,12 @@ class Overlay:
 
     @property
     def links(self) -> dict[str, Link]:
-        """Live links by peer id; read-only."""
+        """Live links by peer id, without those to members that only relay; read-only."""
+        return self._live.without_relays
+
+    @property
+    def all_links(self) -> dict[str, Link]:
+        """The same with the links to relays."""
         return self._live.by_peer
 
     def version_of(self, peer: str) -> int:
@@ -182,12 +198,7 @@ class Overlay:
 
     def ways_to(self, peer: str) -> list[str]:
         """The addresses at which to try a member, the best first."""
-        link, record = self.links.get(peer), self.members.get(peer)
-        if record is None:
-            return []
-        known = [link.address] if link is not None and link.address else []
-        found = self._machine.reach.ways_to(peer, record.addresses)
-        return list(dict.fromkeys([*known, *found]))
+        return self._live.ways_to(peer)
 
     # Actions.
 
@@ -196,8 +207,8 @@ class Overlay:
         self._resources.relayed = connections
         self._machine.reach.passes_on = connections > 0
         if not connections:
-            for peer in self.graph.clients.intersection(self.links):
-                self.links[peer].close("passes on no connections any more")
+            for peer in self.graph.clients.intersection(self.all_links):
+                self.all_links[peer].close("passes on no connections any more")
 
     def limit_bandwidth(self, upload_bytes_s: float, download_bytes_s: float) -> None:
         """Limit the traffic of all data links together; 0 is no limit."""
@@ -272,7 +283,7 @@ class Overlay:
         """Tell all neighbours that this peer leaves, and close the links after the last message."""
         self.step(Leave())
         with trio.move_on_after(self._profile.goodbye_s):
-            links = list(self.links.values())
+            links = list(self.all_links.values())
             for link in links:
                 link.close("leaving")
             for link in links:
@@ -286,7 +297,7 @@ class Overlay:
     def end_lost_connections(self) -> None:
         """End the links from addresses that this machine no longer has. Live peers connect
         again."""
-        for link in list(self.links.values()):
+        for link in list(self.all_links.values()):
             end = local_end(link.socket.stream)
             if end is not None and not is_local(end[0]):
                 link.scope.cancel()
@@ -327,21 +338,37 @@ class Overlay:
         for effect in effects:
             match effect:
                 case Send():
-                    if (link := self.links.get(effect.peer)) is not None:
+                    if (link := self.all_links.get(effect.peer)) is not None:
                         link.put(effect.message)
                 case Dial():
                     self._nursery.start_soon(self._connector.dial, effect)
                 case DialBack():
                     self._nursery.start_soon(self._connector.dial_back, effect)
                 case CloseLink():
-                    if (link := self.links.pop(effect.peer, None)) is not None:
+                    if (link := self._live.remove(effect.peer)) is not None:
                         link.close(effect.reason)
                 case Found():
                     log.info("no reachable peer has a network: founding a new one")
                     self._live.adopt(new_id())
+                case Report() if self._is_other_relay(effect.data.get("peer", "")):
+                    self._on_relay_report(effect)
                 case Report():
                     self.host.listener.report(effect.kind, effect.data)
         self._stepped.set()
+
+    def _is_other_relay(self, peer: str) -> bool:
+        return peer in self.table.relays and peer != self.my_id
+
+    def _on_relay_report(self, report: Report) -> None:
+        """Report a relay's new state, and end the links through one that was removed."""
+        subject, _, change = report.kind.partition(".")
+        if subject != "member":
+            return
+        self.host.listener.report("relay.changed", {**report.data, "change": change})
+        if change == "revoked":
+            for link in self.all_links.values():
+                if link.way == "relayed" and split_relayed(link.address)[0] == report.data["peer"]:
+                    link.scope.cancel()
 
     async def run(
         self, network: Network, listen: str, *, task_status: trio.TaskStatus[str]

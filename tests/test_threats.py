@@ -24,6 +24,11 @@ PROOFS = {
             test_a_daemon_with_a_damaged_ticket_says_so_and_does_not_start
         overlay/enrolment/test_protocol.py
     """,
+    "A relay wants jobs or tickets": """
+        overlay/links/test_relay_members.py
+        overlay/membership/test_participants.py
+        system/test_relay_command.py
+    """,
     "A member impersonates another": """
         system/test_attacks.py
             test_nobody_speaks_under_a_stolen_id

@@ -162,7 +162,13 @@ class Credentials:
         return seal(unsigned, self.authority_key, self.network, chain=())
 
     def certify(
-        self, key: Ed25519PublicKey, role: Role, *, lifetime_s: float | None = None, site: str = ""
+        self,
+        key: Ed25519PublicKey,
+        role: Role,
+        *,
+        lifetime_s: float | None = None,
+        site: str = "",
+        is_relay: bool = False,
     ) -> Chain:
         """Issue a certificate. Raises ValueError if this peer may not issue one for this role."""
         return certify(
@@ -173,6 +179,7 @@ class Credentials:
             authority=self.authority,
             lifetime_s=lifetime_s or self._lifetime_s,
             site=site,
+            is_relay=is_relay,
         )
 
     def signer(self) -> MemberSigner:

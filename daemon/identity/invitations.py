@@ -22,17 +22,19 @@ import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from daemon.identity.credentials import Credentials
+from daemon.identity.relays import relay_addresses
 from daemon.identity.renewal import issuers
 from daemon.storage.store import Invitation, Store
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from overlay.enrolment.dialling import PASS_ON_S
-from overlay.enrolment.messages import Apply, Ask, Denied, Unreachable
+from overlay.enrolment.messages import AWAY, Apply, Ask, Denied, Unreachable
 from overlay.enrolment.preview import Accept, Preview, pass_question_on
 from overlay.enrolment.protocol import pass_on
 from overlay.enrolment.tickets import SECRET_BYTES, Ticket, is_ticket, read_ticket, write_ticket
 from overlay.identity.certificates import ROLES, Chain, Role, check_chain, read_chain
 from overlay.identity.keys import key_id
 from overlay.runtime import Overlay
+from overlay.wire.records import State
 from overlay.wire.revocation import Revocation
 
 MAX_TTL_S = 30 * 86400.0
@@ -60,6 +62,7 @@ class SiteRegister(Protocol):
     def site_of(self, ticket: str) -> str: ...
     def check_admission(self, ticket: str, newcomer: str) -> None: ...
     async def admit(self, ticket: str, newcomer: str) -> str: ...
+    def site_for_issuer(self, issuer: str) -> str: ...
     def on_changed(self) -> None: ...
 
 
@@ -102,7 +105,8 @@ class Registrar:
         if site and self._sites is not None:  # first: no such ticket is stored without its site
             await self._sites.bind(invitation.hash, site, expires_at)
         await self._store.in_thread(self._store.add_invitation, invitation)
-        ticket = Ticket(self._credentials.network, addresses, secret, expires_at)
+        names_relay = not set(addresses).isdisjoint(relay_addresses(self._overlay.table))
+        ticket = Ticket(self._credentials.network, addresses, secret, expires_at, names_relay)
         self._on_changed()
         self._report(
             "invitation.made", {"role": role, "uses": uses, "expires_at": expires_at, "site": site}
@@ -190,7 +194,7 @@ class Registrar:
             return await self._preview(asked.job, invitation.hash[:SHOWN])
 
     async def _job_of_issuers(self, asked: Ask, accept: Accept) -> Preview:
-        denied = Denied("unknown", UNKNOWN)
+        denied = self._not_found()
         with trio.move_on_after(ASKING_S) as limit:
             async with AsyncExitStack() as asking:
 
@@ -228,7 +232,15 @@ class Registrar:
                 except Denied as error:
                     if error.kind != "unknown":
                         raise
-        raise Denied("unknown", UNKNOWN)
+        raise self._not_found()
+
+    def _not_found(self) -> Denied:
+        """Return the refusal of a ticket that no issuer has recognized. An absent one may."""
+        for member in self._overlay.members.members():
+            is_absent = member.state not in (State.ALIVE, State.REVOKED)
+            if is_absent and read_chain(member.record.chain).role != "member":
+                return Denied("away", AWAY)
+        return Denied("unknown", UNKNOWN)
 
     async def renew(
         self, chain: Chain, key: Ed25519PublicKey, revocation: Revocation | None
@@ -245,16 +257,21 @@ class Registrar:
             raise Denied("revoked", "this peer was revoked")
         if not self._credentials.may_enrol:
             raise Denied("role", "that member is no issuer")
-        made = self._certify(key, member.role, member.site)
+        site = member.site
+        if member.role == "issuer" and not site and self._sites is not None:
+            site = self._sites.site_for_issuer(member.peer_id)
+        made = self._certify(key, member.role, site, is_relay=member.is_relay)
         if new != member.peer_id:
             names_it = revocation is not None and revocation.key == (member.peer_id, new)
             if revocation is None or not names_it or not await self._exclude(revocation):
                 raise Denied("malformed", "a new key needs a revocation of the old id naming it")
         return made
 
-    def _certify(self, key: Ed25519PublicKey, role: Role, site: str) -> Chain:
+    def _certify(
+        self, key: Ed25519PublicKey, role: Role, site: str, *, is_relay: bool = False
+    ) -> Chain:
         try:
-            return self._credentials.certify(key, role, site=site)
+            return self._credentials.certify(key, role, site=site, is_relay=is_relay)
         except ValueError as error:
             raise Denied("role", str(error)) from None
 

@@ -6,6 +6,7 @@ Rules kept here:
   A data directory cannot change between the two kinds of network;
 - after a ticket was redeemed, only its addresses are used, so the same command line works for later
   starts;
+- while a member answers that the ticket's issuer is off, a peer tries until the ticket expires;
 - a peer that cannot join gets an error that says what to do, before anything is opened.
 """
 
@@ -22,7 +23,7 @@ from daemon.config.settings import Config
 from daemon.identity.credentials import Credentials
 from daemon.storage.members import stored_revocations
 from daemon.storage.store import Store
-from overlay.enrolment.messages import Denied, Unreachable
+from overlay.enrolment.messages import Denied, IssuerAway, Unreachable
 from overlay.enrolment.protocol import Enrolled, enrol
 from overlay.enrolment.tickets import Ticket, is_ticket, read_ticket
 from overlay.identity.ids import new_id, short
@@ -37,6 +38,7 @@ log = logging.getLogger("gossipd")
 ISSUER_TIMEOUT_S = 60.0
 RETRY_S = 1.0
 PROXY_RETRY_S = 10.0  # each refusal is a line in the log of the site's IT
+AWAY_RETRY_S = 5.0  # this may go on for days, within a relay's limits for one address
 ANOTHER = "use another --data-dir"
 # What a running peer needs whose certificate has expired.
 NEW_TICKET = "ask an issuer for a ticket (gossipctl invite), then: gossipctl join TICKET"
@@ -49,6 +51,8 @@ class CannotJoin(Exception):
 async def join_network(config: Config, store: Store, credentials: Credentials, tcp: Tcp) -> str:
     """Make this peer a member of the configured network. Returns the network's id, '' for a peer
     with plain links that has yet to join one. Raises CannotJoin or StoreFailed."""
+    if credentials.chain and credentials.certified.is_relay:
+        raise CannotJoin(f"this data directory is a relay's: run gossipd relay, or {ANOTHER}")
     if config.overlay.insecure:
         return _plain(config, store, credentials)
     tickets = [read_ticket(entry) for entry in config.overlay.join if is_ticket(entry)]
@@ -169,15 +173,27 @@ async def _rejoin(tickets: list[Ticket], store: Store, credentials: Credentials,
 
 
 async def _enrol(ticket: Ticket, store: Store, credentials: Credentials, tcp: Tcp) -> None:
-    ends, said = trio.current_time() + ISSUER_TIMEOUT_S, ""
+    ends = trio.current_time() + ISSUER_TIMEOUT_S
+    last_warning = ""
     while True:
         try:
             return await take_ticket(ticket, store, credentials, tcp)
         except Denied as error:
             raise CannotJoin(f"the ticket is refused: {error}") from None
+        except IssuerAway as error:
+            left_s = ticket.expires_at - time.time()
+            if left_s <= 0:
+                reason = "the ticket has expired, and its maker is not online: ask for a new one"
+                raise CannotJoin(reason) from None
+            ends = trio.current_time() + left_s  # also if the relay restarts meanwhile
+            warning = f"{error}. This peer keeps trying; ask that member to start gossipd"
+            wait_s = AWAY_RETRY_S
         except Unreachable as error:
             if trio.current_time() > ends:
                 raise CannotJoin(str(error)) from None
-            if str(error) != said:
-                log.warning("%s; trying again", said := str(error))
-            await trio.sleep(PROXY_RETRY_S if proxy.last_failure() else RETRY_S)
+            warning = f"{error}; trying again"
+            wait_s = RETRY_S
+        if warning != last_warning:
+            log.warning("%s", warning)
+            last_warning = warning
+        await trio.sleep(PROXY_RETRY_S if proxy.last_failure() else wait_s)

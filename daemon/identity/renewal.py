@@ -4,7 +4,7 @@ Rules kept here:
 - a certificate is renewed when two thirds of its life are over, by any issuer that answers (an
   issuer's by the founder); until that works it is tried again and again, and said;
 - it is never replaced by a worse one, whatever the issuer says: one that is not valid now, ends no
-  later, is for a lower role, or lacks this peer's site;
+  later, is for a lower role, or lacks this peer's site or its mark as a relay;
 - a new key is a new id: the peer is certified under it by means of its old certificate, revokes
   the old id itself, and starts over under the new one with all that it has learnt. What an issuer
   said of others under the old id the founder, who certifies it, says again.
@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import logging
 import time
+from itertools import zip_longest
 from typing import Any, Protocol
 
 import trio
@@ -124,11 +125,19 @@ async def renew(node: Renewing) -> None:
 
 
 async def take_site(node: Renewing, site: str) -> None:
-    """The founder certifies itself for a site. Raises OSError."""
+    """Get a certificate for the first site of a roster that this peer has submitted. The founder
+    certifies itself, and an issuer asks the founder. Raises NotRenewed or OSError."""
     async with node.certificate_lock:
         if node.wants_restart:
             return
-        node.credentials.renew_own(site)
+        credentials = node.credentials
+        if credentials.is_founder:
+            credentials.renew_own(site)
+        else:
+            chain = await _from_an_issuer(node, credentials.key)
+            if read_chain(chain).site != site:
+                raise NotRenewed("the founder's daemon has not given it")
+            credentials.renew(chain)
         node.use_certificate()
     node.report("site.certified", {"site": site})
 
@@ -196,6 +205,8 @@ def _flaw(node: Renewing, offered: Certified, *, must_outlast: bool) -> str:
         return f"a certificate of role {offered.role}, and this peer's is {held.role}"
     if held.site and offered.site != held.site:  # releases before 0.3.0 leave it out
         return f"a certificate without the site {held.site}: upgrade gossipd there"
+    if held.is_relay and not offered.is_relay:  # releases before 0.4.0 leave it out
+        return "a certificate that is not a relay's: upgrade gossipd there"
     if must_outlast and offered.expires_at <= held.expires_at and not _has_lost_its_issuer(node):
         return "a certificate that ends no later than the one that this peer has"
     return ""
@@ -216,16 +227,17 @@ def _has_lost_its_issuer(node: Renewing) -> bool:
 
 
 def issuers(overlay: Overlay, wanted: Role) -> list[str]:
-    """Where those listen who may certify a member of this role."""
+    """Return the addresses of the members that may certify this role. The best address of each
+    comes first, because callers try only a few."""
     table = overlay.members
-    found: list[str] = []
+    ways: list[list[str]] = []
     for record in table.live():
         if record.peer_id == table.me.peer_id or not record.chain:
             continue
         role = read_chain(record.chain).role
         if role == "founder" or (role == "issuer" and wanted == "member"):
-            found += overlay.ways_to(record.peer_id)
-    return found
+            ways.append(overlay.ways_to(record.peer_id))
+    return [address for rank in zip_longest(*ways) for address in rank if address]
 
 
 def _life(certified: Certified) -> float:

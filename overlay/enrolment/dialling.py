@@ -2,7 +2,12 @@
 
 The member first sends the certificate of the network's authority. The holder compares it with the
 fingerprint in its ticket and closes the connection. It then opens a second connection, and verifies
-the member with this authority. Only on that connection may it send the ticket's secret.
+the member with this authority. If the member's certificate is a founder's or an issuer's, the
+holder sends the ticket's secret on that connection. Any other member is asked for a connection to
+an issuer (`links.forwarding`), and cannot read the secret.
+
+Members before protocol version 20 hang up at that request. The holder then connects a third time
+and sends the secret to the member, which asks the issuers itself. It never does so with a relay.
 """
 
 from __future__ import annotations
@@ -17,16 +22,22 @@ import trio
 
 from overlay.addresses import host_of, is_private, split_address
 from overlay.enrolment.messages import (
+    AWAY,
     ENROL,
     MAX_ENROL_BYTES,
     Authority,
     Denied,
+    Forward,
+    Forwarded,
+    IssuerAway,
+    Refused,
     Unreachable,
 )
 from overlay.enrolment.tickets import Ticket
 from overlay.identity.certificates import (
     BadCertificate,
     authority_key,
+    read_chain,
 )
 from overlay.identity.ids import id_of_key
 from overlay.transport import tls
@@ -61,6 +72,7 @@ async def with_member(
     reasons: list[str] = []
     denied: Denied | None = None
     has_connected = False
+    is_away = False
     send, answers = trio.open_memory_channel[tuple[str, bytes | Exception]](math.inf)
     async with open_unwrapping_nursery() as nursery:
         for address in ticket.addresses:
@@ -70,21 +82,28 @@ async def with_member(
             if isinstance(answer, bytes):
                 try:
                     with trio.fail_after(LIMIT_S) as limit:
-                        verified = tls.anonymous_context(answer)
-                        async with _dial(tcp, address, verified) as (socket, _):
+                        server = await _reach_issuer(tcp, address, tls.anonymous_context(answer))
+                        limit.relative_deadline = LIMIT_S
+                        async with open_enrolment(server, address) as (socket, _):
                             result = await talk(socket, answer, limit)
                     nursery.cancel_scope.cancel()
                     return result
                 except FAILURES as error:
                     answer = error
                 except Denied as error:
-                    if error.kind != "older":
+                    answer = error
+                    if error.kind == "away":  # another member may reach the issuer
+                        is_away = True
+                    elif error.kind == "older":  # another member may have been upgraded
+                        denied = error
+                    else:
                         raise
-                    answer = denied = error  # another member may have been upgraded
             elif isinstance(answer, Denied):  # a stranger may use the same address at home
                 denied = denied or answer
             has_connected |= isinstance(answer, HandshakeFailed | ConnectionLost)
             reasons.append(f"{address}: {description(answer)}")
+    if is_away:
+        raise IssuerAway(AWAY)
     if denied is not None:
         raise denied
     is_at_home = all(is_private(split_address(address)[0]) for address in ticket.addresses)
@@ -101,8 +120,8 @@ async def _look_at(
     """Send the authority's certificate if a member of the network answers, or what is wrong."""
     try:
         with trio.fail_after(LIMIT_S):
-            opened = _dial(tcp, address, tls.anonymous_context(None))
-            async with opened as (socket, authority):
+            server = await connect(tcp, address, tls.anonymous_context(None))
+            async with open_enrolment(server, address) as (socket, authority):
                 await socket.close("compared")
         try:
             found = id_of_key(authority_key(authority))
@@ -115,14 +134,48 @@ async def _look_at(
         send.send_nowait((address, error))
 
 
-@asynccontextmanager
-async def _dial(
-    tcp: Tcp, address: str, context: ssl.SSLContext
-) -> AsyncIterator[tuple[WebSocket, bytes]]:
+async def connect(tcp: Tcp, address: str, context: ssl.SSLContext) -> PeerStream:
+    """Dial an address and start TLS. Raises one of FAILURES."""
     plain = await tcp.connect(address)
-    connected = await tls.tls_handshake(plain.stream, context, server_side=False)
-    async with open_enrolment(connected, address) as opened:
-        yield opened
+    return await tls.tls_handshake(plain.stream, context, server_side=False)
+
+
+async def _reach_issuer(tcp: Tcp, address: str, context: ssl.SSLContext) -> PeerStream:
+    """Return a connection on which the secret may be sent. Raises Denied or one of FAILURES."""
+    member = await connect(tcp, address, context)
+    if _is_issuer(member):
+        return member
+    try:
+        stream = await _ask_to_forward(member, address)
+    except ConnectionLost:
+        server = await connect(tcp, address, context)
+        is_trusted = not read_chain((server.certificate,)).is_relay
+    else:
+        server = await tls.tls_handshake(stream, context, server_side=False)
+        is_trusted = _is_issuer(server)
+    if not is_trusted:
+        await trio.aclose_forcefully(server.stream)
+        raise HandshakeFailed("did not connect this peer with an issuer")
+    return server
+
+
+def _is_issuer(server: PeerStream) -> bool:
+    return read_chain((server.certificate,)).role != "member"
+
+
+async def _ask_to_forward(member: PeerStream, address: str) -> trio.abc.Stream:
+    async with open_enrolment(member, address) as (socket, _):
+        await socket.send(ENROL.encode(Forward()))
+        answer = ENROL.decode(await socket.receive())
+        if isinstance(answer, Refused):  # never final: this member has not seen the ticket
+            if answer.kind == "away":
+                raise Denied("away", AWAY)
+            raise HandshakeFailed("too many peers are joining through this member")
+        if not isinstance(answer, Forwarded):
+            raise HandshakeFailed("gave a wrong answer")
+        stream = await tls.leave_tls(socket)
+        socket.keep_open()
+        return stream
 
 
 @asynccontextmanager

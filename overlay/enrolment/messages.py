@@ -18,11 +18,13 @@ PART_BYTES = MAX_ENROL_BYTES - 64
 MAX_PREVIEW_BYTES = 1 << 23
 MAX_OTHERS, MAX_NAME = 20, 128  # names of jobs in one message, and characters of each
 Name = Annotated[str, msgspec.Meta(max_length=MAX_NAME)]
+AWAY = "the member that made the ticket is not online; the ticket stays valid until it expires"
 
 
 class Denied(Exception):
     """The member refused a certificate, or to show a job. `kind` is stable: unknown (secret), used,
-    expired, revoked, role, malformed, authority; for a job also older, busy, job."""
+    expired, revoked, role, malformed, authority, away (the issuer); for a job also older, busy,
+    job."""
 
     def __init__(self, kind: str, reason: str) -> None:
         super().__init__(reason)
@@ -31,6 +33,10 @@ class Denied(Exception):
 
 class Unreachable(Exception):
     """No member that can issue a certificate answers now; a later attempt may succeed."""
+
+
+class IssuerAway(Unreachable):
+    """A member of the network answers, and does not reach the member that made the ticket."""
 
 
 class Authority(Packed, frozen=True, tag="authority"):
@@ -119,8 +125,27 @@ class Part(Packed, frozen=True, tag="part"):
     data: Annotated[bytes, msgspec.Meta(min_length=1)]
 
 
+class Forward(Packed, frozen=True, tag="forward"):
+    """Join this connection with one to an issuer (`links.forwarding`). Members before protocol
+    version 20 close the connection."""
+
+
+class Forwarded(Packed, frozen=True, tag="forwarded"):
+    """What follows goes to an issuer and comes from it."""
+
+
 ENROL = Codec(
-    Authority | Apply | Renew | Granted | Refused | Ask | Accepted | Shown | Part,
+    Authority
+    | Apply
+    | Renew
+    | Granted
+    | Refused
+    | Ask
+    | Accepted
+    | Shown
+    | Part
+    | Forward
+    | Forwarded,
     max_bytes=MAX_ENROL_BYTES,
 )
 

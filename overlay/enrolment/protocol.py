@@ -4,9 +4,10 @@ It uses a websocket with its own request path. The new peer verifies the member 
 sends the ticket's secret with a certificate signing request. The answer is its certificate.
 
 Rules kept here:
-- the new peer sends the secret only to a verified member of the ticket's network;
-- a peer without a certificate can apply, or ask for the job (`preview`); a member can renew, for
-  its own key or a new one;
+- the new peer sends the secret only to a verified member of the ticket's network, and never to a
+  relay;
+- a peer without a certificate can apply, ask for the job (`preview`), or ask for a connection to an
+  issuer (`links.forwarding`); a member can renew, for its own key or a new one;
 - a refusal tells the user the reason;
 - the new peer rejects a certificate that is not valid now: one of the two clocks is wrong.
 """
@@ -14,7 +15,7 @@ Rules kept here:
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
@@ -36,6 +37,7 @@ from overlay.enrolment.messages import (
     Ask,
     Authority,
     Denied,
+    Forward,
     Granted,
     Refused,
     Renew,
@@ -98,6 +100,7 @@ async def serve_enrolment(
     registrar: Registrar,
     client: PeerStream,
     handshake_done: Callable[[], None] = lambda: None,
+    forward: Callable[[WebSocket, Callable[[], None]], Awaitable[None]] | None = None,
 ) -> None:
     """Answer one request. `handshake_done` lifts the caller's limits, for a job that takes longer.
     Raises ConnectionLost or WireError for a fault of the client."""
@@ -105,6 +108,9 @@ async def serve_enrolment(
     with trio.move_on_after(TRANSFER_S):
         try:
             message = ENROL.decode(await socket.receive())
+            if isinstance(message, Forward) and forward is not None:
+                await forward(socket, handshake_done)
+                return
             if isinstance(message, Ask):
                 # A member asks for somebody else already: it goes no further.
                 show = partial(registrar.show_job, message, passes_on=not client.certificate)

@@ -3,6 +3,10 @@
 A ticket contains the network's id (the fingerprint of its authority), the addresses of its issuer,
 a secret that only the issuer accepts, and an expiry time. Anyone who has the ticket can join, so it
 must be handled like a password. A four-byte checksum detects copying errors.
+
+The text is PREFIX and, in URL-safe Base64 without padding, the msgpack array followed by the first
+four bytes of SHA-256("gossipd ticket" + array). A ticket that names a relay has `true` as a further
+element. Releases before protocol version 20 cannot read it: they would send the relay its secret.
 """
 
 from __future__ import annotations
@@ -11,10 +15,12 @@ import base64
 import binascii
 import hashlib
 import re
+from typing import Annotated, Any
 
 from overlay.addresses import MAX_ADDRESSES
 from overlay.identity.ids import is_id
-from overlay.wire.codec import Codec, Packed, WireError
+from overlay.wire.codec import Codec, Packed, WireError, since
+from overlay.wire.messages import RELAYS_SINCE
 
 PREFIX = "gossipd-ticket-"
 SECRET_BYTES = 16
@@ -32,6 +38,7 @@ class Ticket(Packed, frozen=True, tag="1"):
     addresses: tuple[str, ...]
     secret: bytes
     expires_at: int
+    names_relay: Annotated[bool, since(RELAYS_SINCE)] = False
 
     def __post_init__(self) -> None:
         if not is_id(self.network) or len(self.secret) != SECRET_BYTES:
@@ -55,21 +62,33 @@ def is_ticket(text: str) -> bool:
 
 def write_ticket(ticket: Ticket) -> str:
     """The ticket as text without spaces."""
-    data = _CODEC.encode(ticket)
-    return PREFIX + base64.urlsafe_b64encode(data + _check(data)).decode().rstrip("=")
+    version = RELAYS_SINCE if ticket.names_relay else RELAYS_SINCE - 1
+    return to_text(PREFIX, _CODEC.encode(ticket, version))
+
+
+def to_text(prefix: str, data: bytes) -> str:
+    """Write an encoded message as one word with a checksum."""
+    return prefix + base64.urlsafe_b64encode(data + _check(data)).decode().rstrip("=")
 
 
 def read_ticket(text: str) -> Ticket:
     """The ticket in a text, which may be a whole mail that wraps its lines. Raises ValueError; the
     message never quotes the text, which has a secret."""
-    _, prefix, rest = _joined(text).partition(PREFIX)
-    found = _ENCODED.match(rest) if prefix else None
-    encoded = found[0] if found else ""
+    ticket: Ticket | None = from_text(PREFIX, text, _CODEC)
+    if ticket is None:
+        raise ValueError("the ticket is damaged: copy all of it again, or ask for a new one")
+    return ticket
+
+
+def from_text(prefix: str, text: str, codec: Codec) -> Any:
+    """Return the message that `to_text` has written somewhere in a text, or None."""
+    match = _ENCODED.match(_joined(text).partition(prefix)[2])
+    encoded = match[0] if match else ""
     # Without the spaces, the next words may follow the ticket: its checksum tells where it ends.
     for end in range(len(encoded), 0, -1):
-        if end % 4 != 1 and (ticket := _decoded(encoded[:end])) is not None:
-            return ticket
-    raise ValueError("the ticket is damaged: copy all of it again, or ask for a new one")
+        if end % 4 != 1 and (message := _decoded(encoded[:end], codec)) is not None:
+            return message
+    return None
 
 
 def _joined(text: str) -> str:
@@ -77,16 +96,15 @@ def _joined(text: str) -> str:
     return _BETWEEN.sub("", _QUOTED.sub("", text))
 
 
-def _decoded(encoded: str) -> Ticket | None:
+def _decoded(encoded: str, codec: Codec) -> Any:
     try:
         data = base64.b64decode(encoded + "=" * (-len(encoded) % 4), altchars=b"-_", validate=True)
         body, check = data[:-_CHECK_BYTES], data[-_CHECK_BYTES:]
         if check != _check(body):
             return None
-        ticket: Ticket = _CODEC.decode(body)
+        return codec.decode(body)
     except (binascii.Error, WireError, ValueError):
         return None
-    return ticket
 
 
 def _check(data: bytes) -> bytes:

@@ -7,6 +7,8 @@ issuer's certificate is an authority's of path length zero, so it appoints no fu
 Rules kept here:
 - a certificate names the id of its key (common name) and its role (organizational unit); the id is
   computed from the key, never read. It may name a site, the member's institution (organization);
+- a relay has the role member and the title `relay` (OID 2.5.4.12 in its subject). Releases before
+  protocol version 20 would take a new role for a forgery; they ignore the title;
 - a chain is the member's certificate and, if an issuer made it, that issuer's: as DER, without the
   authority's own;
 - nothing outlives who certified it, and everything begins `BACKDATED` ago: the clock of who
@@ -45,6 +47,8 @@ BACKDATED = datetime.timedelta(days=7)
 MAX_CERTIFICATE_BYTES = 2048
 MAX_SITE = 64  # characters (RFC 5280, ub-organization-name)
 ORGANIZATION = bytes.fromhex("060355040a")  # that attribute's identifier in DER
+TITLE = bytes.fromhex("060355040c")
+RELAY = "relay"
 
 
 class BadCertificate(Exception):
@@ -60,7 +64,7 @@ class BadCertificate(Exception):
 class Certified:
     """What a valid chain says: times are Unix seconds; `issuers` are the ids of the members who
     certified this one (none: the authority itself); `site` is the institution for which
-    its issuer has certified it, or ''."""
+    its issuer has certified it, or ''; `is_relay`: it only passes on connections."""
 
     peer_id: str
     public_key: bytes
@@ -69,6 +73,7 @@ class Certified:
     expires_at: float
     issuers: tuple[str, ...]
     site: str = ""
+    is_relay: bool = False
 
 
 def found_authority(key: Ed25519PrivateKey) -> bytes:
@@ -88,6 +93,7 @@ def certify(
     authority: bytes,
     lifetime_s: float = LIFETIME_S,
     site: str = "",
+    is_relay: bool = False,
 ) -> Chain:
     """The chain of a new member. `issuer` is the chain of the issuing member, empty when
     `issuer_key` is the authority's. Raises ValueError if that one may not appoint this role."""
@@ -97,7 +103,7 @@ def certify(
     now = datetime.datetime.now(datetime.UTC)
     end = min(now + datetime.timedelta(seconds=lifetime_s), by.not_valid_after_utc)
     path_length = None if role == "member" else 0
-    name = _name(key_id(public_key), role, site)
+    name = _name(key_id(public_key), role, site, is_relay=is_relay)
     made = _build(name, by.subject, public_key, issuer_key, now, end, path_length=path_length)
     return (made, *issuer)
 
@@ -124,6 +130,11 @@ def site_of(chain: Chain) -> str:
     """The site in a chain that was checked before, or ''. Most have none, and are not parsed: a
     network may have more members than `read_chain` remembers."""
     return read_chain(chain).site if chain and ORGANIZATION in chain[0] else ""
+
+
+def is_relay(chain: Chain) -> bool:
+    """Whether a chain that was checked before is a relay's. As in `site_of`, few are parsed."""
+    return bool(chain) and TITLE in chain[0] and read_chain(chain).is_relay
 
 
 def request(key: Ed25519PrivateKey) -> bytes:
@@ -212,6 +223,7 @@ def _said(parsed: tuple[x509.Certificate, ...]) -> Certified:
         raise BadCertificate("malformed", "a certificate without a role")
     sites = leaf.subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)
     site = str(sites[0].value) if sites else ""
+    titles = leaf.subject.get_attributes_for_oid(NameOID.TITLE)
     issuers = []
     for above in parsed[1:]:
         their_key = above.public_key()
@@ -226,6 +238,7 @@ def _said(parsed: tuple[x509.Certificate, ...]) -> Certified:
         min(one.not_valid_after_utc.timestamp() for one in parsed),
         tuple(issuers),
         site if len(site) <= MAX_SITE and site.isprintable() else "",  # terminals show it
+        any(title.value == RELAY for title in titles),
     )
 
 
@@ -260,14 +273,16 @@ def _load(der: bytes) -> x509.Certificate:
         return x509.load_der_x509_certificate(der)
 
 
-def _name(identity: str, role: str, site: str = "") -> x509.Name:
-    return x509.Name(
-        [
-            x509.NameAttribute(NameOID.COMMON_NAME, identity),
-            x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, role),
-            *([x509.NameAttribute(NameOID.ORGANIZATION_NAME, site)] if site else []),
-        ]
-    )
+def _name(identity: str, role: str, site: str = "", *, is_relay: bool = False) -> x509.Name:
+    attributes = [
+        x509.NameAttribute(NameOID.COMMON_NAME, identity),
+        x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, role),
+    ]
+    if site:
+        attributes.append(x509.NameAttribute(NameOID.ORGANIZATION_NAME, site))
+    if is_relay:
+        attributes.append(x509.NameAttribute(NameOID.TITLE, RELAY))
+    return x509.Name(attributes)
 
 
 def _build(

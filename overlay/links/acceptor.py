@@ -18,6 +18,7 @@ from overlay.addresses import Way
 from overlay.enrolment.protocol import Registrar, serve_enrolment
 from overlay.identity.ids import short
 from overlay.links.admission import Admission, AdmissionSettings, Pending, remote_host
+from overlay.links.forwarding import Forwarder
 from overlay.links.link import Link
 from overlay.links.manager import LiveLinks
 from overlay.machine.events import Arrived, MetHomeless
@@ -58,6 +59,7 @@ class Acceptor:
         self._links = links
         self._registrar = registrar
         self._admission = Admission(AdmissionSettings())
+        self._forwarder = Forwarder(links.ways_to_issuers, links.network.open_stream)
 
     async def accept(self, stream: trio.abc.Stream, way: Way = "direct") -> None:
         """Serve one incoming connection until it ends."""
@@ -99,7 +101,9 @@ class Acceptor:
         ) as socket:
             if socket.path == ENROL_PATH:
                 assert self._registrar is not None
-                await serve_enrolment(socket, self._registrar, connected, handshake_done)
+                await serve_enrolment(
+                    socket, self._registrar, connected, handshake_done, self._forwarder.serve
+                )
                 return
             first = await socket.receive()
             if socket.path == RELAY_PATH:
@@ -165,6 +169,8 @@ class Acceptor:
         link = next((x for x in self._links.by_peer.values() if x.link_id == hello.link_id), None)
         if link is None or link.dialled or (verified_id and link.peer != verified_id):
             raise HandshakeFailed("a data link without its control link")
+        if link.is_relay:
+            raise HandshakeFailed("a relay gets no data link")
         async with (
             self._links.data.take_over(socket, is_client=False) as data_socket,
             trio.open_nursery() as nursery,

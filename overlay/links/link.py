@@ -49,6 +49,7 @@ class Link:
     address: str  # at which this peer has dialled it, '' if the other one dialled
     way: Way
     version: int  # that both peers speak
+    is_relay: bool = False  # whether the neighbour only relays, by its certificate
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     data: DataLink | None = None
     speeds: Speeds = field(default_factory=Speeds)

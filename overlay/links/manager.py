@@ -5,7 +5,9 @@ Rules kept here:
   reach the machine;
 - malformed messages, forged signatures and too many messages end the link; the peer is told the
   reason and refused for a while (`penalties`);
-- the link of a member ends when its certificate expires.
+- the link of a member ends when its certificate expires;
+- the listener learns nothing of a link to a member that only relays. Its notes are dropped, and it
+  gets no data link.
 """
 
 from __future__ import annotations
@@ -19,7 +21,8 @@ from typing import Any, Protocol
 
 import trio
 
-from overlay.addresses import Way
+from overlay.addresses import NOWHERE, Way, relayed_address
+from overlay.identity.certificates import is_relay, read_chain
 from overlay.identity.ids import short
 from overlay.links.data_links import DataLinks
 from overlay.links.link import Link
@@ -38,7 +41,18 @@ from overlay.transport.resources import Resources
 from overlay.transport.traffic import Meter
 from overlay.transport.websocket import ConnectionLost, Network, WebSocket
 from overlay.wire.codec import WireError
-from overlay.wire.messages import CONTROL, Clock, Hello, Note, Refuse, Ring, Want, Welcome
+from overlay.wire.messages import (
+    CONTROL,
+    RELAYS_SINCE,
+    Clock,
+    Hello,
+    Note,
+    Refuse,
+    Ring,
+    Want,
+    Welcome,
+)
+from overlay.wire.records import Record
 from overlay.wire.revocation import Revocation
 
 log = logging.getLogger("gossipd.overlay")
@@ -83,10 +97,11 @@ class LiveLinks:
     ) -> None:
         """`step` passes an event to the machine."""
         self.by_peer: dict[str, Link] = {}
+        self.without_relays: dict[str, Link] = {}
         self.machine = machine
         self.signer = signer
         self.transport = network
-        self.network = RelayedNetwork(network, self._addresses)
+        self.network = RelayedNetwork(network, self._addresses, machine.table.my_id, self._ring)
         self.step = step
         self.instance = secrets.token_bytes(16)  # identifies this run of the process
         self.adopting = 0  # handshakes in progress in which this peer may change its network
@@ -97,6 +112,7 @@ class LiveLinks:
         self.conflicts = VersionConflicts()
         self._rates = RateTable(Limits())
         self._penalties = Penalties(PenaltySettings())
+        self._issuers: tuple[int, list[str]] = (-1, [])  # with the version of the table
 
     def _addresses(self, peer: str, only_reached: bool) -> tuple[str, ...]:
         """Where to dial a member: if possible, where this peer has reached it."""
@@ -106,6 +122,39 @@ class LiveLinks:
         if record is None or (only_reached and not self.machine.reach.is_reached(peer)):
             return ()
         return record.own_addresses
+
+    async def _ring(self, peer: str) -> trio.abc.Stream:
+        return await self.relay.ring(peer)
+
+    def ways_to(self, peer: str) -> list[str]:
+        """Return the addresses for a further connection to a member, the best first."""
+        record = self.machine.table.get(peer)
+        if record is None:
+            return []
+        ways = []
+        link = self.by_peer.get(peer)
+        if link is not None and link.address:
+            ways.append(link.address)
+        elif link is not None and link.way == "direct" and self.transport.secured:
+            ways.append(relayed_address(self.machine.table.my_id, peer))  # it can dial this peer
+        ways += self.machine.reach.ways_to(peer, record.addresses)
+        return [way for way in dict.fromkeys(ways) if way != NOWHERE]
+
+    def ways_to_issuers(self) -> list[str]:
+        """Return the addresses of the other live founders, and then those of the issuers."""
+        table = self.machine.table
+        version, issuers = self._issuers
+        if version != table.version:  # strangers can ask, and reading all certificates is slow
+            roles = {r.peer_id: read_chain(r.chain).role for r in table.live() if r.chain}
+            issuers = [p for p, role in roles.items() if role != "member" and p != table.my_id]
+            issuers.sort(key=lambda peer: roles[peer] != "founder")
+            self._issuers = (table.version, issuers)
+        return [way for peer in issuers for way in self.ways_to(peer)]
+
+    def remove(self, peer: str) -> Link | None:
+        """Take the link to a peer out of the live ones, and return it."""
+        self.without_relays.pop(peer, None)
+        return self.by_peer.pop(peer, None)
 
     def _may_call(self, peer: str) -> bool:
         """Whether this peer passes on connections for another one."""
@@ -158,22 +207,33 @@ class LiveLinks:
         empty if the other peer dialled."""
         record, peer = greeting.record, greeting.record.peer_id
         version = common_version(greeting.version)
-        link = Link(peer, link_id, socket, self._rates.of(peer), address, way, version)
+        link = Link(
+            peer,
+            link_id,
+            socket,
+            self._rates.of(peer),
+            address,
+            way,
+            version,
+            is_relay(record.chain),
+        )
         orderly = False
-        if (older := self.by_peer.get(peer)) is not None:
+        if (older := self.remove(peer)) is not None:
             older.scope.cancel()
         self.by_peer[peer] = link
+        if not link.is_relay:
+            self.without_relays[peer] = link
         self.conflicts.linked(peer)
         self.meter.opened(link.socket, is_data=False)
         try:
             with link.scope:
                 self.step(link_up(greeting, target, way))
-                self._listener.linked(peer)
+                if not link.is_relay:
+                    self._listener.linked(peer)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(link.write)
                     nursery.start_soon(_send_clock, link)
-                    # A job's author gives its pretrained model also if it does not train.
-                    if address and (record.learner or self.machine.table.me.learner):
+                    if address and self._needs_data_link(link, record):
                         nursery.start_soon(self.data.keep_open, link, address)
                     orderly = await self._read(link)
                     nursery.cancel_scope.cancel()
@@ -184,8 +244,16 @@ class LiveLinks:
             link.ended.set()
             link.data_ready.set()  # wakes those that wait for it in vain
             if self.by_peer.get(peer) is link:
-                del self.by_peer[peer]
+                self.remove(peer)
                 self.step(LinkDown(peer, orderly))
+
+    def _needs_data_link(self, link: Link, record: Record) -> bool:
+        me = self.machine.table.me
+        # An older member asks a relay for blobs too, and would wait for the link that declines.
+        if link.is_relay or (is_relay(me.chain) and link.version >= RELAYS_SINCE):
+            return False
+        # A job's author gives its pretrained model also if it does not train.
+        return record.learner or me.learner
 
     async def watch_certificates(self) -> None:
         """End the links of members whose certificates expire. Runs forever."""
@@ -227,7 +295,8 @@ class LiveLinks:
                     self.relay.on_ring(link.peer, message)
             case Note():
                 self.machine.heard(link.peer, now)
-                self._listener.note(link.peer, message.body)
+                if not link.is_relay:
+                    self._listener.note(link.peer, message.body)
             case Clock():
                 link.clock = read_clock(message.unix_s, wall_s=time.time(), monotonic_s=now)
             case _:
@@ -247,7 +316,7 @@ class LiveLinks:
         self._drop(link, reason)
 
     def _drop(self, link: Link, reason: str) -> None:
-        del self.by_peer[link.peer]
+        self.remove(link.peer)
         link.close(reason)
         self.step(LinkDown(link.peer, orderly=False))
 

@@ -5,6 +5,10 @@ Theory of operation. A caller dials a relay that has a link to the target, and n
 (Pick), and the relay joins the two connections. From then on it only copies bytes: the caller and
 the target start TLS with each other, and a link, as on any other connection.
 
+A member can also be its own relay (`relay://ITSELF/TARGET`), for a further connection to a
+neighbour that it cannot dial. It sends the Ring, and after the Pick it is the TLS client on the
+target's connection. The target sees no difference.
+
 For a direct connection, the relay tells both from which address and port the other one dials, and
 they dial each other at the same time (`punching`).
 
@@ -39,7 +43,7 @@ from overlay.transport.endpoints import Endpoint, local_end, remote_end
 from overlay.transport.nonblocking import End, end_of
 from overlay.transport.punching import PUNCH_S, punch, share_port
 from overlay.transport.resources import Resources
-from overlay.transport.tls_stream import TlsStream
+from overlay.transport.tls import Tls, leave_tls
 from overlay.transport.websocket import (
     ConnectionLost,
     DialRefused,
@@ -70,10 +74,19 @@ class Declined(Exception):
 class RelayedNetwork:
     """Connects through a network, and also to `relay://RELAY/TARGET` and `punch://RELAY/TARGET`."""
 
-    def __init__(self, network: Network, addresses: Callable[[str, bool], tuple[str, ...]]) -> None:
+    def __init__(
+        self,
+        network: Network,
+        addresses: Callable[[str, bool], tuple[str, ...]],
+        my_id: str,
+        ring: Callable[[str], Awaitable[trio.abc.Stream]],
+    ) -> None:
         """`addresses(peer, only_reached)` are the own addresses of a member; `only_reached`: none
-        if this peer has never reached it there."""
-        self._network, self._addresses = network, addresses
+        if this peer has never reached it there. `ring` is `Relay.ring` of this peer."""
+        self._network = network
+        self._addresses = addresses
+        self._my_id = my_id
+        self._ring = ring
         self.punches = True  # False: no connection may enter through the firewall in this way
 
     async def connect(self, address: str) -> PeerStream:
@@ -82,10 +95,22 @@ class RelayedNetwork:
         if not relay:
             return await self._network.connect(address)
         if is_relayed(address):
-            return await self._network.secure(await self._ask(relay, partial(_call, target)))
+            return await self._network.secure(await self.open_stream(address))
         self._check_punching()
         stream = await self._ask(relay, partial(_meet, Call(target, punched=True)))
         return await (self._neighbour(target) if stream is None else self._network.secure(stream))
+
+    async def open_stream(self, address: str) -> trio.abc.Stream:
+        """Connect to a direct or relayed address without starting TLS. Raises DialRefused or
+        OSError."""
+        relay, target = split_relayed(address)
+        if relay == self._my_id:
+            return await self._ring(target)
+        if relay:
+            return await self._ask(relay, partial(_call, target))
+        if not isinstance(self._network, Tls):
+            raise OSError("this peer has no certificate")
+        return await self._network.open_stream(address)
 
     def _check_punching(self) -> None:
         if not self.punches:
@@ -144,14 +169,14 @@ async def _call(target: str, socket: WebSocket) -> trio.abc.Stream:
     """Call a member; returns the connection to it, without TLS."""
     await socket.send(RELAY.encode(Call(target)))
     _check(RELAY.decode(await socket.receive()), Joined)
-    stream = await _release(socket)
+    stream = await leave_tls(socket)
     socket.keep_open()
     return stream
 
 
 async def _pick(pick: Pick, socket: WebSocket) -> trio.abc.Stream:
     """Answer a call; returns the connection to the caller, who speaks next."""
-    stream = await _release(socket)
+    stream = await leave_tls(socket)
     await socket.send(RELAY.encode(pick))
     socket.keep_open()
     return stream
@@ -188,10 +213,11 @@ def _check(answer: object, expected: type[M]) -> M:
     return answer
 
 
-async def _release(socket: WebSocket) -> trio.abc.Stream:
-    """The connection under TLS, after its last encrypted byte. The other side waits now."""
-    stream = await socket.release()
-    return stream.inner if isinstance(stream, TlsStream) else stream
+def _duplicate(stream: trio.abc.Stream) -> trio.abc.Stream:
+    """Return an accepted connection that stays open when its listener closes the socket."""
+    if isinstance(stream, trio.SocketStream):
+        return trio.SocketStream(stream.socket.dup())
+    return stream
 
 
 @dataclass(slots=True)
@@ -283,6 +309,34 @@ class Relay:
             case _:
                 raise HandshakeFailed("the first message is no call")
 
+    async def ring(self, target: str) -> trio.abc.Stream:
+        """Let a neighbour connect to this peer; returns the connection without TLS, which the
+        caller closes. Raises OSError."""
+        if target not in self._links:
+            raise OSError(f"no link to {short(target)}")
+        if self._rates.of(target).count(Ring, 1, trio.current_time()):
+            raise OSError(f"too many calls to {short(target)}")
+        waiting = _Waiting(target)
+        try:
+            await self._wait_for_pick(waiting, punched=False)
+            if waiting.socket is None:
+                raise OSError(f"no answer from {short(target)}")
+            stream = _duplicate(await leave_tls(waiting.socket))
+            waiting.socket.keep_open()
+            return stream
+        finally:
+            waiting.ended.set()
+
+    async def _wait_for_pick(self, waiting: _Waiting, *, punched: bool) -> None:
+        token = secrets.token_bytes(16)
+        self._waiting[token] = waiting
+        try:
+            self._links[waiting.target].put(Ring(token, punched))
+            with trio.move_on_after(RING_S):
+                await waiting.arrived.wait()
+        finally:
+            self._waiting.pop(token, None)
+
     async def _serve_caller(
         self, socket: WebSocket, call: Call, caller: str, done: Callable[[], None]
     ) -> None:
@@ -290,24 +344,20 @@ class Relay:
             await socket.send(RELAY.encode(Busy(refused)))
             return
         self._callers[caller] += 1
-        token, waiting = secrets.token_bytes(16), _Waiting(call.target)
-        self._waiting[token] = waiting
+        waiting = _Waiting(call.target)
         try:
-            self._links[call.target].put(Ring(token, call.punched))
-            with trio.move_on_after(RING_S):
-                await waiting.arrived.wait()
+            await self._wait_for_pick(waiting, punched=call.punched)
             if waiting.socket is None:
                 await socket.send(RELAY.encode(Busy("got no answer from that peer")))
             elif call.punched:
                 await self._introduce(socket, waiting.socket)
             else:
-                streams = await _release(socket), await _release(waiting.socket)
+                streams = await leave_tls(socket), await leave_tls(waiting.socket)
                 await socket.send(RELAY.encode(Joined()))
                 done()
                 await self._join(*streams)
         finally:
             waiting.ended.set()
-            self._waiting.pop(token, None)
             self._callers[caller] -= 1
 
     def _refusal(self, target: str, caller: str) -> str:

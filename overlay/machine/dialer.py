@@ -11,6 +11,9 @@ Rules kept here:
   process may still accept a connection;
 - seeds are dialled while this peer has no link at all, and once for each `ask`;
 - one dead member is dialled every `heal_s`: without this, a partition would never heal;
+- members that have left are dialled too: one that is back may know only addresses that have
+  changed. That is rare, so all live members together dial about one every `heal_s`;
+- so is each relay that is dead or has left, which cannot dial the members that need it;
 - members that others report as dead are verified one after the other, so a malicious peer that
   reports all members as dead causes only a few dials per second.
 
@@ -24,7 +27,7 @@ import random
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from overlay.addresses import is_relayed
+from overlay.addresses import NOWHERE, is_relayed
 from overlay.machine.events import Dial
 from overlay.membership.table import Membership
 from overlay.timing import Profile
@@ -161,7 +164,7 @@ class Dialler:
             *self._due_neighbours(sorted(missing), now),
             *self._due_seeds(now, alone=alone),
             *self._due_check(now),
-            *self._due_dead(now),
+            *self._due_absent(now),
         ]
 
     def _due_neighbours(self, missing: list[str], now: float) -> list[Dial]:
@@ -208,10 +211,33 @@ class Dialler:
         self._in_flight.pop(target, None)
         self._checking.discard(target)
 
-    def _due_dead(self, now: float) -> list[Dial]:
+    def _due_absent(self, now: float) -> list[Dial]:
         if now < self._heal_at:
             return []
         self._heal_at = now + self._jitter(self._profile.heal_s)
+        dials = []
+        for peer in (*self._choose_dead(), *self._choose_stopped()):
+            # If a live member now uses the address (the same machine with a new id), a dial would
+            # only replace the link to that member.
+            if all(self._table.holder(address) for address in self._addresses(peer)):
+                continue
+            if (dial := self._dial_member(peer, now)) is not None:
+                dials.append(dial)
+        return dials
+
+    def _choose_stopped(self) -> list[str]:
+        """Choose the absent relays and one member that has left, if it is this peer's turn."""
+        table = self._table
+        chosen = [p for p in sorted(table.relays) if table.state(p) in (State.DEAD, State.LEFT)]
+        left = [peer for peer in table.left() if NOWHERE not in self._addresses(peer)]
+        if left:
+            chosen.append(self._rng.choice(left))
+        if chosen and self._rng.random() * table.live_count < 1:
+            return chosen
+        return []
+
+    def _choose_dead(self) -> list[str]:
+        """Choose at most one dead member."""
         dead = self._table.dead()
         self._missed = {peer: self._missed[peer] for peer in dead if peer in self._missed}
         self._reached = {peer for peer in self._reached if self._table.get(peer) is not None}
@@ -220,12 +246,7 @@ class Dialler:
         peer = self._rng.choice(dead)
         if self._rng.random() >= 0.5 ** min(self._missed.get(peer, 0), MAX_HALVINGS):
             return []
-        # If a live member now uses the address (the same machine with a new id), a dial would only
-        # replace the link to that member.
-        if all(self._table.holder(address) for address in self._addresses(peer)):
-            return []
-        dial = self._dial_member(peer, now)
-        return [dial] if dial is not None else []
+        return [peer]
 
     def _dial_member(self, peer: str, now: float) -> Dial | None:
         addresses = self._addresses(peer)

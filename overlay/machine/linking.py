@@ -73,7 +73,7 @@ class Linking:
         is_stranger = not self._table.is_live(peer)
         if is_id(event.target) and event.target != peer:
             self.on_dial_failed(DialFailed(event.target, "unreachable", "another answers"), now)
-        wanted = self._graph.wanted
+        wanted = self._graph.all_wanted
         if 2 * (len(self._links) - self._links.guests(wanted)) < len(wanted):
             self._detector.reconnected(now)
         self._links.up(
@@ -166,7 +166,7 @@ class Linking:
         enough."""
         if self._table.has_left:
             return
-        wanted = self._graph.wanted
+        wanted = self._graph.all_wanted
         if wanted is self._reconciled and not is_timer_due:
             return  # a message arrived that did not change the neighbours
         for peer in self._links.drained(wanted, now):

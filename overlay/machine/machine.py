@@ -165,7 +165,7 @@ class OverlayMachine:
     def admits(self, peer: str) -> bool:
         """Whether to accept a link from `peer`: always from a neighbour, and from at most
         MAX_GUESTS other peers at a time."""
-        wanted = self.graph.wanted
+        wanted = self.graph.all_wanted
         if peer in wanted or peer in self._links:
             return True
         return self._links.guests(wanted) < MAX_GUESTS

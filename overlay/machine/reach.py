@@ -186,7 +186,7 @@ class Reach:
         held = [peer for peer in before if peer in usable]
         others = sorted(set(usable).difference(held))
         self._rng.shuffle(others)
-        others.sort(key=lambda peer: peer not in self._graph.wanted)
+        others.sort(key=lambda peer: peer not in self._graph.all_wanted)
         relays = (*held, *others)[:RELAYS]
         if len(held) < len(before) or len(relays) == RELAYS:
             self._look_at, self._look_wait_s = now, self._profile.heartbeat_s

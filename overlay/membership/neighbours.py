@@ -8,6 +8,8 @@ Rules kept here:
   are links too. Jobs share their links;
 - a job can be limited to some members. These are linked among themselves, whatever its topology;
 - a member that cannot be dialled has links to its relays, the members through which it is reached;
+- a member that only relays is on the rings, but in no job, whatever its record says. It passes on
+  no notes, so the others also link to the neighbours that they would have on rings without it;
 - links and observers are symmetric, and equal tables give equal neighbours.
 """
 
@@ -115,12 +117,24 @@ class Neighbourhood:
 
     @property
     def wanted(self) -> frozenset[str]:
+        """The members that this peer should have a link to, without those that only relay."""
+        relays = self._table.relays
+        return self.all_wanted - relays if relays else self.all_wanted
+
+    @property
+    def all_wanted(self) -> frozenset[str]:
         """The members that this peer should have a link to."""
         if self._wanted is None:
             relays = filter(self._table.is_live, self.clients.union(self._table.me.relays))
             partners = (graph.wanted for graph in self._graphs.values())
-            self._wanted = self.watched.union(relays, *partners)
+            self._wanted = self.watched.union(relays, self._beyond_relays(self.me), *partners)
         return self._wanted
+
+    def _beyond_relays(self, peer: str) -> frozenset[str]:
+        """Return a member's neighbours on rings without relays, if the network has relays."""
+        if not self._table.relays or not self._table.is_participant(peer):
+            return frozenset()
+        return self._rings.neighbours(peer, MEMBERSHIP_RINGS, self._table.is_participant)
 
     @property
     def watched(self) -> frozenset[str]:
@@ -137,7 +151,7 @@ class Neighbourhood:
 
     def links(self, peer: str) -> frozenset[str]:
         """The members that a member is linked to, on the rings and in the mixing graph."""
-        return self.observers(peer) | self.topology.links(peer)
+        return self.observers(peer) | self._beyond_relays(peer) | self.topology.links(peer)
 
     def nearby(self, peer: str, places: int = 1) -> frozenset[str]:
         """The live members at most `places` positions from a peer on some ring. Only live members
@@ -192,7 +206,7 @@ class Neighbourhood:
         """Compute the graphs of all jobs anew."""
 
         def trains(members: frozenset[str]) -> IsMember:
-            return lambda peer: peer in members and self._table.is_live(peer)
+            return lambda peer: peer in members and self._table.is_participant(peer)
 
         def limited(job: str, takes_part: IsMember) -> IsMember:
             allowed = self._limits.get(job)
@@ -220,11 +234,11 @@ class Neighbourhood:
         return (
             wanted is not None
             and all(g.exact is None and g.topology.is_local for g in self._graphs.values())
-            and self._table.live_count > 2 * MEMBERSHIP_RINGS + 1
+            and self._table.live_count - len(self._table.relays) > 2 * MEMBERSHIP_RINGS + 1
             and wanted.isdisjoint([change.record.peer_id for change in changes])
             and all(change.vanished for change in changes)
         )
 
     def _trains(self, peer: str) -> bool:
         record = self._table.live_record(peer)
-        return record is not None and record.learner
+        return record is not None and record.learner and peer not in self._table.relays

@@ -8,7 +8,8 @@ Rules kept here:
   different times;
 - a revoked member stays excluded: no record and no fate brings it back;
 - a dead or left member is remembered for `FORGET_S`, so that it can be dialled again, and so that
-  an old record does not make it alive again.
+  an old record does not make it alive again. A relay is remembered while its certificate is valid,
+  because it cannot dial the members that need it.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from overlay.addresses import RELAYED
+from overlay.identity.certificates import is_relay
 from overlay.membership.digests import Digests, part_of
 from overlay.membership.duplicates import LEAP, Duplicate
 from overlay.membership.revocations import Revocations
@@ -77,6 +79,8 @@ class Membership:
         self.version = 0  # grows with every change
         self._toggle(me)
         self.my_id = me.peer_id
+        # The members that only relay, by their certificates, in any state. Read-only for callers.
+        self.relays: set[str] = {me.peer_id} if is_relay(me.chain) else set()
 
     def fork(self, my_id: str) -> Membership:
         """A copy of this table for the member `my_id`; simulations start with such copies. Both
@@ -85,6 +89,7 @@ class Membership:
         twin._records, twin._fates = self._records, dict(self._fates)
         twin._since, twin._digests = dict(self._since), self._digests.fork()
         twin._revocations = Revocations(self._revocations.all())
+        twin.relays = set(self.relays)
         twin._shared = self._shared = True
         return twin
 
@@ -149,6 +154,10 @@ class Membership:
         """Whether a peer is a live member."""
         return peer in self._records and peer not in self._since
 
+    def is_participant(self, peer: str) -> bool:
+        """Whether a peer is a live member and no relay."""
+        return self.is_live(peer) and peer not in self.relays
+
     def live_record(self, peer: str) -> Record | None:
         """The record of a live member, None for any other peer."""
         return None if peer in self._since else self._records.get(peer)
@@ -172,6 +181,10 @@ class Membership:
     def dead(self) -> list[str]:
         """The ids of the dead members, the earliest death first; not of those that left."""
         return [peer for peer in self._since if self._fates[peer].state is State.DEAD]
+
+    def left(self) -> list[str]:
+        """The ids of the members that have left, the earliest first."""
+        return [peer for peer in self._since if self._fates[peer].state is State.LEFT]
 
     def holder(self, address: str) -> str | None:
         """The live member that announces this address, or None."""
@@ -227,6 +240,10 @@ class Membership:
         if held is not None and peer not in self._since:
             self._toggle(held)
         self._own_records()[peer] = record
+        if is_relay(record.chain):
+            self.relays.add(peer)
+        else:
+            self.relays.discard(peer)
         fate = self._fates.get(peer)
         if fate is not None and fate.incarnation < record.incarnation:
             del self._fates[peer]
@@ -346,15 +363,21 @@ class Membership:
         for peer, since in self._since.items():  # the oldest entry first
             if now - since <= FORGET_S:
                 break
-            if peer != self.my_id:
+            if peer != self.my_id and not self._is_valid_relay(peer):
                 old.append(peer)
         for peer in old:
             last = max(self._records[peer].incarnation, self._fates[peer].incarnation)
             self._forgotten[peer] = (last, now + FORGET_S)
             del self._own_records()[peer], self._fates[peer], self._since[peer]
+            self.relays.discard(peer)
         if self._forgotten:
             self._forgotten = {p: entry for p, entry in self._forgotten.items() if entry[1] > now}
         return old
+
+    def _is_valid_relay(self, peer: str) -> bool:
+        if peer not in self.relays or peer in self._revocations:
+            return False
+        return not self.has_expired(self._records[peer])
 
     def _state_of(self, peer: str) -> State:
         fate = self._fates.get(peer)

@@ -25,6 +25,7 @@ from overlay.transport.websocket import (
     PeerStream,
     StreamHandler,
     Tcp,
+    WebSocket,
 )
 
 # How long the server waits until a refused client has read the TLS alert.
@@ -76,7 +77,11 @@ class Tls:
         self.contexts = contexts
 
     async def connect(self, address: str) -> PeerStream:
-        return await self.secure((await self._tcp.connect(address)).stream)
+        return await self.secure(await self.open_stream(address))
+
+    async def open_stream(self, address: str) -> trio.abc.Stream:
+        """Connect without starting TLS. Raises DialRefused or OSError."""
+        return (await self._tcp.connect(address)).stream
 
     async def secure(self, stream: trio.abc.Stream) -> PeerStream:
         self._tcp.prepare(stream)
@@ -127,6 +132,13 @@ async def tls_handshake(
                 raise HandshakeFailed(f"{error}{opened}") from None
             case _:
                 raise
+
+
+async def leave_tls(socket: WebSocket) -> trio.abc.Stream:
+    """Stop reading a websocket, and return the connection under its TLS. The other side must be
+    waiting. A last message can still be sent."""
+    stream = await socket.release()
+    return stream.inner if isinstance(stream, TlsStream) else stream
 
 
 def _is_foreign(cause: BaseException | None) -> bool:

@@ -23,6 +23,8 @@ PROTOCOL_VERSION = 20
 OLDEST_VERSION = 12
 # Since this version, chunks follow their Offer without an Accept, and a Want may be sent ahead.
 AT_ONCE_SINCE = 18
+# Since this version, members tell relays from other members, and forward callers to issuers.
+RELAYS_SINCE = 20
 SUBPROTOCOL = "gossipd.1"
 CONTROL_PATH = "/control"
 DATA_PATH = "/data"

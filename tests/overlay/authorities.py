@@ -33,7 +33,7 @@ class Authority:
         self.certificate = found_authority(self.key)
         self.network = id_of_key(public_bytes(self.key))
 
-    def certify(self, public_key, role="member", *, by=None, lifetime_s=LIFETIME_S):
+    def certify(self, public_key, role="member", *, by=None, lifetime_s=LIFETIME_S, is_relay=False):
         """The chain of `public_key`, certified by member `by` or the authority itself."""
         return certify(
             public_key,
@@ -42,12 +42,15 @@ class Authority:
             issuer=by.chain if by else (),
             authority=self.certificate,
             lifetime_s=lifetime_s,
+            is_relay=is_relay,
         )
 
-    def member(self, role="member", *, by=None, lifetime_s=LIFETIME_S):
+    def member(self, role="member", *, by=None, lifetime_s=LIFETIME_S, is_relay=False):
         """A new member; with a negative `lifetime_s`, its certificate has expired."""
         key = new_key()
-        chain = self.certify(key.public_key(), role, by=by, lifetime_s=lifetime_s)
+        chain = self.certify(
+            key.public_key(), role, by=by, lifetime_s=lifetime_s, is_relay=is_relay
+        )
         file = self._folder / f"{key_id(key)}.pem"
         write_secret(file, to_pem(key) + certificates_to_pem(*chain))
         return Certificated(key, chain, contexts(file, file, self.certificate))

@@ -65,7 +65,7 @@ class SignedNetwork:
         self.id = key_id(self.key)
 
     @functools.cache  # noqa: B019 (it lives as long as the tests)
-    def person(self, number, role="member", *, issuer=None):
+    def person(self, number, role="member", *, issuer=None, is_relay=False):
         """Member `number`, certified by the authority or by another person."""
         key = fixed_key(f"{number} {role}")
         chain = certify(
@@ -74,6 +74,7 @@ class SignedNetwork:
             issuer_key=issuer.key if issuer else self.key,
             issuer=issuer.chain if issuer else (),
             authority=self.authority,
+            is_relay=is_relay,
         )
         return self.with_chain(number, key, chain)
 

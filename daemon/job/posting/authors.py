@@ -87,6 +87,8 @@ class Authors:
 
     def _objection_to_author(self, author: Certified) -> str:
         """Return an objection if the author's role is too low or the author is revoked, or ''."""
+        if author.is_relay:  # an older member would pass its jobs on
+            return f"{short(author.peer_id)} is a relay"
         if author.role not in self._accepted_roles:
             return (
                 f"{short(author.peer_id)} is a plain {author.role}, and jobs are taken from"

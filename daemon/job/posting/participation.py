@@ -18,8 +18,8 @@ import msgspec
 
 from daemon.job.posting.notices import Notices
 from daemon.job.state.topics import JOBS
+from overlay.membership.participants import Participants
 from overlay.membership.revocations import Revocations
-from overlay.membership.table import Membership
 from overlay.wire.records import Member, Record
 
 Number = Annotated[int, msgspec.Meta(ge=-1, lt=2**31)]
@@ -42,7 +42,7 @@ Parts = Mapping[str, Part]  # by peer id
 class Participation:
     """The added jobs of each member, from its newest notice."""
 
-    def __init__(self, notices: Notices, members: Membership) -> None:
+    def __init__(self, notices: Notices, members: Participants) -> None:
         self._notices = notices
         self._members = members
         # Caches by job. `_cached_versions` are those of the notices and the member table from
@@ -102,7 +102,7 @@ def _parse_notice(text: str) -> dict[str, Part]:
 class JobMembers:
     """The member table as one job sees it: the members that train it are the learners."""
 
-    def __init__(self, table: Membership, parts: Callable[[], Parts]) -> None:
+    def __init__(self, table: Participants, parts: Callable[[], Parts]) -> None:
         self._table = table
         self._parts = parts
 

@@ -83,7 +83,7 @@ class Desk:
         self.registrar = Registrar(
             self.credentials,
             self.store,
-            SimpleNamespace(members=self.roll),
+            SimpleNamespace(members=self.roll, table=SimpleNamespace(relays=set())),
             self.roll.exclude,
             lambda kind, data: self.reports.append((kind, data)),
             self._preview,

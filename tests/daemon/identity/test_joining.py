@@ -13,7 +13,7 @@ from daemon.identity.credentials import Credentials
 from daemon.identity.joining import ISSUER_TIMEOUT_S, CannotJoin, join_network, seeds, take_ticket
 from daemon.storage.members import stored_revocations
 from daemon.storage.store import Store
-from overlay.enrolment.messages import Denied, Unreachable
+from overlay.enrolment.messages import Denied, IssuerAway, Unreachable
 from overlay.enrolment.protocol import Enrolled
 from overlay.enrolment.tickets import SECRET_BYTES, Ticket, write_ticket
 from overlay.identity.ids import is_id, short
@@ -158,6 +158,19 @@ async def test_an_issuer_that_starts_later_is_waited_for(world, clock):
     world.answers = [Unreachable("no issuer answers")] * 5
     assert await world.join(world.ticket()) == world.founder.network
     assert 4 <= trio.current_time() <= 10
+
+
+async def test_an_issuer_that_is_known_to_be_off_is_waited_for_much_longer(world, clock, caplog):
+    world.answers = [IssuerAway("it is off")] * 100 + [Unreachable("the relay restarts")] * 100
+    assert await world.join(world.ticket()) == world.founder.network
+    assert trio.current_time() > 5 * ISSUER_TIMEOUT_S
+    assert caplog.text.count("keeps trying") == 1
+
+
+async def test_waiting_for_an_issuer_that_is_off_ends_with_the_ticket(world, clock):
+    world.answers = [IssuerAway("it is off")]
+    expired = Ticket(world.founder.network, (ADDRESS,), bytes(SECRET_BYTES), 1)
+    assert "has expired" in await world.refused(write_ticket(expired))
 
 
 async def test_waiting_for_the_issuer_has_a_limit(world, clock):

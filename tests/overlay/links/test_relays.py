@@ -15,7 +15,9 @@ RELAY, TARGET = "a" * 52, "b" * 52
 
 @pytest.mark.parametrize("addresses", [(), ("garbage",), ("wss://nowhere:none",)])
 def test_a_relay_without_a_usable_address_is_an_error_of_the_connection(addresses):
-    network = RelayedNetwork(Tcp(), lambda relay, only_reached: addresses)
+    network = RelayedNetwork(
+        Tcp(), lambda relay, only_reached: addresses, my_id="c" * 52, ring=None
+    )
     with pytest.raises(OSError, match="relay aaaa"):
         trio.run(network.connect, relayed_address(RELAY, TARGET))
 

@@ -5,6 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from overlay.addresses import NOWHERE
 from overlay.machine.dialer import MAX_CHECKS, Dialler
 from overlay.machine.events import Dial
 from overlay.membership.table import Membership
@@ -175,8 +176,8 @@ def test_a_link_that_ended_right_after_opening_is_redialled_after_a_wait(setup):
     assert setup.due(setup.high, now=5.0 + wait) == [setup.high.peer_id]
 
 
-def test_members_that_left_are_not_dialled(setup, member):
-    setup.judge(member(100), State.LEFT)
+def test_a_member_that_left_is_not_dialled_if_it_has_no_port(setup, member):
+    setup.judge(member(100, addresses=(NOWHERE,)), State.LEFT)
     assert all(setup.due(now=float(now)) == [] for now in range(100))
 
 

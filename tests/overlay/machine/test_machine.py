@@ -637,13 +637,13 @@ def test_a_healed_cut_makes_nobody_report_a_death_on_its_own_side(make_world, se
 # Going for good, and coming back.
 
 
-def test_who_left_is_never_dialled_again(make_world):
+def test_all_members_together_dial_one_that_left_as_often_as_a_single_one_would(make_world):
     world = make_world(seed=2).settled(12)
     world.leave(5)
     gone, left_at = world.peers[5], world.now
     world.run(90.0)
     late = [d for d in world.dialled if d[2].target == gone.id and d[0] > left_at + LAN.trip_s]
-    assert late == [], world
+    assert 0 < len(late) < 2 * 90.0 / LAN.heal_s, world
     assert world.believed(5, State.LEFT), world
 
 
@@ -1072,10 +1072,11 @@ def test_whoever_asks_to_be_woken_asks_for_the_future(make_world):
     assert world.run_until(world.converged, 20.0) is not None, world
 
 
-def test_who_left_is_not_dialled_from_memory(member):
+def test_a_peer_that_is_alone_soon_dials_a_member_that_left(member):
     machine = make_machine(member)
     machine.remember([Member(member(1), State.LEFT)], now=0.0)
-    assert not any(of(Dial, machine.handle(Wake(), float(at))) for at in range(120))
+    (dial,) = of(Dial, machine.handle(Wake(), 1.5 * LAN.heal_s))
+    assert dial.target == member(1).peer_id
 
 
 def test_evidence_about_a_former_life_says_nothing_of_the_present_one(member):

@@ -1,0 +1,108 @@
+"""The control API's methods for relays: adding, listing and removing them."""
+
+from __future__ import annotations
+
+from daemon.api.network import peer_named, revoke
+from daemon.api.tickets import PLAIN
+from daemon.control.declaring import method
+from daemon.control.errors import refused
+from daemon.identity.relays import NotAdded, add_relay
+from daemon.job.posting.member_versions import EARLIER_RELEASES, PROTOCOLS
+from daemon.node import Node
+from gossipd.api.relays import AddedRelay, ListedRelay, RemovedRelay
+from gossipd.messages import Message
+from overlay.identity.certificates import read_chain
+from overlay.links.adoption import read_code
+from overlay.transport.websocket import Tcp
+from overlay.wire.messages import RELAYS_SINCE
+from overlay.wire.records import Record
+
+OLDER = (
+    "these members are not known to run gossipd 0.4.0 or later, and would send the relay jobs,"
+    " notices and models like any member: {names}. Upgrade gossipd there"
+)
+OLDER_ISSUERS = "; first at {names}: an older issuer would certify the relay as an ordinary member"
+LAST = (
+    "no other relay is online, and this peer cannot be dialled. Unless a member can, the sites lose"
+    " each other: gossipd manual relays"
+)
+
+
+@method("relay.add")
+async def add(node: Node, /, relay_code: str) -> AddedRelay:
+    """Make the machine that has printed this code (`gossipd relay`) a member that only relays.
+
+    Only the founder and issuers can. The relay cannot invite, and gets nothing about jobs."""
+    if node.signer is None:
+        raise refused(PLAIN)
+    if not node.credentials.may_enrol or node.is_revoked(node.overlay.my_id):
+        raise refused("only the founder and issuers add relays: give the code to one of them")
+    try:
+        code = read_code(relay_code)
+    except ValueError as error:
+        raise refused(str(error)) from None
+    older = _older_members(node)  # first: a member that gets a relay announces its version anew
+    try:
+        await add_relay(
+            code,
+            node.overlay,
+            credentials=node.credentials,
+            tcp=Tcp(loopback_only=bool(node.config.lie.attack)),
+            profile=node.config.overlay.profile,
+        )
+    except NotAdded as error:
+        raise refused(Message.of(error)) from None
+    await node.keeper.save(node.overlay.table, node.overlay.network_id)
+    name_of = node.catalogue.name_of
+    names = sorted(name_of(record.peer_id) for record in older)
+    issuers = [name_of(r.peer_id) for r in older if read_chain(r.chain).role != "member"]
+    warning = OLDER.format(names=", ".join(names)) if names else ""
+    if issuers:
+        warning += OLDER_ISSUERS.format(names=", ".join(issuers))
+    return {**_described(node, code.relay), "older": names, "warning": warning}
+
+
+@method("relay.list", read_only=True)
+async def listed(node: Node, /) -> list[ListedRelay]:
+    """The network's relays, without those that were removed."""
+    relays = sorted(node.overlay.table.relays)
+    return [_described(node, peer) for peer in relays if not node.is_revoked(peer)]
+
+
+@method("relay.remove")
+async def remove(node: Node, /, peer: str) -> RemovedRelay:
+    """Revoke a relay (id, beginning of the id, or name). It then prints a new code."""
+    table = node.overlay.table
+    relay = peer_named(node, peer, with_relays=True)
+    if relay not in table.relays:
+        raise refused(f"{peer[:64]!r} is no relay; to list them: gossipctl relay")
+    revoked = await revoke(node, relay, "the relay was removed")
+    is_last = node.overlay.is_hidden and not any(map(table.is_live, table.relays))
+    return {"removed": relay, "name": revoked["name"], "warning": LAST if is_last else ""}
+
+
+def _described(node: Node, peer: str) -> ListedRelay:
+    table = node.overlay.table
+    record = table.get(peer)
+    assert record is not None
+    return {
+        "peer": peer,
+        "name": record.name,
+        "state": str(table.state(peer)),
+        "addresses": list(record.own_addresses),
+        "linked": peer in node.overlay.all_links,
+        "expires_at": read_chain(record.chain).expires_at,
+    }
+
+
+def _older_members(node: Node) -> list[Record]:
+    """Return the members that may not tell a relay from other members, also absent ones."""
+    protocols = node.catalogue.versions.protocols()
+    for peer, release in node.catalogue.versions.known().items():
+        if release != EARLIER_RELEASES:  # one that PROTOCOLS lacks is later than this one
+            protocols.setdefault(peer, PROTOCOLS.get(release, RELAYS_SINCE))
+    return [
+        record
+        for record in node.overlay.members.records()
+        if protocols.get(record.peer_id, 0) < RELAYS_SINCE and not node.is_revoked(record.peer_id)
+    ]

@@ -1,0 +1,73 @@
+"""Adding a relay to this peer's network, and the addresses at which tickets name relays."""
+
+from __future__ import annotations
+
+from itertools import zip_longest
+
+import trio
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+
+from daemon.identity.credentials import Credentials
+from gossipd.messages import Message
+from overlay.enrolment.dialling import LIMIT_S
+from overlay.enrolment.messages import Denied, Unreachable
+from overlay.links.adoption import USED, Adopt, RelayCode, adopt
+from overlay.membership.table import Membership
+from overlay.runtime import JoinFailed, Overlay
+from overlay.transport.websocket import Tcp
+
+RETRY_S = 0.2  # an adopted relay closes its port for a moment
+
+
+class NotAdded(Exception):
+    """The relay is no member; the message says why and what to do."""
+
+
+def relay_addresses(table: Membership) -> list[str]:
+    """Return the addresses of the relays that were not removed, also of those that are off. The
+    first address of each comes first, because a ticket has room for few."""
+    records = [table.get(peer) for peer in sorted(table.relays) if peer not in table.revocations]
+    ranks = zip_longest(*(record.own_addresses for record in records if record))
+    return [address for rank in ranks for address in rank if address]
+
+
+async def add_relay(
+    code: RelayCode, overlay: Overlay, *, credentials: Credentials, tcp: Tcp, profile: str
+) -> None:
+    """Certify the relay with this code, and link to it. Raises NotAdded.
+
+    If the connection was lost halfway, a second call completes the first."""
+    if overlay.table.get(code.relay) is not None or code.relay in overlay.table.revocations:
+        raise NotAdded(Message(USED, "a relay prints a new one when it is removed"))
+    was_free = False
+
+    def offer(key: Ed25519PublicKey) -> Adopt:
+        nonlocal was_free
+        was_free = True
+        chain = credentials.certify(key, "member", is_relay=True)
+        return Adopt(code.secret, credentials.authority, chain, profile)
+
+    try:
+        address = await adopt(tcp, code, offer)
+    except Denied as error:
+        raise NotAdded(Message(f"the relay refuses: {error}", "tell its operator")) from None
+    except Unreachable as error:
+        remedy = (
+            "check that it runs and that its port is open. If it has another public address, start"
+            " it with --advertise wss://HOST:PORT, and use the new code"
+        )
+        raise NotAdded(Message(f"the relay does not answer ({error})", remedy)) from None
+
+    reason = "no answer"
+    with trio.move_on_after(LIMIT_S):
+        while code.relay not in overlay.all_links:
+            await trio.sleep(RETRY_S)
+            try:
+                await overlay.join(address)
+            except JoinFailed as error:
+                if not was_free:
+                    remedy = "a relay serves one network: start another one"
+                    raise NotAdded(Message(f"{USED} ({error})", remedy)) from None
+                reason = str(error)
+        return
+    raise NotAdded(Message(f"the relay is certified, but gives no link ({reason})", "try again"))

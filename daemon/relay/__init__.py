@@ -1,0 +1,1 @@
+"""`gossipd relay`: a member that only passes on connections, without jobs or a control API."""

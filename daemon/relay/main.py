@@ -1,0 +1,222 @@
+"""The composition root of a relay, which waits for a network and then serves it, in turns.
+
+Rules kept here:
+- a relay without a valid certificate shows a code (`overlay.links.adoption`): at its first start,
+  after its removal, and when its certificate has expired;
+- each code has a new key, in the folder `candidate`. The secret follows from that key, so a restart
+  shows the same code, and the code ends with the folder;
+- the former network is forgotten only when a code is used, because the clock may be wrong;
+- the data directory holds keys, certificates, the member table and revocations, and nothing else.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import random
+import secrets
+import shutil
+import signal
+import time
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from daemon.identity.credentials import Credentials
+from daemon.identity.joining import ANOTHER, needs_ticket
+from daemon.identity.renewal import keep_certificate
+from daemon.listening import explain_listen_error, is_free
+from daemon.relay.node import RelayNode
+from daemon.starting import (
+    MAX_INCARNATION_STEP,
+    StartFailed,
+    allow_many_files,
+    open_own_store,
+    own_directory,
+)
+from daemon.storage.members import MemberKeeper, stored_revocations
+from daemon.storage.store import Store, StoreFailed
+from overlay.addresses import (
+    MAX_OWN_ADDRESSES,
+    announced_addresses,
+    joined_address,
+    split_address,
+)
+from overlay.enrolment.messages import Denied
+from overlay.enrolment.protocol import Enrolled
+from overlay.enrolment.tickets import SECRET_BYTES
+from overlay.identity.keys import KeyUnusable, to_pem
+from overlay.links.adoption import Adopt, Candidate, RelayCode, write_code
+from overlay.membership.revocations import Revocations
+from overlay.runtime import open_overlay
+from overlay.timing import PROFILES, Profile
+from overlay.transport.tls import Tls
+from overlay.transport.websocket import Tcp, open_unwrapping_nursery
+from overlay.wire.records import Record
+
+log = logging.getLogger("gossipd")
+
+SAVE_MEMBERS_S = 1.0  # as at other members; nothing is written unless the table has changed
+
+
+@dataclass(frozen=True, slots=True)
+class RelayOptions:
+    """The flags of `gossipd relay`. An empty `profile` is that of the member that adds it."""
+
+    data_dir: Path
+    name: str
+    listen: str
+    advertise: tuple[str, ...]
+    profile: str
+    connections: int
+
+
+@dataclass(frozen=True, slots=True)
+class Listening:
+    """A relay that accepts connections. It has either a `network` or a `code`."""
+
+    peer: str
+    listen: str
+    addresses: tuple[str, ...]
+    network: str | None = None
+    code: str | None = None
+
+
+async def run_relay(options: RelayOptions, ready: Callable[[Listening], None]) -> None:
+    """Run a relay until SIGTERM or SIGINT. Raises AlreadyRunning or StartFailed."""
+    allow_many_files()
+    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+        async with open_unwrapping_nursery() as nursery:
+            nursery.start_soon(serve_networks, options, ready)
+            await anext(signals)
+            nursery.cancel_scope.cancel()
+
+
+async def serve_networks(options: RelayOptions, ready: Callable[[Listening], None]) -> None:
+    """Run a relay until cancelled; `ready` is called whenever it gets a code or a network."""
+    folder = options.data_dir
+    with own_directory(folder), closing(open_own_store(folder)) as store:
+        try:
+            credentials = Credentials(folder)
+            is_relay = bool(credentials.chain) and credentials.certified.is_relay
+            if not is_relay and (credentials.chain or store.get("network")):
+                raise StartFailed(f"{folder} belongs to a peer that is no relay: {ANOTHER}")
+            while True:
+                if _needs_code(store, credentials):
+                    await _wait_for_network(options, store, credentials, ready)
+                shutil.rmtree(folder / "candidate", ignore_errors=True)
+                await _serve_network(options, store, credentials, ready)
+        except OSError as error:
+            reason = explain_listen_error(error, options.listen, "--listen")
+            raise StartFailed(f"cannot start: {reason}") from error
+        except (StoreFailed, KeyUnusable) as error:
+            raise StartFailed(f"cannot start: {error}") from error
+
+
+def _needs_code(store: Store, credentials: Credentials) -> bool:
+    if not credentials.chain:
+        return True
+    if credentials.peer_id in Revocations(stored_revocations(store)[0]):
+        log.warning("this relay was removed from its network; a network can add it with the code")
+        return True
+    if time.time() >= credentials.certified.expires_at:
+        log.warning(
+            "this relay's certificate has expired: add it again with the code; or set this"
+            " machine's clock, if it is wrong, and restart the relay"
+        )
+        return True
+    return False
+
+
+async def _wait_for_network(
+    options: RelayOptions,
+    store: Store,
+    credentials: Credentials,
+    ready: Callable[[Listening], None],
+) -> None:
+    """Show a code, and return when an issuer has used it."""
+    folder = options.data_dir / "candidate"
+    folder.mkdir(mode=0o700, exist_ok=True)
+    fresh = Credentials(folder)
+    if not fresh.chain:
+        fresh.found()  # TLS needs some certificate
+    secret = hashlib.sha256(b"gossipd relay code" + to_pem(fresh.key)).digest()[:SECRET_BYTES]
+
+    def keep(offer: Adopt) -> None:
+        try:
+            store.forget_network()
+            store.put({"network": "", "profile": offer.profile})
+            credentials.take(Enrolled(offer.authority, offer.chain), key=fresh.key)
+        except (OSError, StoreFailed) as error:
+            raise Denied("storage", f"it cannot store its certificate: {error}") from None
+
+    candidate = Candidate(fresh.peer_id, secret, fresh.contexts().server, keep)
+    async with open_unwrapping_nursery() as nursery:
+        listen = partial(Tcp().listen, scheme="wss")
+        address = await nursery.start(listen, _listen_address(options, store), candidate.accept)
+        addresses = _announced(options, store, address)
+        code = write_code(RelayCode(fresh.peer_id, addresses, secret))
+        ready(Listening(fresh.peer_id, address, addresses, code=code))
+        await candidate.adopted.wait()
+        nursery.cancel_scope.cancel()
+
+
+async def _serve_network(
+    options: RelayOptions,
+    store: Store,
+    credentials: Credentials,
+    ready: Callable[[Listening], None],
+) -> None:
+    """Be a member until this relay is removed or its certificate expires."""
+    signer = credentials.signer()
+    keeper = MemberKeeper(store)
+    transport = Tls(Tcp(), credentials.contexts())
+    incarnation = int(store.get("incarnation", "0")) + 1 + secrets.randbelow(MAX_INCARNATION_STEP)
+    store.put({"incarnation": str(incarnation)})
+    name = options.name or f"relay-{credentials.peer_id[:4]}"
+    async with open_overlay(
+        Record(credentials.peer_id, name, (), incarnation, False, -1),
+        partial(
+            RelayNode, credentials=credentials, keeper=keeper, signer=signer, transport=transport
+        ),
+        network_id=credentials.network,
+        listen=_listen_address(options, store),
+        advertise=options.advertise,
+        network=transport,
+        profile=PROFILES.get(options.profile or store.get("profile"), Profile()),
+        rng=random.Random(),
+        remembered=keeper.remembered(signer),
+        revoked=keeper.revoked(None),
+        signer=signer,
+    ) as node:
+        overlay = node.overlay
+        overlay.limit_relaying(options.connections)
+        addresses = _announced(options, store, overlay.address)
+        overlay.describe_me(addresses=addresses)
+        ready(Listening(overlay.my_id, overlay.address, addresses, network=overlay.network_id))
+        async with open_unwrapping_nursery() as nursery:
+            nursery.start_soon(keep_certificate, node)
+            while not needs_ticket(credentials, is_revoked=node.is_revoked(overlay.my_id)):
+                await keeper.save(overlay.table, overlay.network_id)
+                await trio.sleep(SAVE_MEMBERS_S)
+            nursery.cancel_scope.cancel()
+        await keeper.remember_revocations(overlay.table.revocations.all())
+
+
+def _listen_address(options: RelayOptions, store: Store) -> str:
+    """Return the address to listen at. Port 0 is the last port, which members know, if free."""
+    host, port = split_address(options.listen)
+    last_port = int(store.get("port", "0"))
+    if not port and is_free(host, last_port):
+        port = last_port
+    return joined_address(host, port)
+
+
+def _announced(options: RelayOptions, store: Store, listens: str) -> tuple[str, ...]:
+    """Remember the port, and return the addresses that others should dial."""
+    store.put({"port": str(split_address(listens)[1])})
+    return (options.advertise or announced_addresses(listens))[:MAX_OWN_ADDRESSES]

@@ -1,0 +1,28 @@
+# A relay on port 443, without PyTorch (gossipd manual relays). From the top folder of the repository:
+#
+#     docker build -f deploy/docker/relay.Dockerfile -t gossipd-relay .
+#     docker run -d --name relay --restart unless-stopped -v relay:/data -p 443:7400 gossipd-relay --advertise wss://HOST:443
+#     docker logs relay    # shows the code for: gossipctl relay add CODE
+FROM python:3.12-slim
+
+ENV PIP_NO_CACHE_DIR=1 PYTHONUNBUFFERED=1 GOSSIPD_DATA_DIR=/data
+
+RUN pip install trio trio-websocket msgpack msgspec ifaddr cryptography argcomplete
+WORKDIR /src
+COPY pyproject.toml setup.py README.md ./
+COPY cli cli
+COPY daemon daemon
+COPY docs docs
+COPY gossipd gossipd
+COPY learner learner
+COPY overlay overlay
+RUN pip install --no-deps . && rm -rf /src/*
+
+RUN useradd --uid 1000 gossipd && install -d -o gossipd -m 0700 /data
+USER gossipd
+WORKDIR /data
+VOLUME /data
+# Published as 443: not every runtime lets this user open a port below 1024.
+EXPOSE 7400
+STOPSIGNAL SIGTERM
+ENTRYPOINT ["gossipd", "relay", "--listen", "*:7400"]

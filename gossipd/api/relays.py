@@ -1,0 +1,29 @@
+"""Results of `relay.*`: members that only pass on connections."""
+
+from typing import Annotated, TypedDict
+
+
+class ListedRelay(TypedDict):
+    """A relay of the network."""
+
+    peer: Annotated[str, "its id"]
+    name: Annotated[str, "its name"]
+    state: Annotated[str, "alive, suspect, dead, left or revoked"]
+    addresses: Annotated[list[str], "where members dial it"]
+    linked: Annotated[bool, "whether this peer has a link to it"]
+    expires_at: Annotated[float, "the end of its certificate, Unix time in seconds"]
+
+
+class AddedRelay(ListedRelay):
+    """A new relay, and the members that would treat it like any other member."""
+
+    older: Annotated[list[str], "names of the members that are not known to run 0.4.0 or later"]
+    warning: Annotated[str, "what follows from that, or ''"]
+
+
+class RemovedRelay(TypedDict):
+    """A relay that was revoked."""
+
+    removed: Annotated[str, "its id"]
+    name: Annotated[str, "its name"]
+    warning: Annotated[str, "that the members may lose each other without it, or ''"]

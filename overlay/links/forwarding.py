@@ -1,0 +1,123 @@
+"""Joins a ticket's holder with an issuer that the holder cannot dial.
+
+Since protocol version 20. On the websocket at ENROL_PATH of a member that is no issuer:
+
+1. The member sends `Authority`, as always. The holder sends `Forward`, and then waits.
+2. The member opens a connection to a live issuer, founders first, and starts no TLS on it. It dials
+   the issuer, calls it through another member, or rings it over their own link (`relays`).
+3. The member answers `Refused` of the kind `away` if it reaches no issuer, or `busy` at a limit.
+   Otherwise it answers `Forwarded`. That is the last websocket frame and the last TLS record: no
+   close frame and no close_notify follow. From then on the member only copies bytes.
+4. On the same TCP connection, the holder starts TLS anew, without a certificate. It checks that the
+   server's certificate is of the ticket's network, with the role founder or issuer. It then opens
+   ENROL_PATH, and goes on as if it had dialled the issuer (`enrolment.protocol`).
+
+Rules kept here:
+- the caller does not choose the target, so it reaches only issuers;
+- callers are limited in number and rate, in all and for each IP address, and each connection in
+  bytes and time. They take none of the connections that members have at a relay.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import trio
+
+from overlay.enrolment.dialling import PASS_ON_S
+from overlay.enrolment.messages import (
+    AWAY,
+    ENROL,
+    MAX_ENROL_BYTES,
+    MAX_PREVIEW_BYTES,
+    Denied,
+    Forwarded,
+)
+from overlay.enrolment.preview import TRANSFER_S
+from overlay.links.admission import address_group, remote_host
+from overlay.links.rate_limits import CALL, Allowance, Limits, RateTable, TokenBucket
+from overlay.transport.tls import leave_tls
+from overlay.transport.websocket import DialRefused, WebSocket
+
+# At a time. Half of the handshakes that an issuer allows one address (`admission`), because the
+# calls of members come from this address too. One caller's address gets a quarter.
+MAX_CALLERS = 16
+MAX_CALLERS_PER_ADDRESS = 4
+# Less than half of the rings that an issuer answers (`rate_limits`), for the same reason.
+ALL_CALLS = Allowance(rate=2, burst=40)
+CALLS_PER_ADDRESS = Allowance(rate=0.5, burst=20)
+# One message or the largest job, with room for the handshakes and frames.
+MAX_REQUEST_BYTES = 2 * MAX_ENROL_BYTES
+MAX_ANSWER_BYTES = MAX_PREVIEW_BYTES + MAX_PREVIEW_BYTES // 8
+SEARCH_S = 3 * PASS_ON_S  # three silent addresses; the caller waits for `dialling.LIMIT_S`
+
+
+class Forwarder:
+    """Serves the `Forward` requests at one member."""
+
+    def __init__(
+        self,
+        issuer_addresses: Callable[[], list[str]],
+        open_stream: Callable[[str], Awaitable[trio.abc.Stream]],
+    ) -> None:
+        """`open_stream` connects to one of `issuer_addresses()`, without TLS."""
+        self._issuer_addresses = issuer_addresses
+        self._open_stream = open_stream
+        self._callers: Counter[str] = Counter()  # by address
+        self._all_calls = TokenBucket(ALL_CALLS)
+        self._calls = RateTable(Limits({CALL: CALLS_PER_ADDRESS}))
+
+    async def serve(self, socket: WebSocket, handshake_done: Callable[[], None]) -> None:
+        """Join a caller with an issuer until one hangs up. Raises Denied or ConnectionLost."""
+        addresses = self._issuer_addresses()
+        if not addresses:
+            raise Denied("away", AWAY)
+        caller = address_group(remote_host(socket.stream))
+        if not self._admits(caller):
+            raise Denied("busy", "too many peers are joining through this member")
+        self._callers[caller] += 1
+        try:
+            with trio.move_on_after(TRANSFER_S):
+                handshake_done()
+                async with await self._reach(addresses) as issuer:
+                    holder = await leave_tls(socket)
+                    await socket.send(ENROL.encode(Forwarded()))
+                    async with trio.open_nursery() as nursery:
+                        both = nursery.cancel_scope
+                        nursery.start_soon(_copy, holder, issuer, MAX_REQUEST_BYTES, both)
+                        nursery.start_soon(_copy, issuer, holder, MAX_ANSWER_BYTES, both)
+        finally:
+            self._callers -= Counter([caller])  # which drops an address without callers
+
+    def _admits(self, caller: str) -> bool:
+        if self._callers.total() >= MAX_CALLERS:
+            return False
+        if self._callers[caller] >= MAX_CALLERS_PER_ADDRESS:
+            return False
+        now = trio.current_time()
+        if self._calls.of(caller).count(CALL, 1, now):
+            return False
+        return self._all_calls.take(1, now)
+
+    async def _reach(self, addresses: list[str]) -> trio.abc.Stream:
+        with trio.move_on_after(SEARCH_S):
+            for address in addresses:
+                with trio.move_on_after(PASS_ON_S), suppress(OSError, ValueError, DialRefused):
+                    return await self._open_stream(address)
+        raise Denied("away", AWAY)
+
+
+async def _copy(
+    source: trio.abc.Stream, target: trio.abc.Stream, max_bytes: int, both: trio.CancelScope
+) -> None:
+    """Copy until the source ends or exceeds its limit, and then end `both` directions."""
+    copied_bytes = 0
+    with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+        async for data in source:
+            copied_bytes += len(data)
+            if copied_bytes > max_bytes:
+                break
+            await target.send_all(data)
+    both.cancel()

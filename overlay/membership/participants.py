@@ -1,0 +1,62 @@
+"""The member table as the program above the overlay sees it: without relays.
+
+A relay is a member whose certificate says that it only relays (`certificates`). It takes part in
+membership and failure detection like every member. The program above the overlay never meets it,
+so it neither sends anything to a relay nor waits for one.
+"""
+
+from __future__ import annotations
+
+from overlay.membership.revocations import Revocations
+from overlay.membership.table import Membership
+from overlay.wire.records import Member, Record, State
+
+
+class Participants:
+    """Answers the queries of `Membership` as if the relays were unknown."""
+
+    def __init__(self, table: Membership) -> None:
+        self._table = table
+
+    @property
+    def me(self) -> Record:
+        return self._table.me
+
+    @property
+    def my_id(self) -> str:
+        return self._table.my_id
+
+    @property
+    def version(self) -> int:
+        return self._table.version
+
+    @property
+    def revocations(self) -> Revocations:
+        return self._table.revocations
+
+    @property
+    def live_count(self) -> int:
+        return self._table.live_count - sum(map(self._table.is_live, self._table.relays))
+
+    def get(self, peer: str) -> Record | None:
+        return None if peer in self._table.relays else self._table.get(peer)
+
+    def state(self, peer: str) -> State | None:
+        return None if peer in self._table.relays else self._table.state(peer)
+
+    def is_live(self, peer: str) -> bool:
+        return self._table.is_participant(peer)
+
+    def records(self) -> list[Record]:
+        return self._without_relays(self._table.records())
+
+    def live(self) -> list[Record]:
+        return self._without_relays(self._table.live())
+
+    def members(self) -> list[Member]:
+        relays = self._table.relays
+        return [member for member in self._table.members() if member.record.peer_id not in relays]
+
+    def _without_relays(self, records: list[Record]) -> list[Record]:
+        relays = self._table.relays
+        return [record for record in records if record.peer_id not in relays]
