@@ -6,7 +6,7 @@ never wait (a full outbox ends the link instead).
 
 Members that only relay are hidden from the program above: `members`, `links`, `graph.wanted`, the
 mixing graphs, notes, blobs and the events about members and links leave them out. Only `table`,
-`all_links` and the event `relay.changed` show them.
+`all_links` and the events `relay.*` show them.
 """
 
 from __future__ import annotations

@@ -12,8 +12,9 @@ Rules kept here:
 - seeds are dialled while this peer has no link at all, and once for each `ask`;
 - one dead member is dialled every `heal_s`: without this, a partition would never heal;
 - members that have left are dialled too: one that is back may know only addresses that have
-  changed. That is rare, so all live members together dial about one every `heal_s`;
-- so is each relay that is dead or has left, which cannot dial the members that need it;
+  changed. That is rare, so all live members together dial about one every `heal_s`, as does a peer
+  without links;
+- each relay that is dead or has left is dialled as often: it cannot dial the members that need it;
 - members that others report as dead are verified one after the other, so a malicious peer that
   reports all members as dead causes only a few dials per second.
 
@@ -164,7 +165,7 @@ class Dialler:
             *self._due_neighbours(sorted(missing), now),
             *self._due_seeds(now, alone=alone),
             *self._due_check(now),
-            *self._due_absent(now),
+            *self._due_absent(now, alone=alone),
         ]
 
     def _due_neighbours(self, missing: list[str], now: float) -> list[Dial]:
@@ -211,12 +212,12 @@ class Dialler:
         self._in_flight.pop(target, None)
         self._checking.discard(target)
 
-    def _due_absent(self, now: float) -> list[Dial]:
+    def _due_absent(self, now: float, *, alone: bool) -> list[Dial]:
         if now < self._heal_at:
             return []
         self._heal_at = now + self._jitter(self._profile.heal_s)
         dials = []
-        for peer in (*self._choose_dead(), *self._choose_stopped()):
+        for peer in (*self._choose_dead(), *self._choose_stopped(alone=alone)):
             # If a live member now uses the address (the same machine with a new id), a dial would
             # only replace the link to that member.
             if all(self._table.holder(address) for address in self._addresses(peer)):
@@ -225,14 +226,14 @@ class Dialler:
                 dials.append(dial)
         return dials
 
-    def _choose_stopped(self) -> list[str]:
+    def _choose_stopped(self, *, alone: bool) -> list[str]:
         """Choose the absent relays and one member that has left, if it is this peer's turn."""
         table = self._table
         chosen = [p for p in sorted(table.relays) if table.state(p) in (State.DEAD, State.LEFT)]
         left = [peer for peer in table.left() if NOWHERE not in self._addresses(peer)]
         if left:
             chosen.append(self._rng.choice(left))
-        if chosen and self._rng.random() * table.live_count < 1:
+        if chosen and (alone or self._rng.random() * table.live_count < 1):
             return chosen
         return []
 

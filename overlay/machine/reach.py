@@ -178,6 +178,7 @@ class Reach:
         if relays != me.relays:
             addresses = self._with_relays(me.own_addresses, relays)
             self._known.describe_me(now, addresses=addresses)
+            self._known.report("relay.chosen", me.peer_id, relays=list(relays))
 
     def _choose_relays(self, now: float) -> tuple[str, ...]:
         """Keep the relays that still have a link, and look for more if there are too few."""

@@ -52,10 +52,10 @@ def podman(tmp_path_factory):
     shutil.rmtree(options["runroot"], ignore_errors=True)
 
 
-def build(podman, folder):
+def build(podman, folder, name="Dockerfile"):
     """Build the image `gossipd`. Returns the options that mount what its base borrows."""
     source = copy_source(folder / "source")
-    dockerfile = source / "deploy" / "docker" / "Dockerfile"
+    dockerfile = source / "deploy" / "docker" / name
     mounts = [f"--volume={path}:{path}:ro" for path in make_root(folder / "base")]
     python = Environment(folder / "base/opt/python")
     python.lend_libraries()
@@ -108,3 +108,15 @@ def test_the_image_is_built_and_its_peer_trains_and_exchanges_files(podman, tmp_
 
     podman("stop", "--time=60", "peer")
     assert podman("inspect", "--format={{.State.ExitCode}}", "peer").strip() == "0"
+
+
+def test_the_relays_image_prints_a_code(podman, tmp_path):
+    options = build(podman, tmp_path, "relay.Dockerfile")
+    options += ["--network=none", "--ulimit=nofile=1024:1024", "--ulimit=nproc=1024:1024"]
+    output = podman("run", *options, "--entrypoint=echo", "gossipd", "it runs", check=False)
+    if "it runs" not in output.splitlines():
+        pytest.skip(f"the image was built, but this machine runs no containers: {output}")
+    podman("run", "--detach", "--name=relay", "--log-driver=k8s-file", *options, "gossipd")
+    wait_until(lambda: "relay add gossipd-relay-" in podman("logs", "relay"), 60, "a code")
+    podman("stop", "--time=60", "relay")
+    assert podman("inspect", "--format={{.State.ExitCode}}", "relay").strip() == "0"

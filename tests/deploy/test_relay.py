@@ -60,3 +60,19 @@ def test_a_machine_without_pytorch_relays_and_controls_and_a_learner_says_so(tmp
 
         wait_until(lambda: str(NO_TORCH) in ctl("learner", "status"), 20, "the learner's reason")
         assert "PROBLEM  training: PyTorch is not" in ctl("learner", "doctor", check=False)
+
+
+def test_a_relay_starts_with_only_the_libraries_of_its_image(tmp_path):
+    dockerfile = (ROOT / "deploy" / "docker" / "relay.Dockerfile").read_text()
+    environment = Environment(tmp_path / "environment")
+    environment.pip("install", *re.search(r"RUN pip install (.*)", dockerfile)[1].split())
+    environment.pip("install", "--no-deps", wheel_of())
+    command = [environment.bin / "gossipd", "relay", "--json", "--listen", "127.0.0.1:0"]
+    command += ["--data-dir", tmp_path / "data"]
+    output = tmp_path / "output"
+    with output.open("w") as file, subprocess.Popen(command, cwd=tmp_path, stdout=file) as relay:
+        try:
+            wait_until(lambda: "gossipd-relay-" in output.read_text(), 60, "a code")
+        finally:
+            relay.terminate()
+    assert relay.returncode == 0

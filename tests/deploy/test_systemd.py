@@ -106,7 +106,10 @@ def machine(control_group, tmp_path):
     for name, text in FILES.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)
-    for unit in (UNIT, *SYSTEMD.parent.glob("system/systemd-journald.s*")):
+    for unit in (
+        *UNIT.parent.glob("*.service"),
+        *SYSTEMD.parent.glob("system/systemd-journald.s*"),
+    ):
         shutil.copy(unit, root / "etc/systemd/system")
     environment = Environment(root / "opt/gossipd")
     environment.pip("install", "--no-deps", wheel_of())
@@ -161,3 +164,15 @@ def test_the_service_trains_exchanges_files_with_its_owner_and_comes_back(machin
 
     machine("systemctl", "stop", "gossipd")
     assert (machine.unit("Result"), machine.unit("ExecMainStatus")) == ("success", "0")
+
+
+def test_the_relays_service_is_added_at_port_443_with_the_code_in_its_journal(machine):
+    machine("gossipd", "init", "/etc/gossipd")
+    machine("systemctl", "start", "gossipd", "gossipd-relay")
+
+    def journal():
+        return machine("journalctl", "--unit", "gossipd-relay", "--output", "cat")
+
+    wait_until(lambda: "relay add" in journal(), 60, "a code")
+    machine.ctl("relay", "add", journal().partition("relay add")[2].split()[0])
+    assert "wss://127.0.0.1:443" in machine.ctl("relay")

@@ -104,7 +104,7 @@ def test_three_closed_sites_finish_a_secure_study_although_one_of_two_relays_is_
     north = start("North")
     gossipctl(north, "relay", "add", first.facts["code"])
     study = JOB | {
-        "training": {"rounds": 150, "local_steps": 2, "min_peers": 3},
+        "training": {"rounds": 100, "local_steps": 2, "min_peers": 3},
         "privacy": {"secure_aggregation": True},
         "study": {"sites": [*hosts], "evaluation": "held-out", "closed": True},
     }

@@ -1,7 +1,7 @@
 """A relay and a founder without a port: whole overlays with TLS, on streams in memory."""
 
 import random
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 
 import msgspec
 import pytest
@@ -55,6 +55,10 @@ class Host:
     def linked(self, peer):
         self.heard.append(peer)
 
+    async def provide(self, peer, want):
+        self.heard.append(want)
+        raise FetchFailed("nothing")
+
 
 class World:
     def __init__(self, authority, streams, stack):
@@ -80,49 +84,54 @@ class World:
 
 
 @pytest.fixture
-def open_world(tmp_path, clock):
-    @asynccontextmanager
-    async def opened(*, is_relay=True):
+def in_world(tmp_path, run):
+    """in_world(scenario): runs it when the founder has a link to the reachable member."""
+
+    async def main(scenario, is_relay):
         authority = Authority(tmp_path)
-        with trio.fail_after(1000):
-            async with open_unwrapping_nursery() as nursery, AsyncExitStack() as stack:
-                world = World(authority, ListeningStreams(nursery), stack)
-                world.relay = await world.start(authority.member(is_relay=is_relay), ADDRESS)
-                world.founder = await world.start(authority.member("founder"), NOWHERE)
-                await world.founder.overlay.join(ADDRESS)
-                await trio.sleep(1)
-                yield world
-                nursery.cancel_scope.cancel()
+        async with open_unwrapping_nursery() as nursery, AsyncExitStack() as stack:
+            world = World(authority, ListeningStreams(nursery), stack)
+            world.relay = await world.start(authority.member(is_relay=is_relay), ADDRESS)
+            world.founder = await world.start(authority.member("founder"), NOWHERE)
+            await world.founder.overlay.join(ADDRESS)
+            await trio.sleep(1)
+            await scenario(world)
+            nursery.cancel_scope.cancel()
 
-    return opened
+    return lambda scenario, is_relay=True: run(lambda: main(scenario, is_relay))
 
 
-async def test_the_program_above_the_overlay_never_meets_a_relay(open_world):
-    async with open_world() as world:
+def test_the_program_above_the_overlay_never_meets_a_relay(in_world):
+    async def scenario(world):
         founder = world.founder.overlay
         relay = world.relay.overlay
         founder.send_note(relay.my_id, b"a job")
         relay.send_note(founder.my_id, b"a request")
         with pytest.raises(FetchFailed):
             await relay.fetch(founder.my_id, "run", "model", 1, check=lambda offer: None)
+        await trio.sleep(30)  # until the founder knows that it cannot be dialled
         assert list(founder.all_links) == [relay.my_id]
         assert not founder.links
-        assert world.founder.heard == ["relay.changed"]
+        assert world.founder.heard == ["relay.changed", "relay.chosen"]
         assert b"a job" not in world.relay.heard
 
+    in_world(scenario)
 
-async def test_a_relay_that_dials_a_data_link_gets_none(open_world, monkeypatch):
-    async with open_world() as world:
+
+def test_a_relay_that_dials_a_data_link_gets_none(in_world, monkeypatch):
+    async def scenario(world):
         site = await world.start(world.authority.member(), "wss://site:1")
         monkeypatch.setattr(LiveLinks, "_needs_data_link", lambda *_: True)
         await world.relay.overlay.join("wss://site:1")
         await trio.sleep(2)
         assert site.overlay.all_links[world.relay.overlay.my_id].data is None
 
+    in_world(scenario)
+
 
 @pytest.mark.parametrize("is_relay", [True, False])
-async def test_a_ticket_works_through_a_member_that_never_sees_it(open_world, is_relay):
-    async with open_world(is_relay=is_relay) as world:
+def test_a_ticket_works_through_a_member_that_never_sees_it(in_world, is_relay):
+    async def scenario(world):
         world.founder.registrar.preview = Preview(bytes(MAX_PREVIEW_BYTES if is_relay else 1))
         assert await ask_for_job(world.streams, world.ticket) == world.founder.registrar.preview
         key = new_key()
@@ -130,9 +139,11 @@ async def test_a_ticket_works_through_a_member_that_never_sees_it(open_world, is
         assert read_chain(enrolled.chain).peer_id == key_id(key)
         assert world.relay.registrar.requests == []
 
+    in_world(scenario, is_relay=is_relay)
 
-async def test_a_relay_renews_its_certificate_at_a_founder_that_it_cannot_dial(open_world):
-    async with open_world() as world:
+
+def test_a_relay_renews_its_certificate_at_a_founder_that_it_cannot_dial(in_world):
+    async def scenario(world):
         overlay = world.relay.overlay
         me = world.relay.registrar.member
         (way,) = overlay.ways_to(world.founder.overlay.my_id)
@@ -140,9 +151,11 @@ async def test_a_relay_renews_its_certificate_at_a_founder_that_it_cannot_dial(o
         await renew(overlay.network, way, chain=me.chain, key=me.key, authority=authority)
         assert world.founder.registrar.requests == [(me.chain, me.peer_id, None)]
 
+    in_world(scenario)
 
-async def test_without_an_issuer_a_caller_reaches_no_other_member(open_world):
-    async with open_world() as world:
+
+def test_without_an_issuer_a_caller_reaches_no_other_member(in_world):
+    async def scenario(world):
         await world.founder.overlay.leave()
         site = await world.start(world.authority.member(), NOWHERE)
         await site.overlay.join(ADDRESS)
@@ -150,37 +163,43 @@ async def test_without_an_issuer_a_caller_reaches_no_other_member(open_world):
             await enrol(world.streams, world.ticket, new_key())
         assert site.registrar.requests == []
 
+    in_world(scenario)
 
-async def test_a_relay_that_answers_in_the_place_of_an_issuer_gets_no_secret(
-    open_world, monkeypatch
-):
+
+def test_a_relay_that_answers_in_the_place_of_an_issuer_gets_no_secret(in_world, monkeypatch):
     monkeypatch.setattr(LiveLinks, "ways_to_issuers", lambda _: [ADDRESS])
-    async with open_world() as world:
+
+    async def scenario(world):
         with pytest.raises(Unreachable, match="with an issuer"):
             await enrol(world.streams, world.ticket, new_key())
         assert world.relay.registrar.requests == []
 
+    in_world(scenario)
 
-async def test_a_relay_that_hangs_up_like_an_older_member_gets_no_secret(open_world):
-    async with open_world() as world:
+
+def test_a_relay_that_hangs_up_like_an_older_member_gets_no_secret(in_world):
+    async def scenario(world):
         world.streams.serving[ADDRESS] = world.relay.registrar.serve
         with pytest.raises(Unreachable, match="with an issuer"):
             await enrol(world.streams, world.ticket, new_key())
         assert world.relay.registrar.requests == []
 
+    in_world(scenario)
+
 
 @pytest.mark.parametrize("limit", ["MAX_CALLERS", "MAX_CALLERS_PER_ADDRESS"])
-async def test_callers_are_limited_in_number_and_idle_ones_lose_their_place(
-    open_world, monkeypatch, limit
-):
+def test_callers_are_limited_in_number_and_idle_ones_lose_their_place(in_world, monkeypatch, limit):
     monkeypatch.setattr(forwarding, limit, 1)
-    async with open_world() as world:
+
+    async def scenario(world):
         context = anonymous_context(world.authority.certificate)
         await dialling._reach_issuer(world.streams, ADDRESS, context)
         with pytest.raises(HandshakeFailed, match="too many"):
             await dialling._reach_issuer(world.streams, ADDRESS, context)
         await trio.sleep(TRANSFER_S)
         assert await enrol(world.streams, world.ticket, new_key())
+
+    in_world(scenario)
 
 
 @pytest.mark.parametrize(
@@ -193,17 +212,20 @@ async def test_callers_are_limited_in_number_and_idle_ones_lose_their_place(
         ("CALLS_PER_ADDRESS", forwarding.Allowance(0, 0)),
     ],
 )
-async def test_a_call_ends_at_each_limit(open_world, monkeypatch, limit, value):
+def test_a_call_ends_at_each_limit(in_world, monkeypatch, limit, value):
     monkeypatch.setattr(forwarding, limit, value)
-    async with open_world() as world:
+
+    async def scenario(world):
         world.founder.registrar.preview = Preview(bytes(20_000))
         world.founder.registrar.delay_s = 2.0
         with pytest.raises(Unreachable):
             await ask_for_job(world.streams, world.ticket)
 
+    in_world(scenario)
 
-async def test_a_code_needs_its_key_its_secret_and_a_relays_certificate_and_works_once(open_world):
-    async with open_world() as world:
+
+def test_a_code_needs_its_key_its_secret_and_a_relays_certificate_and_works_once(in_world):
+    async def scenario(world):
         authority = world.authority
         fresh = authority.member()
         kept = []
@@ -226,3 +248,5 @@ async def test_a_code_needs_its_key_its_secret_and_a_relays_certificate_and_work
         with pytest.raises(Denied, match="used already"):
             await add(code)
         assert len(kept) == 1
+
+    in_world(scenario)
