@@ -6,6 +6,7 @@ gossipd's own programs, and is not for scripts.)
 
     peer = gossipd.attach(model)          # then peer.step(loss=loss) after each optimizer step
     daemon = gossipd.connect()            # then daemon.call("train.status")
+    daemon = gossipd.start("alice")       # the same, for a new daemon with this data directory
     gossipd.load("model.safetensors").predict({"age": 61, "smoker": "yes"})
 """
 
@@ -16,38 +17,48 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from gossipd.attaching import attach
+    from gossipd.averaging import Average, AverageFailed
     from gossipd.client import ControlError
     from gossipd.daemon import Daemon, connect
     from gossipd.exports.loading import load
     from gossipd.inputs.model_file import Model
     from gossipd.peer import Peer
     from gossipd.script.protocol import NotRunning, Refused
+    from gossipd.starting import StartedDaemon, start
     from gossipd.totals import total
 
 __all__ = [
+    "Average",
+    "AverageFailed",
     "ControlError",
     "Daemon",
     "Model",
     "NotRunning",
     "Peer",
     "Refused",
+    "StartedDaemon",
     "attach",
     "connect",
     "load",
+    "start",
     "total",
 ]
 
 # Imported when first used, because `gossipctl` uses the client only.
 _MODULES = {
+    "Average": "averaging",
+    "AverageFailed": "averaging",
     "ControlError": "client",
     "Daemon": "daemon",
     "Model": "inputs.model_file",
     "NotRunning": "script.protocol",
     "Peer": "peer",
     "Refused": "script.protocol",
+    "StartedDaemon": "starting",
     "attach": "attaching",
     "connect": "daemon",
     "load": "exports.loading",
+    "start": "starting",
     "total": "totals",
 }
 

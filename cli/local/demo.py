@@ -18,7 +18,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.local.daemons import (
     LocalPeer,
@@ -33,6 +33,9 @@ from cli.tables import percent
 from cli.terminal import elapsed
 from gossipd.client import ControlError
 from gossipd.launch import module_command
+
+if TYPE_CHECKING:
+    from gossipd.api.training import TrainProgress
 
 PEERS = 5
 PARTS = PEERS + 1  # the last part is for the new peer
@@ -82,9 +85,9 @@ class Peer:
         self.status = self.daemon.ask("node.status") or self.status
 
     @property
-    def train(self) -> dict[str, Any]:
+    def train(self) -> TrainProgress:
         """Its training status."""
-        found: dict[str, Any] = self.status.get("train", {})
+        found: TrainProgress = self.status.get("train", {})
         return found
 
     @property
@@ -225,9 +228,9 @@ class Demo:
         histories = {
             p.name: p.daemon.call("metrics.get", limit=10_000)["history"] for p in self._peers
         }
-        accuracy = {p.name: float(p.train["accuracy_after"]) for p in self._peers}
+        accuracy = {p.name: float(p.status["train"]["accuracy_after"]) for p in self._peers}
         survivors = [p.name for p in self._peers if p is not newcomer]
-        survivor_parts = [p.train["part"] - 1 for p in self._peers]
+        survivor_parts = [p.status["train"]["part"] - 1 for p in self._peers]
         sent = [row["bytes_sent"] for rows in histories.values() for row in rows]
         return {
             "accuracy": accuracy,

@@ -3,7 +3,7 @@
 A segment's pages stay with its descriptor. To fill new pages takes several times as long as to fill
 used ones, so a pool keeps the segments that are no longer used. It lends them to the other process
 (`loans`). A learner has one pool, and the daemon one for each learner. Together they hold the
-peer's messages of three rounds, and one message of each neighbour.
+peer's messages of two or three rounds, and one message of each neighbour.
 """
 
 from __future__ import annotations
@@ -108,9 +108,10 @@ class Pools:
             self._pools.remove(entry)
 
     def allocate(self, size_bytes: int, scope: str) -> memoryview:
-        """As `Pool.allocate`, for data of the run `scope`. Memory for other data is used once; so
-        it is if two jobs have the same text, and with it the same name for their runs."""
-        pools = [pool for run, pool in self._pools if run == scope]
+        """As `Pool.allocate`, for data of the run that is the first word of `scope`. Memory for
+        other data is used once; so it is if two jobs have the same text, and with it the same name
+        for their runs."""
+        pools = [pool for run, pool in self._pools if run == scope.partition(" ")[0]]
         return (pools[0] if len(pools) == 1 else Pool()).allocate(size_bytes)
 
 

@@ -233,7 +233,9 @@ class LiveLinks:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(link.write)
                     nursery.start_soon(_send_clock, link)
-                    if address and self._needs_data_link(link, record):
+                    if self._needs_data_link(link, record):
+                        link.data_wanted.set()
+                    if address:
                         nursery.start_soon(self.data.keep_open, link, address)
                     orderly = await self._read(link)
                     nursery.cancel_scope.cancel()

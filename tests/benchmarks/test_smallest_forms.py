@@ -82,6 +82,7 @@ FORMS = [
         "delay --delays 1 --steps 2 --rounds 2 --seeds 1 --trip-ms 2",
         "| 1 | # | # | # | # of 2 | # |…ring | # | # | # | # |",
     ),
+    Form("average --parameters 1e4 --peers 2 --turns 1", "average # #…beside gloo #"),
     Form("busy_machine --peers 2 --spinners 1 --seconds 1", '"deaths": #, "suspicions": #'),
     Form(
         "detection --peers 2 --kills 1 --profile local --idle-s 0.1 --busy-s 0.1 --no-pauses",
@@ -119,6 +120,9 @@ FORMS = [
         (write_mnist,),
     ),
     Form("overlay --only crash --peers 10 --seeds 1", "median, s #…false deaths #"),
+    Form(
+        "round_memory --peers 2 --parameters 1e6 --runs 1 --rounds 2", "shared #…median: # models"
+    ),
     Form("personal_layers --seeds 1 --rounds 1", "| 1.0 | 1 | # (#) | # (#) | # (#) |"),
     Form(
         "pretrained --data DIR resnet --base DIR/base --owners 1 --rounds 2 --no-privacy",
@@ -253,7 +257,10 @@ def as_a_program(monkeypatch):
 @pytest.mark.parametrize(
     "form",
     # `rounds` finds the learners among the daemons' children.
-    [pytest.param(form, marks=[pytest.mark.cold] * (form.name == "rounds")) for form in FORMS],
+    [
+        pytest.param(form, marks=[pytest.mark.cold] * (form.name in ("rounds", "round_memory")))
+        for form in FORMS
+    ],
     ids=lambda form: form.name,
 )
 def test_a_benchmark_gives_its_figures(form, tmp_path, capsys):
