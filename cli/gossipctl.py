@@ -31,6 +31,7 @@ SUBJECTS = {
         "leave",
         "stop",
     ),
+    "control.relays": ("relay",),
     "results.history": ("metrics", "events"),
     "control.training": ("block", "unblock", "allow", "disallow", "train"),
     "control.jobs": ("job", "data"),

@@ -19,7 +19,7 @@ from typing import Any
 from answers import JOB, START_S
 
 import gossipd
-from cli.local.daemons import LocalPeer, local_peer, wait_until
+from cli.local.daemons import LocalPeer, end_process, local_peer, wait_until
 from daemon.page.steps.uploads import Uploads
 from gossipd.events import Websocket
 from gossipd.launch import module_command
@@ -68,6 +68,7 @@ def further_answers() -> dict[str, Any]:
     ):
         _script(call, alone, Path(folder, "model"))
         _second_job(call, alone)
+        _relay(call, alone, Path(folder, "relay"))
     return call.answers
 
 
@@ -153,6 +154,19 @@ def _second_job(call: Recorder, peer: LocalPeer) -> None:
     call(peer, "job.list")
     for method in ("job.leave", "job.join", "job.remove"):
         call(peer, method, name="second")
+
+
+def _relay(call: Recorder, peer: LocalPeer, folder: Path) -> None:
+    command = [*module_command("cli.gossipd"), "relay", "--json", "--listen", "127.0.0.1:0"]
+    command += ["--data-dir", str(folder), "--log-level", "error"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as relay:
+        assert relay.stdout is not None
+        try:
+            added = call(peer, "relay.add", relay_code=json.loads(relay.stdout.readline())["code"])
+            call(peer, "relay.list")
+            call(peer, "relay.remove", peer=added["peer"])
+        finally:
+            end_process(relay)
 
 
 def _approve(call: Recorder, peer: LocalPeer, run: str) -> None:

@@ -91,7 +91,7 @@ def _versions(answer: list[ListedMember]) -> list[str]:
     """A line for each version of gossipd, with its members. None for a daemon that does not say."""
     names: dict[str | None, list[str]] = {}
     for member in answer:
-        if "version" in member:
+        if "version" in member and member["role"] != "relay":  # which tells none
             names.setdefault(member["version"], []).append(member["name"] or member["peer"][:SHORT])
     return [
         textwrap.fill(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import sys
+import time
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -12,7 +13,7 @@ from cli.control.command import SHORT, Arguments, Commands, plain, present, show
 from cli.control.withdrawal import LEAVING_KEEPS_APPROVAL
 from cli.printable import printable_answer, printable_lines
 from cli.tables import moment, table
-from gossipd.client import Target, call
+from gossipd.client import REFUSED, ControlError, Target, call
 
 if TYPE_CHECKING:
     from gossipd.api.network import (
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     )
 
 TTL_S = 3600.0
+RETRY_S = 5.0  # within a relay's limits for one address
 
 
 def add_commands(commands: Commands) -> None:
@@ -121,10 +123,27 @@ def _join(target: Target, arguments: Arguments) -> None:
     if text == "-":  # a whole mail, or one line of a terminal
         text = sys.stdin.readline() if sys.stdin.isatty() else standard_input("paste the ticket")
     address = ticket_in(text) or text.partition("\n")[0].strip()
-    present(
-        lambda: call(target, "overlay.join", {"address": address}), joined, arguments,
-        doing="joining",
-    )  # fmt: skip
+    present(partial(_join_when_online, target, address), joined, arguments, doing="joining")
+
+
+def _join_when_online(target: Target, address: str) -> JoinedNetwork:
+    """Join, and try again while the ticket's issuer is off. Raises ControlError."""
+    from overlay.enrolment.tickets import read_ticket  # only this command needs it
+
+    has_warned = False
+    while True:
+        try:
+            return call(target, "overlay.join", {"address": address})
+        except ControlError as error:
+            if not isinstance(error.data, dict) or error.data.get("why") != "away":
+                raise
+            if time.time() >= read_ticket(address).expires_at:
+                raise ControlError(REFUSED, "the ticket has expired: ask for a new one") from None
+            if not has_warned:
+                reason = printable_lines(str(error))
+                print(f"gossipctl: {reason}. This command keeps trying", file=sys.stderr)
+                has_warned = True
+        time.sleep(RETRY_S)
 
 
 def ticket_in(text: str) -> str:

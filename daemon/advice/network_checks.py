@@ -24,10 +24,11 @@ def examine_connections(node: Node) -> Iterator[Finding]:
         yield Finding("versions", "problem", Message(conflict.found, conflict.remedy))
     if node.signer is not None:
         yield reach(node)
+        yield from _relays(node)
         yield _router(node)
         yield certificate(node)
     yield _port(node)
-    if (failure := proxy.last_failure()) and not node.overlay.links:
+    if (failure := proxy.last_failure()) and not node.overlay.all_links:
         remedy = failure.remedy or "check HTTPS_PROXY and NO_PROXY"
         yield Finding("proxy", "problem", Message(failure.cause, remedy))
     yield from _slow_starts(node)
@@ -60,11 +61,11 @@ def reach(node: Node) -> Finding:
     """How others reach this peer."""
     overlay = node.overlay
     me = overlay.members.me
-    if node.config.overlay.outbound_only and not overlay.links:
+    if node.config.overlay.outbound_only and not overlay.all_links:
         return Finding(
             "reach", "note", Message("this peer is outbound only, and has reached no member")
         )
-    if len(overlay.members.live()) == 1:
+    if overlay.table.live_count == 1:
         return Finding(
             "reach", "note", Message(f"nobody else is there to dial {', '.join(me.own_addresses)}")
         )
@@ -74,9 +75,7 @@ def reach(node: Node) -> Finding:
         )
     if not overlay.is_hidden:
         return Finding("reach", "ok", Message("other members can dial this peer"))
-    names = [
-        record.name for relay in me.relays if (record := overlay.members.get(relay)) is not None
-    ]
+    names = [record.name for relay in me.relays if (record := overlay.table.get(relay)) is not None]
     if names:
         text = f"other members cannot dial this peer; they reach it through {' and '.join(names)}"
         return Finding("reach", "ok", Message(text))
@@ -114,9 +113,20 @@ def membership(node: Node) -> Finding:
         )
     if missing:
         text = f"{others} other members; links to {missing} of them are missing"
-        hint = "" if overlay.links else "behind a proxy, set HTTPS_PROXY at every start"
+        hint = "" if overlay.all_links else "behind a proxy, set HTTPS_PROXY at every start"
         return Finding("members", "problem", Message(text, "wait a minute", hint, SEE_OPERATIONS))
     return Finding("members", "ok", Message(f"{others} other members, {len(overlay.links)} links"))
+
+
+def _relays(node: Node) -> Iterator[Finding]:
+    """Name the relays that are off, before the last one fails too."""
+    table = node.overlay.table
+    absent = [p for p in sorted(table.relays) if not table.is_live(p) and not node.is_revoked(p)]
+    if names := ", ".join(record.name for record in map(table.get, absent) if record):
+        remedy = Remedy("or: gossipctl relay remove RELAY", page="")
+        message = Message(f"no answer from {names}", "ask its operator to start it", remedy)
+        has_another = any(map(table.is_live, table.relays))
+        yield Finding("relays", "note" if has_another else "problem", message)
 
 
 def _router(node: Node) -> Finding:

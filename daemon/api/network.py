@@ -51,8 +51,10 @@ async def revoke(
     if len(reason) > MAX_REASON or not reason.isprintable():
         raise refused(f"the reason must be printable, {MAX_REASON} characters at most")
     # The founder may exclude a peer that the members have forgotten: its key still signs.
-    out = peer_named(node, peer, besides=_id_in(peer) if credentials.is_founder else ())
-    record = node.overlay.members.get(out)
+    out = peer_named(
+        node, peer, besides=_id_in(peer) if credentials.is_founder else (), with_relays=True
+    )
+    record = node.overlay.table.get(out)
     if out == node.overlay.my_id:
         raise refused("a peer cannot exclude itself; to end it: gossipctl leave")
     revocation = signer.revocation(out, reason, record)
@@ -163,11 +165,19 @@ def _id_in(word: str) -> tuple[str, ...]:
         return ()
 
 
-def peer_named(node: Node, word: str, *, besides: Iterable[str] = (), min_prefix: int = 1) -> str:
+def peer_named(
+    node: Node,
+    word: str,
+    *,
+    besides: Iterable[str] = (),
+    min_prefix: int = 1,
+    with_relays: bool = False,
+) -> str:
     """The id of the one known peer with this id (also in words), beginning of an id, or name.
     `besides` are further ids that may not be in the member table. Raises RpcError
     (unknown_peer)."""
-    records = node.overlay.members.records()
+    table = node.overlay.table if with_relays else node.overlay.members
+    records = table.records()
     known = dict.fromkeys(besides, "") | {r.peer_id: r.name for r in records}
     try:
         word = read_id(word)
@@ -182,7 +192,6 @@ def peer_named(node: Node, word: str, *, besides: Iterable[str] = (), min_prefix
     kinds = [[word]] if word in known else [named, begun]
     # So has a site, which only an issuer can give.
     of_site = [r.peer_id for r in records if word and site_of(r.chain) == word]
-    table = node.overlay.members
     if of_site := [peer for peer in of_site if peer not in table.revocations]:
         kinds = [of_site]
     # Live members come before those that have left, but an absent peer's name never means an id.

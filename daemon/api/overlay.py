@@ -31,7 +31,7 @@ from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from learner.job.byzantine.tolerance import advice, tolerated
 from learner.job.settings import Robust
 from overlay.addresses import split_address
-from overlay.enrolment.messages import Denied, Unreachable
+from overlay.enrolment.messages import Denied, IssuerAway, Unreachable
 from overlay.enrolment.protocol import enrol
 from overlay.enrolment.tickets import Ticket, is_ticket, read_ticket
 from overlay.identity.certificates import read_chain
@@ -69,7 +69,10 @@ def _certificate(record: Record) -> MemberCertificate:
     if not record.chain:
         return {"role": None, "expires_at": None}
     certified = read_chain(record.chain)
-    return {"role": certified.role, "expires_at": certified.expires_at}
+    return {
+        "role": "relay" if certified.is_relay else certified.role,
+        "expires_at": certified.expires_at,
+    }
 
 
 def _not_joined(message: Message | str, *, outcome: str = "declined", why: str = "") -> RpcError:
@@ -103,7 +106,7 @@ async def members(node: Node, job: LocalJob, /) -> list[ListedMember]:
             has_key=member.record.peer_id in having_key,
             version=versions.get(member.record.peer_id),
         )
-        for member in node.overlay.members.members()
+        for member in node.overlay.table.members()
     ]
 
 
@@ -128,7 +131,7 @@ def _member(
         "learner": in_job.learner,
         "part": in_job.part + 1 if in_job.part >= 0 else None,
         "self": record.peer_id == overlay.my_id,
-        "neighbour": record.peer_id in overlay.links,
+        "neighbour": record.peer_id in overlay.all_links,
         "links": sorted(overlay.graph.links(record.peer_id)) if is_near else None,
         **certificate,
         "deputy": has_key and certificate["role"] != "founder",
@@ -186,7 +189,7 @@ async def topology(
     rounds = [rows_of(hood, step + 1) if which == "mixing" else _links(whole) for step in steps]
     figures = await _report(node, rounds, steps.index(at), rule, hood.me)
     unblocked = sum(not job.local.trust.blocks(peer) for peer in figures["weights"])
-    table, choice = node.overlay.members, hood.choice
+    table, choice = node.overlay.table, hood.choice
     names = {p: job.local.sites.name_in(record) for p in rounds[0] if (record := table.get(p))}
     return {
         "peer": hood.me,
@@ -302,6 +305,9 @@ async def _join_by_ticket(node: Node, text: str) -> JoinedNetwork:
         await take_ticket(ticket, node.store, node.credentials, tcp, is_revoked=is_revoked)
     except Denied as error:
         raise _not_joined(f"the ticket is refused: {error}", why=error.kind) from None
+    except IssuerAway as error:
+        message = Message(str(error), "ask that member to start gossipd")
+        raise _not_joined(message, outcome="unreachable", why="away") from None
     except Unreachable as error:
         raise _not_joined(str(error), outcome="unreachable") from None
     node.restart()

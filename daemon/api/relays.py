@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from daemon.api.network import peer_named, revoke
 from daemon.api.tickets import PLAIN
 from daemon.control.declaring import method
-from daemon.control.errors import refused
+from daemon.control.errors import Code, refused
 from daemon.identity.relays import NotAdded, add_relay
 from daemon.job.posting.member_versions import EARLIER_RELEASES, PROTOCOLS
 from daemon.node import Node
@@ -28,9 +30,12 @@ LAST = (
 )
 
 
-@method("relay.add")
-async def add(node: Node, /, relay_code: str) -> AddedRelay:
-    """Make the machine that has printed this code (`gossipd relay`) a member that only relays.
+# The audit log would record a parameter with the name `code`.
+@method("relay.add", errors=[Code.NETWORK_REFUSED])
+async def add(
+    node: Node, /, relay_code: Annotated[str, "what `gossipd relay` has printed"]
+) -> AddedRelay:
+    """Make the machine that has printed this code a member that only relays.
 
     Only the founder and issuers can. The relay cannot invite, and gets nothing about jobs."""
     if node.signer is None:
@@ -69,9 +74,11 @@ async def listed(node: Node, /) -> list[ListedRelay]:
     return [_described(node, peer) for peer in relays if not node.is_revoked(peer)]
 
 
-@method("relay.remove")
-async def remove(node: Node, /, peer: str) -> RemovedRelay:
-    """Revoke a relay (id, beginning of the id, or name). It then prints a new code."""
+@method("relay.remove", errors=[Code.NETWORK_REFUSED, Code.UNKNOWN_PEER])
+async def remove(
+    node: Node, /, peer: Annotated[str, "its id, the beginning of its id, or its name"]
+) -> RemovedRelay:
+    """Revoke a relay. It then prints a new code."""
     table = node.overlay.table
     relay = peer_named(node, peer, with_relays=True)
     if relay not in table.relays:

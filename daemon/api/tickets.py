@@ -7,6 +7,7 @@ from typing import Annotated
 from daemon.control.declaring import method
 from daemon.control.errors import Code, refused
 from daemon.identity.invitations import InvitationRefused, Registrar
+from daemon.identity.relays import relay_addresses
 from daemon.node import Node
 from gossipd.api.network import CancelledTicket, IssuedTicket, ListedTicket, NewTicket
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
@@ -23,6 +24,11 @@ LOCAL_TICKET = Message(
         " reaches this computer; your IT department knows it.",
     ),
     page="This invitation works only on this computer.",
+)
+NO_RELAY_ONLINE = Message(
+    "no relay is online, so others may be unable to use this ticket yet",
+    Remedy("start one of them: gossipctl relay lists them", page="Ask its operator to start it."),
+    page="The study's relay is not online, so this invitation may not work yet.",
 )
 HERE_ONLY = (
     "this daemon was told to listen on {listen} (--listen, or overlay.listen in {file}),"
@@ -49,7 +55,9 @@ async def invite(
         str | None, "certify its one user for this institution, in place of the former member"
     ] = None,
 ) -> IssuedTicket:
-    """Make a ticket with which peers can join. Only the founder and issuers can."""
+    """Make a ticket with which peers can join. Only the founder and issuers can.
+
+    In a network with relays, the ticket names these, and `remote` opens no port."""
     answer, warnings = await make_ticket(
         node, ttl_s=ttl_s, uses=uses, role=role, remote=remote, site=site
     )
@@ -83,12 +91,14 @@ async def make_ticket(
             notes.append(node.site_tickets.check(site))
         except InvitationRefused as error:
             raise refused(Message.of(error)) from None
-    if node.overlay.address == NOWHERE and not node.config.overlay.outbound_only:
+    needs_port = not relay_addresses(node.overlay.table)
+    if needs_port and node.overlay.address == NOWHERE and not node.config.overlay.outbound_only:
         await node.listen_for_others("*" if remote else "127.0.0.1")  # after `gossipd open`
         node = await node.successor()
         registrar = _registrar(node)
     elif (
-        remote
+        needs_port
+        and remote
         and node.overlay.address != NOWHERE
         and is_loopback(split_address(node.overlay.address)[0])
     ):
@@ -166,11 +176,15 @@ async def _addresses(node: Node) -> tuple[tuple[str, ...], Message]:
             Message(
                 "this peer is outbound only, and has no link to a member that others can reach",
                 Remedy(
-                    "one member has to listen: start it with --no-outbound-only",
-                    page=f"{ASK_OPERATOR} to open a port",
+                    "one member has to listen: start it with --no-outbound-only, or add a relay"
+                    " (gossipd manual relays)",
+                    page=f"{ASK_OPERATOR} to open a port or to add a relay",
                 ),
             )
         )
+    table = node.overlay.table
+    if relay_addresses(table):
+        return found, NO_MESSAGE if any(map(table.is_live, table.relays)) else NO_RELAY_ONLINE
     if node.overlay.address == NOWHERE:
         return found, NO_MESSAGE
     is_here_only, is_home_only = min(map(_public_first, found))
@@ -192,7 +206,7 @@ def _home_ticket(port: int) -> Message:
         f" this daemon: forward TCP port {port} to this machine, and start it with --advertise"
         f" wss://YOUR-ADDRESS:{port}",
         Remedy(
-            "or invite from a peer that others can reach (gossipd manual operations)",
+            "or add a relay that others can reach (gossipd manual relays)",
             page=f"For other sites, ask your IT department to forward TCP port {port} to this"
             " machine, and enter the address that it names.",
         ),
@@ -201,9 +215,11 @@ def _home_ticket(port: int) -> Message:
 
 
 def _found(node: Node) -> tuple[str, ...]:
-    """As many addresses as a ticket can have, this peer's first."""
+    """As many addresses as a ticket can have: those of relays, this peer's, and others'."""
     own = sorted(node.overlay.members.me.own_addresses, key=_public_first)
-    return tuple(one for one in (*own, *_others(node)) if one != NOWHERE)[:MAX_ADDRESSES]
+    relays = sorted(relay_addresses(node.overlay.table), key=_public_first)
+    addresses = (*relays, *own, *_others(node))
+    return tuple(address for address in addresses if address != NOWHERE)[:MAX_ADDRESSES]
 
 
 def _others(node: Node) -> list[str]:

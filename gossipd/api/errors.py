@@ -21,7 +21,9 @@ class JoinErrorData(ErrorData):
     outcome: Annotated[str, "refused, unreachable or declined"]
     why: NotRequired[
         Annotated[
-            str, "of a ticket: unknown, used, expired, revoked, role, authority, malformed, or ''"
+            str,
+            "of a ticket: unknown, used, expired, revoked, role, authority, malformed, away"
+            " (its issuer is not online), or ''",
         ]
     ]
 

@@ -6,7 +6,7 @@ from typing import Annotated, NotRequired, TypedDict
 class MemberCertificate(TypedDict):
     """A member's certificate. All is null in a network of plain links."""
 
-    role: Annotated[str | None, "founder, issuer or member"]
+    role: Annotated[str | None, "founder, issuer, member or relay"]
     expires_at: Annotated[float | None, "the certificate's end, Unix time in seconds"]
 
 

@@ -396,7 +396,7 @@ async def test_a_member_without_a_link_counts_only_if_it_is_known_to_be_ready(
             await peer.until_state("waiting")
         await a.until(lambda: b.id in a.local.ready)
         far = record(id_of_key(b"far"))
-        a.overlay.members.merge(far, trio.current_time())
+        a.overlay.table.merge(far, trio.current_time())
         assert (a.local.trainers(), a.local.ready_trainers()) == (3, 2)
 
         async def counted():

@@ -98,5 +98,5 @@ def test_a_partner_checks_its_table_and_then_joins_with_the_same_ticket(
     founder.call("network.cancel", ticket=second)
     assert "the ticket was cancelled" in refusal(second)[1]
     swarm.kill([founder])
-    assert "its maker is away" in refusal(second)[1]
+    assert "is not online" in refusal(second)[1]
     assert refusal(only_at(second, founder.address))[0] == UNREACHABLE

@@ -45,13 +45,17 @@ from learner.programs import ProgramFailed
 from learner.questions import ShowData, Shown
 from learner.schema import SchemaError
 from overlay.addresses import is_loopback, split_address
-from overlay.enrolment.messages import Denied, Unreachable
+from overlay.enrolment.messages import Denied, IssuerAway, Unreachable
 from overlay.enrolment.preview import ask_for_job
 from overlay.enrolment.tickets import is_ticket, read_ticket, write_ticket
 from overlay.transport.websocket import Tcp
 
 READING = "Reading your data"
 NO_TICKET = "This text has no ticket. Paste the whole invitation, with its line gossipd-ticket-…"
+NOT_ONLINE = (
+    "The inviting site is not online. Ask it to start gossipd, and try again: the invitation stays"
+    " valid until it expires."
+)
 NO_ANSWER = (
     "The inviting site does not answer at {addresses}. Ask it whether gossipd runs, and whether its"
     " firewall lets you reach this address. The reason: {error}"
@@ -94,6 +98,8 @@ async def read_invitation(
         try:
             preview = await ask_for_job(Tcp(loopback_only=bool(node.config.lie.attack)), ticket, "")
             job = await _parsed(job_text := preview.job.decode(errors="replace"))
+        except IssuerAway:
+            raise wrong("ticket", NOT_ONLINE) from None
         except Unreachable as error:
             message = NO_ANSWER.format(addresses=", ".join(ticket.addresses), error=error)
             raise wrong("ticket", message) from None

@@ -20,6 +20,7 @@ from daemon.config.settings import DEFAULT_PORT
 from daemon.control.declaring import method
 from daemon.control.errors import Code, refused
 from daemon.identity.invitations import InvitationRefused
+from daemon.identity.relays import relay_addresses
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing
 from daemon.node import Node
@@ -114,6 +115,8 @@ def _uninvited(job: LocalJob) -> list[str]:
 async def _reachable(node: Node, typed: str) -> Node:
     """A node that listens for those who dial this address, and announces it. Raises RpcError."""
     settings, (host, port) = node.config.overlay, split_address(node.overlay.address)
+    if not typed and relay_addresses(node.overlay.table):  # a ticket names these
+        return node
     if settings.outbound_only:
         if typed or not node.overlay.links:  # with links, a ticket names other members
             raise wrong("address", NO_PORT)

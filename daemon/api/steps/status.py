@@ -74,7 +74,7 @@ OPTIONS = {
     "pretrained": "Pictures and free text are read by a pretrained model, which is downloaded once."
     " That needs far fewer records.",
     "address": "The name or IP address at which the other sites reach this machine; your IT"
-    " department knows it. Leave it empty if all sites are in one network or VPN.",
+    " department knows it. Leave it empty if all sites are in one network or VPN, or use a relay.",
 }
 # Remedies for the owner who can invite the sites.
 OF_ISSUER = {

@@ -6,7 +6,7 @@ import { Activity, field, fieldError } from "./forms.js";
 import { bound, study } from "./study.js";
 import { asSentence } from "./words.js";
 
-const addressField = (input) => field("This computer's address", input, `${study.state.options.address} The others must be able to reach port ${study.state.port}.`);
+const addressField = (input) => field("This computer's address", input, `${study.state.options.address} Without a relay, the others must be able to reach port ${study.state.port}.`);
 
 export const invitationOf = (site) => study.state?.invitations.find((invitation) => invitation.site === site);
 

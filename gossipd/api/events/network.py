@@ -35,6 +35,22 @@ class LinkDownEvent(TypedDict):
     lost: Annotated[bool, "true if it broke or fell silent, false if one side closed it"]
 
 
+class RelayChangedEvent(TypedDict):
+    """The state of a member that only relays has changed. It has no other events as a member."""
+
+    peer: Annotated[str, "the relay's id"]
+    name: Annotated[str, "its name"]
+    change: Annotated[str, "joined, suspect, refuted, dead, expired, returned, left or revoked"]
+
+
+class RelayChosenEvent(TypedDict):
+    """This peer has announced other members through which it can be reached."""
+
+    peer: Annotated[str, "this peer's id"]
+    name: Annotated[str, "its name"]
+    relays: Annotated[list[str], "their ids; none if it needs none, or has lost them"]
+
+
 class DialFailedEvent(TypedDict):
     """An address to join through gave no link."""
 
@@ -143,6 +159,8 @@ EVENTS: Mapping[str, object] = {
     "member.enrolled": MemberEnrolledEvent,
     "link.up": LinkUpEvent,
     "link.down": LinkDownEvent,
+    "relay.changed": RelayChangedEvent,
+    "relay.chosen": RelayChosenEvent,
     "dial.failed": DialFailedEvent,
     "peer.misbehaved": PeerMisbehavedEvent,
     "peer.incompatible": PeerIncompatibleEvent,

@@ -74,6 +74,7 @@ class World:
             me=records[mine.peer_id],
             records=lambda: list(records.values()),
             get=records.get,
+            relays=set(),
             is_live=records.__contains__,
             revocations=Revocations(),
         )
@@ -97,7 +98,12 @@ class World:
             node.remembered += revocations
 
         node.overlay = SimpleNamespace(
-            my_id=mine.peer_id, members=table, revoke=revoke, links={}, address="wss://a:1"
+            my_id=mine.peer_id,
+            members=table,
+            table=table,
+            revoke=revoke,
+            links={},
+            address="wss://a:1",
         )
         node.successor = successor
         node.keeper = SimpleNamespace(remember_revocations=remember)
