@@ -15,6 +15,7 @@ from gossipd.api import (
     node,
     privacy,
     record,
+    relays,
     sites,
     steps,
     study,
@@ -257,6 +258,18 @@ class CallFunction(Protocol[Target]):
     def __call__(
         self, target: Target, method: Literal["privacy.show"], params: Params = None
     ) -> privacy.PrivacyStatus: ...
+    @overload
+    def __call__(
+        self, target: Target, method: Literal["relay.add"], params: Params = None
+    ) -> relays.AddedRelay: ...
+    @overload
+    def __call__(
+        self, target: Target, method: Literal["relay.list"], params: Params = None
+    ) -> list[relays.ListedRelay]: ...
+    @overload
+    def __call__(
+        self, target: Target, method: Literal["relay.remove"], params: Params = None
+    ) -> relays.RemovedRelay: ...
     @overload
     def __call__(
         self, target: Target, method: Literal["rpc.discover"], params: Params = None
@@ -526,6 +539,14 @@ class CallMethod(Protocol):
     def __call__(self, method: Literal["privacy.sent"], **params: Any) -> privacy.SentList: ...
     @overload
     def __call__(self, method: Literal["privacy.show"], **params: Any) -> privacy.PrivacyStatus: ...
+    @overload
+    def __call__(self, method: Literal["relay.add"], **params: Any) -> relays.AddedRelay: ...
+    @overload
+    def __call__(
+        self, method: Literal["relay.list"], **params: Any
+    ) -> list[relays.ListedRelay]: ...
+    @overload
+    def __call__(self, method: Literal["relay.remove"], **params: Any) -> relays.RemovedRelay: ...
     @overload
     def __call__(self, method: Literal["rpc.discover"], **params: Any) -> node.OpenRpcDocument: ...
     @overload
