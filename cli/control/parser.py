@@ -12,7 +12,16 @@ GROUPS = {
     "every day": ("status", "doctor", "dashboard", "invite", "join", "job", "stop"),
     "results": ("results", "report", "model", "predict", "compare", "sites", "verify"),
     "training": ("train", "metrics", "data", "topology", "landscape"),
-    "the network": ("members", "tickets", "revoke", "deputy", "takeover", "rotate", "leave"),
+    "the network": (
+        "members",
+        "tickets",
+        "relay",
+        "revoke",
+        "deputy",
+        "takeover",
+        "rotate",
+        "leave",
+    ),
     "privacy and access": ("privacy", "audit", "token", "block", "unblock", "allow", "disallow"),
     "scripts": ("wait", "events", "rpc", "raw", "completion"),
 }
