@@ -9,11 +9,12 @@ The database's `user_version` is the version of the whole directory. Rules kept 
 Version 0: all directories before they had a version. A run's name contained the digest of its job
 as the program wrote it, which changed with every new setting. Version 1: a run's name contains the
 digest of its job as it was posted. Version 2: a job needs the owner's approval; one that was there
-before has it.
+before has it. Version 3: each notice has a row of its own; before, a job had one list of them.
 """
 
 from __future__ import annotations
 
+import json
 import logging
 import shutil
 import sqlite3
@@ -21,6 +22,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from daemon.job.posting.board import run_name
+from daemon.job.posting.notice_table import read_stored
 from daemon.job.posting.spreading import read_offer
 from daemon.job.training.checkpoint_folders import checkpoint_dir
 from daemon.storage.kept import data_version, keep
@@ -29,7 +31,7 @@ from daemon.storage.store import Store, StoreFull
 
 log = logging.getLogger("gossipd")
 
-VERSION = 2
+VERSION = 3
 # In the store: the version of which a copy was kept. After an interrupted conversion, the copy is
 # not made again from half-converted data.
 KEPT = "kept_version"
@@ -45,16 +47,20 @@ def open_store(data_dir: Path) -> Store:
     path = data_dir / "state.db"
     _check_version(path)
     store = Store(path, version=VERSION)
-    if (found := store.version) < VERSION:
-        try:
-            _keep_copy(store, data_dir, found)
-            if found < 1:
-                _rename_current_run(store, data_dir)
+    try:
+        version = store.version
+        if version < VERSION:
+            _keep_copy(store, data_dir, version)
+        if version < 1:
+            _rename_current_run(store, data_dir)
+        if version < 2:
             _approve_current_run(store)
+        _split_notices(store)  # in any version: a rescued database may have lost its own
+        if version < VERSION:
             store.set_version(VERSION)
-        except BaseException:
-            store.close()
-            raise
+    except BaseException:
+        store.close()
+        raise
     return store
 
 
@@ -114,6 +120,23 @@ def _approve_current_run(store: Store) -> None:
     if stored := store.get("job_offer"):
         offer = read_offer(stored)
         store.put({"job_approved": run_name(offer.version, offer.text)})
+
+
+def _split_notices(store: Store) -> None:
+    """Migrate from version 2 to 3. A notice that has a row already keeps it."""
+    for key in [*store.keys_like("notices"), *store.keys_like("job * notices")]:
+        job = "" if key == "notices" else key.split()[1]
+        try:
+            listed = json.loads(store.get(key))
+        except ValueError:
+            log.warning("stored notices are damaged; neighbours that have them send them again")
+            listed = []
+        texts = {}
+        for text in [*listed, *store.notices(job)]:
+            if (notice := read_stored(text)) is not None:
+                texts[notice.key] = text
+        store.put_notices(texts, job)
+        store.delete(key)
 
 
 def _old_name(run: str, names: Iterable[str]) -> str:

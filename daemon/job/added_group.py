@@ -17,6 +17,9 @@ from daemon.job.state.messages import (
     JobState,
     Note,
     Notice,
+    NoticeOffer,
+    NoticePage,
+    NoticeRequest,
 )
 from daemon.job.state.network_splits import TOGETHER
 from daemon.job.state.spent import DECLARED
@@ -30,7 +33,7 @@ from overlay.runtime import Overlay
 from overlay.topology.mixing_graph import Choice
 
 # What every member passes on, so that all members know all jobs.
-FOR_ALL = (JobState, JobRequest, JobOffer, Notice)
+FOR_ALL = (JobState, JobRequest, JobOffer, Notice, NoticeOffer, NoticeRequest, NoticePage)
 # Values in the store that are the owner's, whatever is trained.
 COMMON = (PERMITTED, BLOCKED, DECLARED, RESTORED, TOGETHER, "device", "private_runs")
 
@@ -46,6 +49,7 @@ class AddedPeer(LocalPeer):
         own_store, events = PrefixedStore(store, group.job, COMMON), EventLog(job=group.job)
         super().__init__(group, own_store, events, first.sent, first.planned_steps)
         self.sites = first.sites
+        self.notice_turns = first.notice_turns
 
     def send(self, peer: str, note: Note) -> None:
         """What is about training goes only to those who train this job too."""

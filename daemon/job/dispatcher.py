@@ -21,6 +21,9 @@ from daemon.job.state.messages import (
     MergeStep,
     Note,
     Notice,
+    NoticeOffer,
+    NoticePage,
+    NoticeRequest,
     Passed,
     Shared,
     TrainState,
@@ -87,10 +90,18 @@ class Dispatcher:
                         exchange.on_restarted(peer)
             case Shared():
                 local.view.on_shared(peer, note)
-            case Notice():
+            case Notice() | NoticePage():
                 if not is_blocked:
                     self._notices.on_note(peer, note)
                     self._orders.obey()
+                return  # only a new notice wakes the waiting tasks
+            case NoticeOffer():
+                if not is_blocked:
+                    self._notices.on_offer(peer, note)
+                return
+            case NoticeRequest():
+                self._notices.on_request(peer, note)
+                return
             case MergeStep() | Fetched():
                 if isinstance(note, MergeStep):
                     local.view.on_merging(peer, note)

@@ -20,6 +20,8 @@ class JobStore(Protocol):
     async def in_thread(self, call: Callable[..., T], *args: Any) -> T: ...
     def get(self, key: str, default: str = "") -> str: ...
     def put(self, values: dict[str, str]) -> None: ...
+    def notices(self) -> list[str]: ...
+    def put_notices(self, texts: dict[tuple[str, str], str]) -> None: ...
     def runs(self) -> list[str]: ...
     def add_rounds(self, rounds: Iterable[Round]) -> None: ...
     def rounds(
@@ -38,6 +40,7 @@ class PrefixedStore:
     def __init__(self, store: Store, job: str, common: Container[str]) -> None:
         """`common`: the keys whose values are the owner's, whatever is trained."""
         self._store, self._prefix, self._common = store, f"job {job} ", common
+        self._job = job
         self.in_thread, self.runs = store.in_thread, store.runs
         self.add_rounds, self.rounds = store.add_rounds, store.rounds
         self.overview, self.sent_in_run = store.overview, store.sent_in_run
@@ -55,3 +58,11 @@ class PrefixedStore:
     def put(self, values: dict[str, str]) -> None:
         """Store the values of several keys, atomically."""
         self._store.put({self._named(key): value for key, value in values.items()})
+
+    def notices(self) -> list[str]:
+        """Return this job's encoded notices."""
+        return self._store.notices(self._job)
+
+    def put_notices(self, texts: dict[tuple[str, str], str]) -> None:
+        """See `Store.put_notices`."""
+        self._store.put_notices(texts, self._job)

@@ -39,6 +39,7 @@ CONTENT = {
     "invitations": "tickets",
     "redeemed": "uses of tickets",
     "revocations": "revocations",
+    "notices": "the members' notices",
     "private_steps": "steps of private training",
     "sent": "the record of what was sent",
     "rounds": "metrics",

@@ -54,6 +54,10 @@ CREATE TABLE IF NOT EXISTS sent (
     first_round INTEGER NOT NULL, last_round INTEGER NOT NULL, messages INTEGER NOT NULL,
     bytes INTEGER NOT NULL, PRIMARY KEY (hour, peer, run, what)
 );
+CREATE TABLE IF NOT EXISTS notices (
+    job TEXT NOT NULL, peer TEXT NOT NULL, topic TEXT NOT NULL, data TEXT NOT NULL,
+    PRIMARY KEY (job, peer, topic)
+);
 CREATE TABLE IF NOT EXISTS private_steps (
     run TEXT NOT NULL, noise REAL NOT NULL, rate REAL NOT NULL, steps INTEGER NOT NULL,
     PRIMARY KEY (run, noise, rate)
@@ -190,6 +194,29 @@ class Store:
     def put(self, values: dict[str, str]) -> None:
         """Store the values of several keys, atomically."""
         self._db.write(("INSERT OR REPLACE INTO meta VALUES (?, ?)", list(values.items())))
+
+    def keys_like(self, pattern: str) -> list[str]:
+        """Return the keys that match a pattern with * and ?."""
+        rows = self._db.read("SELECT key FROM meta WHERE key GLOB ?", (pattern,))
+        return [row[0] for row in rows]
+
+    def delete(self, key: str) -> None:
+        """Delete a key and its value."""
+        self._db.write(("DELETE FROM meta WHERE key = ?", [(key,)]))
+
+    def notices(self, job: str = "") -> list[str]:
+        """Return the encoded notices of the added job with this id, or of the first job."""
+        query = "SELECT data FROM notices WHERE job = ? ORDER BY rowid"
+        return [row[0] for row in self._db.read(query, (job,))]
+
+    def put_notices(self, texts: dict[tuple[str, str], str], job: str = "") -> None:
+        """Store a job's encoded notices by member and topic, atomically; '' deletes one."""
+        rows = [(job, *key, text) for key, text in texts.items() if text]
+        gone = [(job, *key) for key, text in texts.items() if not text]
+        self._db.write(
+            ("INSERT OR REPLACE INTO notices VALUES (?, ?, ?, ?)", rows),
+            ("DELETE FROM notices WHERE job = ? AND peer = ? AND topic = ?", gone),
+        )
 
     def members(self) -> list[dict[str, Any]]:
         """The stored member records."""

@@ -168,6 +168,7 @@ FORMS = [
         needs=("flwr",),
     ),
     Form("rounds --clock lab --seeds 1 --rounds 2", "median ratio to 5 equal steps (lab): level"),
+    Form("scale --peers 3", "a steady round # # # #…final models: 1,"),
     Form("scripts --peers 1 --delays --calls 10", '"call_us": #'),
     Form(
         "secure_sums mlp bytes --data DIR --seeds 2 --rounds 1 --parameters 100",

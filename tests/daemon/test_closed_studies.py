@@ -34,7 +34,7 @@ def job(small_job):
 
 
 def heard_about_run(job):
-    topics = {notice.topic for notice in job.notices._known.values() if notice.run}
+    topics = {notice.topic for notice in job.notices.table if notice.run}
     return topics - {"merge", "order"}
 
 
@@ -123,4 +123,4 @@ async def test_a_site_of_an_earlier_release_is_named_and_gets_no_notice(peers, j
         north.overlay.version_of = lambda peer: 19
         south = await start("pc 2", site="South")
         await until_roster([north], South="needs an upgrade")
-        assert not [n for n in south.job.notices._known.values() if n.run and n.peer == north.id]
+        assert not [n for n in south.job.notices.table if n.run and n.peer == north.id]

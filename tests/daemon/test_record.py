@@ -230,7 +230,8 @@ async def test_a_run_of_an_earlier_release_claims_nothing(peers, tmp_path):
             said, file = sentence(a), await exported(a, tmp_path / "model.safetensors")
             await study.stop("a")
         store = type(a.store)(a.config.data_dir / "state.db")
-        store.put({tally_key(run): "", kept_key(run): "{}", "notices": "[]"})
+        store.put({tally_key(run): "", kept_key(run): "{}"})
+        store.put_notices({notice.key: "" for notice in a.job.notices.table})
         store.close()
     assert (found["sites"], found["is_complete"], found["own"]["is_in_model"]) == ([], False, None)
     assert "not in the model" not in said

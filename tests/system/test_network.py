@@ -111,7 +111,7 @@ def test_a_deputy_takes_over_when_the_founder_is_lost(swarm):
     swarm.kill([lake])  # it gets the key later, from ward
     assert "lake gets the network's key" in ctl(founder, "deputy", "lake")
     wait_until(
-        lambda: on_disk(ward, "SELECT count(*) FROM meta WHERE key = 'notices'"), 5, "a copy"
+        lambda: on_disk(ward, "SELECT count(*) FROM notices WHERE topic = 'deputies'"), 5, "a copy"
     )
     swarm.kill([founder])
     shutil.rmtree(founder.data_dir)

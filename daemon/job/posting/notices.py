@@ -1,8 +1,15 @@
 """Notices: signed statements of a member to all other members, forwarded by its neighbours.
 
 A notice is a short text on a topic, such as "ready" on the topic READY, and usually belongs to one
-run of a job. Each peer keeps the newest notice for each (member, topic), floods new ones to its
-neighbours, and sends all of them over each new link. An empty text withdraws a notice.
+run of a job. Each peer keeps the newest notice for each (member, topic). An empty text withdraws a
+notice.
+
+A peer passes a new notice to its neighbours, and all notices to a new neighbour. It *offers* them
+(`notice_transfer`), so that each arrives once. That takes three trips in place of one, so these are
+sent unasked, as whole `Notice` messages:
+- a peer's own notices, which so arrive before its later messages;
+- all notices in a network of at most MAX_FLOODED members;
+- new notices on an URGENT topic, in a network of at most MAX_PROGRAMS members.
 
 A *revoked* member has been removed from the whole network. A *blocked* one is ignored only here, by
 choice of this peer's owner. Four methods list the notices on a topic:
@@ -24,34 +31,35 @@ Rules kept here:
 
 from __future__ import annotations
 
-import base64
-import json
+import logging
 import math
 import time
-from collections.abc import Iterator
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator
 
 import trio
 
+from daemon.job.posting.notice_table import Key, NoticeTable
+from daemon.job.posting.notice_transfer import NoticeTransfer
 from daemon.job.record.statements import NOTICE
 from daemon.job.state.gate import is_for_all_members
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.messages import NOTES, Notice, Proof
-from daemon.job.state.topics import FINAL, PACE, PROGRAM, RESULTS, topic_named
+from daemon.job.state.messages import Notice, NoticeOffer, NoticePage, NoticeRequest, Proof
+from daemon.job.state.topics import FINAL, MERGE, ORDER, PACE, PROGRAM, RESULTS
+from daemon.storage.store import StoreFailed
 from overlay.membership.signatures import Forged
 from overlay.wire.codec import WireError
 
-FIRST_VERSION = 13  # the first protocol version with notices
-STORE_KEY = "notices"  # the key in the store
-PASS_S = 0.5  # the pause between two forwarded notices of one member on one topic
-# Overflow rule: further notices are ignored.
-MAX_BYTES = 16 << 20  # of all notices' texts
-MAX_TOPICS = 32  # of one member, with room for those of later releases
-# Every member announces its version of gossipd on the topic PROGRAM, and each new link carries all
-# notices. So in a network with more members than this, only a member's neighbours get that notice.
-# The same holds for the topic FINAL.
-MAX_PROGRAMS = 200
+log = logging.getLogger("gossipd.train")
 
-Key = tuple[str, str]  # member and topic
+FIRST_VERSION = 13  # the first protocol version with notices
+PASS_S = 0.5  # the pause between two forwarded notices of one member on one topic
+# Up to so many members, most are each other's neighbours, and offers would save a few kB a notice.
+MAX_FLOODED = 8
+URGENT = (PACE, ORDER, MERGE)  # the next round depends on them
+# Every member has a notice on the topics PROGRAM and FINAL, and renews it several times. In a
+# network with more members than this, only a member's neighbours get these notices.
+MAX_PROGRAMS = 200
 
 
 class Notices:
@@ -59,12 +67,18 @@ class Notices:
 
     def __init__(self, local: LocalPeer) -> None:
         self._local = local
-        self._known: dict[Key, Notice] = {}
+        self.table = NoticeTable()
+        self._transfer = NoticeTransfer(local, self.table, self._may_send)
         # The notices to forward, with the neighbour that sent each; '' for this peer's own.
         self._to_forward: dict[Key, str] = {}
-        self._paused_until: dict[Key, float] = {}
-        self._has_new_notice = trio.Event()
-        self.version = 0  # counts changes, so that callers can tell when to read the notices again
+        self._held: dict[Key, str] = {}  # the same, for those that wait for the end of a pause
+        self._paused_until = OrderedDict[Key, float]()  # the earliest first
+        self._has_work = trio.Event()
+        self._has_overflowed = False
+
+    def version(self, topic: str) -> int:
+        """Count the changes on a topic, so that callers can tell when to read it again."""
+        return self.table.changes[topic]
 
     def about(self, topic: str, run: str) -> Iterator[Notice]:
         """Return the notices on a topic for one run, without those of blocked or revoked members.
@@ -79,27 +93,25 @@ class Notices:
     def newest(self, topic: str) -> Iterator[Notice]:
         """Return the notices on a topic for all runs, including those of members that this peer's
         owner has blocked, but not of revoked members."""
-        for notice in self._known.values():
-            is_revoked = notice.peer in self._local.overlay.members.revocations
-            if notice.topic == topic and notice.text and not is_revoked:
+        revoked = self._local.overlay.members.revocations
+        for notice in self.table.on_topic(topic):
+            if notice.text and notice.peer not in revoked:
                 yield notice
 
     def of_all(self, topic: str, run: str) -> list[Notice]:
         """Return the notices on a topic for one run, also those of blocked and revoked members."""
-        return [
-            notice for notice in self._known.values() if notice.topic == topic and notice.run == run
-        ]
+        return [notice for notice in self.table.on_topic(topic) if notice.run == run]
 
     def of_revoked(self, topic: str) -> Iterator[Notice]:
         """Return the last notices of revoked members on a topic."""
         revoked = self._local.overlay.members.revocations
-        for notice in self._known.values():
-            if notice.topic == topic and notice.peer in revoked:
+        for notice in self.table.on_topic(topic):
+            if notice.peer in revoked:
                 yield notice
 
     def own(self, topic: str) -> Notice | None:
         """Return this peer's newest notice on a topic, also one from before a restart."""
-        return self._known.get((self._local.overlay.my_id, topic))
+        return self.table.get((self._local.overlay.my_id, topic))
 
     def post(self, topic: str, text: str, *, run: str = "", after: int = 0) -> None:
         """Send a notice to all members; an empty `text` withdraws the last one. Its timestamp is
@@ -125,15 +137,36 @@ class Notices:
         """Queue a notice from `signed` for all members. With `at_once`, send it now, even during
         its topic's pause."""
         self._accept(notice, sender="")
+        self._save()
         if at_once:
-            self._paused_until.pop((notice.peer, notice.topic), None)
+            self._end_pause(notice.key)
             self._forward()
 
-    def on_note(self, sender: str, notice: Notice) -> None:
-        """Verify and accept a notice from a neighbour. Raises WireError if it is forged."""
-        known = self._known.get((notice.peer, notice.topic))
-        if known is not None and _rank(known) >= _rank(notice):
-            return
+    def on_note(self, sender: str, note: Notice | NoticePage) -> None:
+        """Verify and accept notices from a neighbour. Raises WireError if one is forged."""
+        notices = [note] if isinstance(note, Notice) else self._transfer.unpack(sender, note)
+        self._has_work.set()  # other offers may have waited for this page
+        try:
+            for notice in notices:
+                known = self.table.get(notice.key)
+                if known is None or _rank(known) < _rank(notice):
+                    self._verify(notice)
+                    self._accept(notice, sender=sender)
+        finally:
+            self._save()
+
+    def on_offer(self, sender: str, offer: NoticeOffer) -> None:
+        """Ask a neighbour for those of its notices that this peer lacks."""
+        self._transfer.on_offer(sender, offer)
+        self._has_work.set()
+
+    def on_request(self, sender: str, request: NoticeRequest) -> None:
+        """Send a neighbour the offered notices that it lacks. Raises WireError."""
+        self._transfer.on_request(sender, request)
+        self._has_work.set()
+
+    def _verify(self, notice: Notice) -> None:
+        """Raise WireError unless the notice's member has signed it."""
         proof = notice.proof
         signed_fields = (notice.peer, notice.topic, notice.run, notice.text, proof.at)
         try:
@@ -145,25 +178,25 @@ class Notices:
         # `author` is None in a network without certificates, where nothing is signed.
         if author is not None and author.peer_id != notice.peer:
             raise WireError("a notice in the name of another member")
-        self._accept(notice, sender=sender)
 
     def on_linked(self, peer: str) -> None:
-        """Send all known notices to a new neighbour."""
-        for notice in self._known.values():
-            self._send(peer, notice)
+        """Pass all known notices to a new neighbour."""
+        self._transfer.start_over(peer)
+        is_small = self._local.network_size <= MAX_FLOODED
+        # The end of a queue goes first.
+        for notice in sorted(self.table, key=lambda notice: notice.topic in URGENT):
+            self._pass_on(notice, [peer], unasked=is_small)
+        self._has_work.set()
 
     def begin_run(self, run: str) -> None:
         """Forget the notices about earlier runs, and pass on those that came before this one."""
-        self.version += 1
-        self._known = {
-            key: notice
-            for key, notice in self._known.items()
-            if not _is_superseded(notice.run, run)
-        }
-        for key, notice in self._known.items():
-            if notice.run == run:
-                self._to_forward.setdefault(key, "")
-        self._has_new_notice.set()
+        for notice in list(self.table):
+            if _is_superseded(notice.run, run):
+                self.table.remove(notice)
+            elif notice.run == run:
+                self._to_forward.setdefault(notice.key, "")
+        self._save()
+        self._has_work.set()
 
     async def run(self) -> None:
         """Forward new notices, until cancelled.
@@ -171,70 +204,79 @@ class Notices:
         Each (member, topic) has a pause of its own. A shared pause could delay the notice that
         orders the final average of the models until a short job has ended."""
         while True:
-            self._has_new_notice = trio.Event()
+            self._has_work = trio.Event()
             self._forward()
-            due = min((self._paused_until[key] for key in self._to_forward), default=math.inf)
-            with trio.move_on_at(due):
-                await self._has_new_notice.wait()
+            pause_ends = next(iter(self._paused_until.values())) if self._held else math.inf
+            with trio.move_on_at(min(pause_ends, self._transfer.advance())):
+                await self._has_work.wait()
 
     def _forward(self) -> None:
-        """Send the neighbours the new notices whose pause is over."""
+        """Pass the neighbours the new notices whose pause is over."""
         now = trio.current_time()
-        self._paused_until = {
-            key: until for key, until in self._paused_until.items() if until > now
-        }
-        for key in list(self._to_forward):
+        while self._paused_until and next(iter(self._paused_until.values())) <= now:
+            self._end_pause(next(iter(self._paused_until)))
+        senders = self._to_forward
+        self._to_forward = {}
+        for key, sender in senders.items():
             if key in self._paused_until:
-                continue
-            sender = self._to_forward.pop(key)
-            self._paused_until[key] = now + PASS_S
-            for peer in self._local.overlay.links:
-                if peer != sender and key in self._known:
-                    self._send(peer, self._known[key])
+                self._held[key] = sender
+            elif (notice := self.table.get(key)) is not None:
+                self._paused_until[key] = now + PASS_S
+                peers = [peer for peer in self._local.overlay.links if peer != sender]
+                max_size = MAX_PROGRAMS if notice.topic in URGENT else MAX_FLOODED
+                self._pass_on(notice, peers, unasked=self._local.network_size <= max_size)
+
+    def _end_pause(self, key: Key) -> None:
+        self._paused_until.pop(key, None)
+        if key in self._held:
+            self._to_forward.setdefault(key, self._held.pop(key))
+
+    def _pass_on(self, notice: Notice, peers: Iterable[str], *, unasked: bool) -> None:
+        """Offer a notice to neighbours, or send it `unasked`, as this peer's own always is."""
+        is_own = notice.peer == self._local.overlay.my_id
+        for peer in peers:
+            if not (unasked or is_own):
+                self._transfer.queue(peer, notice)
+            elif self._may_send(peer, notice):
+                self._local.send(peer, notice)
+
+    def _may_send(self, peer: str, notice: Notice) -> bool:
+        """Whether a neighbour gets a notice: by the gate, its protocol version and MAX_PROGRAMS."""
+        overlay = self._local.overlay
+        is_relayed = notice.topic in (PROGRAM, FINAL) and notice.peer != overlay.my_id
+        if is_relayed and overlay.members.live_count > MAX_PROGRAMS:
+            return False
+        knows_notices = overlay.version_of(peer) >= FIRST_VERSION
+        return knows_notices and self._local.gate.may_receive(peer, notice)
 
     def restore(self) -> None:
         """Restore what was stored before a restart."""
-        for text in json.loads(self._local.store.get(STORE_KEY, "[]")):
-            notice = NOTES.decode(base64.b64decode(text))
-            self._known[notice.peer, notice.topic] = notice
-        self.version += 1
+        self.table.restore(self._local.store)
+        self._local.notice_authors = self.table.authors
 
     def _accept(self, notice: Notice, *, sender: str) -> None:
         """Keep a notice and pass it on, unless it is about an earlier run or there are too many."""
-        key = notice.peer, notice.topic
-        topic_count = sum(peer == notice.peer for peer, _ in self._known)
-        size = sum(len(known.text) for known in self._known.values())
-        is_superseded = _is_superseded(notice.run, self._local.progress.run)
-        if is_superseded or topic_count > MAX_TOPICS or size + len(notice.text) > MAX_BYTES:
+        if _is_superseded(notice.run, self._local.progress.run):
             return
-        self._known[key] = notice
-        self._to_forward[key] = sender
-        self.version += 1
-        self._has_new_notice.set()
-        if topic_named(notice.topic).is_stored:
-            self._store()
+        if not self.table.has_room_for(notice):
+            if not self._has_overflowed:
+                log.warning("there are too many notices: some are ignored (see Limits in the docs)")
+            self._has_overflowed = True
+            return
+        self.table.add(notice)
+        self._to_forward[notice.key] = sender
+        self._has_work.set()
         if notice.topic == RESULTS:
             self._local.report("site.results", {"peer": notice.peer})
         self._local.touch()  # wakes the tasks that wait for a change
 
-    def _store(self) -> None:
-        """Write the notices that must survive a restart to the store."""
-        encoded = []
-        for notice in self._known.values():
-            if topic_named(notice.topic).is_stored:
-                encoded.append(base64.b64encode(NOTES.encode(notice)).decode())
-        self._local.remember({STORE_KEY: json.dumps(encoded)})
-
-    def _send(self, peer: str, notice: Notice) -> None:
-        """Send a notice to one neighbour, if its protocol version has notices.
-
-        A large network does not relay PROGRAM and FINAL notices; see MAX_PROGRAMS."""
-        overlay = self._local.overlay
-        is_relayed = notice.topic in (PROGRAM, FINAL) and notice.peer != overlay.my_id
-        if is_relayed and overlay.members.live_count > MAX_PROGRAMS:
-            return
-        if overlay.version_of(peer) >= FIRST_VERSION:
-            self._local.send(peer, notice)
+    def _save(self) -> None:
+        """Bring the store and the number of authors in line with the table."""
+        self._local.notice_authors = self.table.authors
+        try:
+            self.table.save(self._local.store)
+        except StoreFailed as error:
+            self._local.report(error.kind, {"reason": str(error)})
 
 
 def _rank(notice: Notice) -> tuple[int, str]:

@@ -63,7 +63,7 @@ class Participation:
 
     def _update(self) -> None:
         """Rebuild the caches if a notice or the member table has changed."""
-        versions = (self._notices.version, self._members.version)
+        versions = (self._notices.version(JOBS), self._members.version)
         if versions == self._cached_versions:
             return
         self._cached_versions = versions

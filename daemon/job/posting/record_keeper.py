@@ -127,7 +127,8 @@ class RecordKeeper:
         if len(self._record.signed) >= MOST_SITES and local.others() >= MOST_SITES:
             local.contribution.add_gaps(MANY)
 
-        inputs = (self._notices.version, tally.has_received, tally.is_taken, tally.model_sha256)
+        versions = (self._notices.version(STATEMENT), local.overlay.members.version)
+        inputs = (versions, tally.has_received, tally.is_taken, tally.model_sha256)
         if inputs != self._last_inputs:
             self._last_inputs = inputs
             self._collect_statements(tally)

@@ -7,6 +7,8 @@ Rules kept here:
   stream, note or topic reaches no peer until somebody has decided what it reveals;
 - what an exchange declares is open for its own run only, not for an earlier one that is ending;
 - other members' notices are passed on whatever their topic: they have left their authors already;
+- a page of notices passes if each of them does. It has none of this peer's own, which the record of
+  what was sent would miss. `notice_transfer` asks the gate for each notice before it offers its id;
 - in a closed study, all that is about a run goes only from site to site. Other members get the job
   itself, and its author's orders.
 """
@@ -22,6 +24,9 @@ from daemon.job.state.messages import (
     JobState,
     Note,
     Notice,
+    NoticeOffer,
+    NoticePage,
+    NoticeRequest,
     Shared,
     TrainState,
 )
@@ -47,7 +52,7 @@ class AllowedMessages:
 ANY_JOB = AllowedMessages(
     # The job's columns, its pretrained base, and the names and shapes of tensors.
     streams=("columns", "base", "tensors"),
-    notes=(JobState, JobRequest, JobOffer, TrainState, Shared),
+    notes=(JobState, JobRequest, JobOffer, TrainState, Shared, NoticeOffer, NoticeRequest),
     topics=tuple(name for name, topic in TOPICS.items() if not topic.needs_exchange),
 )
 
@@ -56,7 +61,7 @@ def is_for_all_members(note: Note) -> bool:
     """Whether members outside a closed study may send and get a message."""
     if isinstance(note, Notice):
         return not note.run or note.topic in (ORDER, MERGE)
-    return isinstance(note, (JobState, JobRequest, JobOffer))
+    return isinstance(note, (JobState, JobRequest, JobOffer, NoticeOffer, NoticeRequest))
 
 
 class Gate:
@@ -81,6 +86,8 @@ class Gate:
         ways = self._open_in(getattr(note, "run", ""))
         if isinstance(note, Notice):
             return note.peer != me or note.topic in ways.topics
+        if isinstance(note, NoticePage):
+            return all(notice.peer != me for notice in note.notices if notice)
         return type(note) in ways.notes
 
     def may_fetch(self, peer: str, stream: str) -> bool:
@@ -89,6 +96,8 @@ class Gate:
 
     def may_receive(self, peer: str, note: Note) -> bool:
         """Whether this member is a recipient of a message."""
+        if isinstance(note, NoticePage):
+            return all(self.may_receive(peer, notice) for notice in note.notices if notice)
         if is_for_all_members(note):
             return True
         if isinstance(note, Notice) and note.run != self._run:

@@ -50,6 +50,11 @@ log = logging.getLogger("gossipd.train")
 
 MAX_NAMED = 3  # members in a sentence
 SHARE_S = 2.0  # between two messages with metrics
+# A task in the background reads all members, or their notices, when it wakes. In a larger network
+# than the largest secure sum, it lets news gather first, so that its share of the CPU stays level.
+MAX_PROMPT_MEMBERS = 16
+GATHER_PER_MEMBER_S = 0.002  # some 50 times what all these tasks take for a member
+MAX_GATHER_S = 1.0  # an owner's commands wait as long
 
 
 class PlannedSteps(dict[str, PrivateSteps]):
@@ -105,6 +110,9 @@ class LocalPeer:
         self.older = frozenset[str]()  # members whose releases do not tell that; in the first job
         self.sites = Sites(overlay, store, self.remember)
         self.sizes = SiteSizes()
+        self.notice_authors = 0  # the members of which this job has notices
+        # By neighbour: the Trio time before which no job offers it more notices.
+        self.notice_turns: dict[str, float] = {}
         # Of this job's blobs. One counts as a whole when it is handed to a link, and a received
         # message in the round that it is for, whenever it has travelled.
         self.bytes_sent = self.bytes_received = 0
@@ -124,6 +132,11 @@ class LocalPeer:
     def is_outside(self) -> bool:
         """Whether the job is a closed study, and this peer is none of its sites."""
         return self.closed_group.is_closed and not self.closed_group.admits(self.overlay.my_id)
+
+    @property
+    def network_size(self) -> int:
+        """The number of live members, or of those with notices if they are more."""
+        return max(self.overlay.members.live_count, self.notice_authors)
 
     def is_recipient(self, peer: str) -> bool:
         """Whether a neighbour may get what is about the current run."""
@@ -146,6 +159,8 @@ class LocalPeer:
         """The same without the messages that each round brings: for tasks in the background, which
         would otherwise wake several times a round."""
         await self._news.park()
+        if self.network_size > MAX_PROMPT_MEMBERS:
+            await trio.sleep(min(self.network_size * GATHER_PER_MEMBER_S, MAX_GATHER_S))
 
     def touch(self) -> None:
         """Wake all tasks that wait for a change."""

@@ -31,6 +31,7 @@ JOBS_SINCE = 17
 PREPARATION_SINCE = FREEZING_SINCE = SIZES_SINCE = JOINT_SINCE = 18
 STATEMENTS_SINCE = LINES_SINCE = 19
 IDLE_SINCE = 20
+OFFERS_SINCE = 20
 STATES = (
     "off", "idle", "starting", "bootstrapping", "waiting", "training", "paused", "stopped",
     "finished", "finished alone", "failed", "no script",
@@ -332,6 +333,52 @@ class Notice(Packed, frozen=True, tag="notice"):
         if max(len(self.peer), len(self.topic)) > 128 or len(self.text) > MAX_NOTICE:
             raise ValueError("text too long")
 
+    @property
+    def key(self) -> tuple[str, str]:
+        """The member and the topic. A newer notice with the same key replaces this one."""
+        return self.peer, self.topic
+
+
+# `daemon.job.posting.notice_transfer` explains the next three messages. Since OFFERS_SINCE.
+NOTICE_ID_BYTES = 20
+CHAIN_ID_BYTES = 8  # the end of a notice's id
+MAX_OFFERED = 128  # more signed notices than fit a page
+SKIP, WITHOUT_CHAIN, WITH_CHAIN = range(3)
+
+
+class NoticeOffer(Packed, frozen=True, tag="notices"):
+    """The ids of notices that the sender can pass on, one after the other."""
+
+    ids: bytes
+
+    def __post_init__(self) -> None:
+        count, rest = divmod(len(self.ids), NOTICE_ID_BYTES)
+        if rest or not 0 < count <= MAX_OFFERED:
+            raise ValueError("ids of the wrong form")
+
+    def split(self) -> list[bytes]:
+        """Return the single ids."""
+        starts = range(0, len(self.ids), NOTICE_ID_BYTES)
+        return [self.ids[start : start + NOTICE_ID_BYTES] for start in starts]
+
+
+class NoticeRequest(Packed, frozen=True, tag="notices?"):
+    """The answer to the offer whose ids have the CRC-32 `offer`, with a wish for each id."""
+
+    offer: int
+    wishes: Annotated[bytes, msgspec.Meta(max_length=MAX_OFFERED)]
+
+    def __post_init__(self) -> None:
+        if max(self.wishes, default=SKIP) > WITH_CHAIN:
+            raise ValueError("unknown wish")
+
+
+class NoticePage(Packed, frozen=True, tag="notices!"):
+    """The requested notices, each in the place that its id has in the offer."""
+
+    offer: int
+    notices: Annotated[tuple[Notice | None, ...], msgspec.Meta(max_length=MAX_OFFERED)]
+
 
 class InJob(Packed, frozen=True, tag="in"):
     """A message about a job that was added to the network's first one. `job` is its id. Since
@@ -348,6 +395,7 @@ class InJob(Packed, frozen=True, tag="in"):
 Note = (
     JobState | JobRequest | JobOffer | TrainState | Announce | Passed | Have | Paired | Shared
     | Notice | MergeStep | Fetched | InJob | GroupTerms | SumState
+    | NoticeOffer | NoticeRequest | NoticePage
 )  # fmt: skip
 
 NOTES = Codec(Note | AverageNote, max_bytes=MAX_NOTE_BYTES)

@@ -63,7 +63,7 @@ async def test_a_reason_is_read_at_the_peer_and_at_another_one(peers, tmp_path, 
             await act(peer)
         await first.until(lambda: left_out(first.job))
         (told,) = left_out(first.job)
-        expected = reasons.text_of(first.job.notices._known[peer.id, "reason"].text, COLUMNS)
+        expected = reasons.text_of(first.job.notices.table.get((peer.id, "reason")).text, COLUMNS)
         assert told.found == f"peer does not train: {expected}"
         assert reasons.TEXTS[code].partition("{")[0] in told.found
         assert own in training(peer.job).found

@@ -6,7 +6,8 @@ import pytest
 import trio
 
 from daemon.job.posting.left_out import LeftOut
-from daemon.job.posting.notices import MAX_TOPICS, PASS_S, Notices
+from daemon.job.posting.notice_table import MAX_TOPICS
+from daemon.job.posting.notices import PASS_S, Notices
 from daemon.job.posting.orders import GO_ON, PAUSE, STOP
 from daemon.job.state.closed_group import ClosedGroup
 from daemon.job.state.messages import NOTES, Notice, Proof
@@ -156,6 +157,7 @@ def board(signer, me):
     local.overlay.my_id = me
     local.progress = type("Progress", (), {"run": "3-b"})()
     local.trust = type("Trust", (), {"blocks": staticmethod(lambda peer: False)})()
+    local.store = None  # the topics of these tests are not stored
     return Notices(local)
 
 
@@ -220,7 +222,7 @@ def test_a_member_has_few_topics():
     notices = board(NoSigner("a"), "a")
     for number in range(3 * MAX_TOPICS):
         notices.on_note("n", Notice("b", f"topic {number}", "", "x", Proof(1)))
-    assert len(notices._known) <= MAX_TOPICS + 1
+    assert len(list(notices.table)) == MAX_TOPICS
 
 
 def test_a_notice_fits_a_message():

@@ -49,7 +49,7 @@ def constants_given_to(method, place):
 
 def test_every_kind_of_note_is_classified():
     kinds = set(typing.get_args(messages.Note))
-    by_content = {Notice, messages.InJob}  # the topic counts, or the note inside
+    by_content = {Notice, messages.NoticePage, messages.InJob}  # by topic, or the notes inside
     only_received = {messages.Paired}
     assert kinds - by_content - only_received == set(DECLARED.notes), HINT
 

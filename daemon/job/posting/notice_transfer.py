@@ -1,0 +1,275 @@
+"""Passes other members' notices to neighbours: only those that they lack, and a page at a time.
+
+A notice's *id* has 20 bytes: the first 12 of the SHA-256 of the whole `Notice` message, then the
+first 8 of the SHA-256 of its certificate chain. Both are hashed as msgpack in its shortest form.
+
+Since protocol version 20, each job repeats three steps in each direction of a link:
+
+1. The sender sends `NoticeOffer(ids)`: 1 to MAX_OFFERED ids in one byte string. Their notices
+   together have at most PAGE_BYTES, unless there is only one.
+2. The receiver answers `NoticeRequest(offer, wishes)`. `offer` is the CRC-32 of `ids`, and `wishes`
+   has a byte for each id: SKIP (0), WITHOUT_CHAIN (1) if it has the chain from another notice, or
+   WITH_CHAIN (2). While it awaits one of these notices from another neighbour, it delays its
+   answer, for at most PATIENCE_S.
+3. Unless all wishes are SKIP, the sender sends `NoticePage(offer, notices)`, with an entry for each
+   id. The entry is nil if the notice is not wanted, was replaced, or may no longer be sent. A chain
+   is empty unless it was asked for, and no earlier entry of the page has it. A notice above
+   PAGE_BYTES goes before the page as a plain `Notice`, and its entry is nil. The receiver puts the
+   chains back, drops a notice that then has another id, and verifies the rest as any notice.
+
+The next offer follows step 3, at least PAUSE_S after the last one. An offer without an answer is
+repeated every REPEAT_S, because a peer ignores a neighbour that it blocks, and a job that it lacks.
+A new offer replaces the one before, and a request or page for any other offer is ignored.
+
+A neighbour of an earlier version gets plain `Notice` messages, at most OLDER_PER_S a second.
+
+Rules kept here:
+- a neighbour gets no id of a notice that the gate keeps from it. If it offers such an id, the
+  notice is requested as if it were unknown, so the answer confirms no guess;
+- a queue has each (member, topic) once, so it is never longer than the table. The newest go first;
+- all jobs share a neighbour's pauses, because they share its limits (`overlay.links.rate_limits`).
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import zlib
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+import trio
+from msgspec.structs import replace
+
+from daemon.job.posting.notice_table import Key, NoticeTable, chain_id, notice_id
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import (
+    MAX_OFFERED,
+    OFFERS_SINCE,
+    SKIP,
+    WITH_CHAIN,
+    WITHOUT_CHAIN,
+    Notice,
+    NoticeOffer,
+    NoticePage,
+    NoticeRequest,
+)
+from overlay.identity.certificates import Chain
+from overlay.wire.codec import WireError, size_of
+
+log = logging.getLogger("gossipd.train")
+
+PAGE_BYTES = 44 * 1024  # leaves room for the envelopes within MAX_NOTE_BYTES
+# Notices gather for so long. It limits a link to 30 of these messages and 0.45 MB a second.
+PAUSE_S = 0.1
+PATIENCE_S = 1.0  # several round trips between continents; after it, a notice may arrive twice
+REPEAT_S = 5.0  # well above PATIENCE_S
+OLDER_PER_S = 300  # a neighbour takes 1,000 notes a second, of which rounds need up to 400
+
+
+@dataclass(slots=True)
+class _Outgoing:
+    """What is still to be sent to one neighbour."""
+
+    queue: dict[Key, None] = field(default_factory=dict)  # an ordered set
+    offer: NoticeOffer | None = None  # that has no answer yet
+    repeat_at: float = -math.inf
+
+
+@dataclass(slots=True)
+class _Incoming:
+    """A neighbour's offer, until its page arrives."""
+
+    offer: NoticeOffer
+    deadline: float  # for the request; after that is sent, for the page
+    request: NoticeRequest | None = None
+    wanted: set[bytes] = field(default_factory=set)
+    chains: dict[bytes, Chain] = field(default_factory=dict)  # that the page may leave out
+
+
+class NoticeTransfer:
+    """Both ends of the three steps, for all neighbours in one job."""
+
+    def __init__(
+        self, local: LocalPeer, table: NoticeTable, may_send: Callable[[str, Notice], bool]
+    ) -> None:
+        """`may_send` says whether a neighbour may get a notice now."""
+        self._local = local
+        self._table = table
+        self._may_send = may_send
+        self._outgoing: dict[str, _Outgoing] = {}
+        self._incoming: dict[str, _Incoming] = {}
+
+    def advance(self) -> float:
+        """Send the offers and requests that are due. Returns the Trio time for the next call."""
+        links = self._local.overlay.links
+        now = trio.current_time()
+        turns = self._local.notice_turns
+        for peer in [peer for peer in turns if turns[peer] <= now]:
+            del turns[peer]
+        due = math.inf
+        for peer, incoming in list(self._incoming.items()):
+            if peer not in links:
+                del self._incoming[peer]
+            elif incoming.request is None:
+                due = min(due, self._answer(peer, incoming, now))
+        for peer, outgoing in list(self._outgoing.items()):
+            if peer not in links or not (outgoing.queue or outgoing.offer):
+                del self._outgoing[peer]
+                continue
+            if peer not in turns and outgoing.repeat_at <= now:
+                is_congested = links[peer].waiting_bytes > PAGE_BYTES
+                turns[peer] = now + (PAUSE_S if is_congested else self._take_turn(peer, outgoing))
+            due = min(due, max(turns.get(peer, now), outgoing.repeat_at))
+        return due
+
+    # The sender.
+
+    def queue(self, peer: str, notice: Notice) -> None:
+        """Let a neighbour have a notice of the table, or the one that has replaced it by then."""
+        if peer not in self._outgoing:
+            self._outgoing[peer] = _Outgoing()
+        queue = self._outgoing[peer].queue
+        queue.pop(notice.key, None)
+        queue[notice.key] = None
+
+    def start_over(self, peer: str) -> None:
+        """Forget what was queued for a neighbour, and offered to it."""
+        self._outgoing.pop(peer, None)
+
+    def _take_turn(self, peer: str, outgoing: _Outgoing) -> float:
+        """Send an offer, or notices to an older neighbour. Returns the pause that must follow."""
+        local = self._local
+        limit = MAX_OFFERED
+        if outgoing.offer is not None:
+            # Check it against the gate again, but add nothing, so that a late answer still fits.
+            limit = len(outgoing.offer.split())
+            for identifier in outgoing.offer.split():
+                if (unanswered := self._table.with_id(identifier)) is not None:
+                    self.queue(peer, unanswered)
+            outgoing.offer = None
+        notices = self._next_page(peer, outgoing.queue, limit)
+        if local.overlay.version_of(peer) < OFFERS_SINCE:
+            for notice in notices:
+                local.send(peer, notice)
+            return max(PAUSE_S, len(notices) / OLDER_PER_S)
+        if notices:
+            outgoing.offer = NoticeOffer(b"".join(map(self._table.id_of, notices)))
+            outgoing.repeat_at = trio.current_time() + REPEAT_S
+            local.send(peer, outgoing.offer)
+        return PAUSE_S
+
+    def _next_page(self, peer: str, queue: dict[Key, None], limit: int) -> list[Notice]:
+        """Take up to `limit` notices that fit a page from the end of a queue, in its order."""
+        notices: list[Notice] = []
+        size = 0
+        while queue and len(notices) < limit:
+            key, _ = queue.popitem()
+            notice = self._table.get(key)
+            if notice is None or not self._may_send(peer, notice):
+                continue
+            size += size_of(notice)
+            if notices and size > PAGE_BYTES:
+                queue[key] = None
+                break
+            notices.append(notice)
+        return notices[::-1]
+
+    def on_request(self, peer: str, request: NoticeRequest) -> None:
+        """Send the page that a neighbour asks for. Raises WireError."""
+        outgoing = self._outgoing.get(peer)
+        if outgoing is None or outgoing.offer is None or _name(outgoing.offer) != request.offer:
+            return
+        ids = outgoing.offer.split()
+        if len(ids) != len(request.wishes):
+            raise WireError("a request for notices that does not match its offer")
+        outgoing.offer = None
+        outgoing.repeat_at = -math.inf
+        if not any(request.wishes):
+            return
+        entries: list[Notice | None] = []
+        chains_sent = set()
+        for identifier, wish in zip(ids, request.wishes, strict=True):
+            notice = self._table.with_id(identifier)
+            if wish == SKIP or notice is None or not self._may_send(peer, notice):
+                entries.append(None)
+            elif size_of(notice) > PAGE_BYTES:
+                self._local.send(peer, notice)
+                entries.append(None)
+            elif wish == WITH_CHAIN and chain_id(identifier) not in chains_sent:
+                chains_sent.add(chain_id(identifier))
+                entries.append(notice)
+            else:
+                entries.append(_with_chain(notice, ()))
+        self._local.send(peer, NoticePage(request.offer, tuple(entries)))
+
+    # The receiver.
+
+    def on_offer(self, peer: str, offer: NoticeOffer) -> None:
+        """Take a neighbour's offer, which `advance` answers."""
+        incoming = self._incoming.get(peer)
+        if incoming is None or incoming.offer != offer:
+            self._incoming[peer] = _Incoming(offer, trio.current_time() + PATIENCE_S)
+        elif incoming.request is not None:
+            self._local.send(peer, incoming.request)
+
+    def _answer(self, peer: str, incoming: _Incoming, now: float) -> float:
+        """Request what this peer lacks of an offer. Returns when to try again, if it must wait."""
+        ids = incoming.offer.split()
+        wanted = set()
+        for identifier in ids:
+            notice = self._table.with_id(identifier)
+            if notice is None or not self._local.gate.may_receive(peer, notice):
+                wanted.add(identifier)
+            elif peer in self._outgoing:
+                self._outgoing[peer].queue.pop(notice.key, None)  # the neighbour has it
+        for other in self._incoming.values():
+            until = min(incoming.deadline, other.deadline)
+            if now < until and not wanted.isdisjoint(other.wanted):
+                return until
+
+        wishes = bytearray()
+        for identifier in ids:
+            if identifier not in wanted:
+                wishes.append(SKIP)
+            elif (chain := self._table.chain_for(identifier)) is None:
+                wishes.append(WITH_CHAIN)
+            else:
+                wishes.append(WITHOUT_CHAIN)
+                incoming.chains[chain_id(identifier)] = chain
+        incoming.request = NoticeRequest(_name(incoming.offer), bytes(wishes))
+        incoming.wanted = wanted
+        incoming.deadline = now + PATIENCE_S
+        self._local.send(peer, incoming.request)
+        if not wanted:
+            del self._incoming[peer]
+        return math.inf
+
+    def unpack(self, peer: str, page: NoticePage) -> list[Notice]:
+        """Return a page's notices with their chains, not yet verified. Raises WireError."""
+        incoming = self._incoming.get(peer)
+        if incoming is None or incoming.request is None or incoming.request.offer != page.offer:
+            return []
+        del self._incoming[peer]
+        ids = incoming.offer.split()
+        if len(ids) != len(page.notices):
+            raise WireError("a page of notices that does not match its offer")
+        notices = []
+        for identifier, entry in zip(ids, page.notices, strict=True):
+            if entry is None:
+                continue
+            chain = incoming.chains.setdefault(chain_id(identifier), entry.proof.chain)
+            notice = _with_chain(entry, chain)
+            if notice_id(notice) == identifier:
+                notices.append(notice)
+            else:  # the neighbour may be honest: an issuer can make two chains with one id
+                log.debug("a notice from %s is not the offered one", self._local.name_of(peer))
+        return notices
+
+
+def _name(offer: NoticeOffer) -> int:
+    return zlib.crc32(offer.ids)
+
+
+def _with_chain(notice: Notice, chain: Chain) -> Notice:
+    return replace(notice, proof=replace(notice.proof, chain=chain))
