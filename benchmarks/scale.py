@@ -13,6 +13,8 @@ Exit code 1 if a phase does not end, or if the peers end with different models.
 from __future__ import annotations
 
 import argparse
+import gc
+import importlib
 import inspect
 import logging
 import resource
@@ -35,7 +37,8 @@ from overlay.links.link import Link
 from overlay.timing import PROFILES
 from overlay.wire.codec import size_of
 from overlay.wire.messages import ControlMessage, Note
-from tests.daemon import conftest as in_memory
+
+in_memory = importlib.import_module("tests.daemon.conftest")  # by name, because it has no types
 
 FIRST_ROUNDS = 7
 # Sites renew their statements when their rounds have doubled: after 8 or so, and then after 16.
@@ -47,6 +50,7 @@ JOIN_S = 2.0  # in which all peers start
 SETTLE_S = 3.0  # for the messages that follow a phase
 PHASE_S = 300.0  # of virtual time, after which a phase has failed
 MAX_PARTS = 128  # the digits have too few records for more; further peers share parts
+GC_OBJECTS = 500_000  # new ones between two garbage collections, which visit those of all nodes
 JOB = """
 algorithm = {{ name = "dpsgd", weighting = "samples" }}
 model.name = "linear"
@@ -183,9 +187,12 @@ def measured_by(meter: Meter) -> Iterator[None]:
         patch.object(Link, "put", counting_put),
     ):
         logging.disable(logging.WARNING)
+        thresholds = gc.get_threshold()
+        gc.set_threshold(GC_OBJECTS)
         try:
             yield
         finally:
+            gc.set_threshold(*thresholds)
             logging.disable(logging.NOTSET)
 
 

@@ -92,8 +92,10 @@ class Dispatcher:
                 local.view.on_shared(peer, note)
             case Notice() | NoticePage():
                 if not is_blocked:
-                    self._notices.on_note(peer, note)
-                    self._orders.obey()
+                    try:
+                        self._notices.on_note(peer, note)
+                    finally:  # a page may have a valid order before a forgery
+                        self._orders.obey()
                 return  # only a new notice wakes the waiting tasks
             case NoticeOffer():
                 if not is_blocked:

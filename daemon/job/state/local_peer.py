@@ -53,7 +53,7 @@ SHARE_S = 2.0  # between two messages with metrics
 # A task in the background reads all members, or their notices, when it wakes. In a larger network
 # than the largest secure sum, it lets news gather first, so that its share of the CPU stays level.
 MAX_PROMPT_MEMBERS = 16
-GATHER_PER_MEMBER_S = 0.002  # some 50 times what all these tasks take for a member
+GATHER_PER_MEMBER_S = 0.002  # a guess, far above what these tasks take for a member
 MAX_GATHER_S = 1.0  # an owner's commands wait as long
 
 
