@@ -1,9 +1,14 @@
-"""The contents of docs/reference/limits.md: each limit of an input, from its constant."""
+"""The contents of docs/reference/limits.md: each limit of an input or a network, from its constant."""
 
 from __future__ import annotations
 
 from cli.arguments import MAX_INPUT_BYTES
+from daemon.averaging.partners import MAX_USERS
 from daemon.control import jsonrpc, listener, transfers
+from daemon.job.posting import notice_table, notice_transfer, notices
+from daemon.job.record.statements import MOST_SITES
+from daemon.job.state import local_peer, sites
+from daemon.results import run_record
 from daemon.storage import backup
 from gossipd.inputs import limits, networks, pictures
 from gossipd.inputs.limits import amount
@@ -13,6 +18,8 @@ from learner import schema
 from learner.data.disk import array_headers, zip_files
 from learner.data.tables.files import json_lines, sizes, statistics, text_form, workbooks
 from learner.job import brought_code, edges, reading, toml_files
+from learner.job.sections.study import MAX_SITES
+from learner.job.secure_sums import MOST_MEMBERS
 from learner.lab import experiment, weights
 from learner.metadata import checkpoint_facts
 from overlay.enrolment import tickets
@@ -26,6 +33,38 @@ A wrong file gets at most {schema.MAX_PROBLEMS} problems at once. The ranges of 
 are in [Job](job.md) and [Configuration](configuration.md).
 What your own code and training scripts allocate is not
 limited. On macOS, a workbook's memory is checked only after its sheet is read.
+
+## The size of a network
+
+Membership, gossip training and the final merge have no fixed limit.
+[Measurements](../measurements.md#large-networks) says which sizes were tried, and what they cost.
+A *notice* is a member's signed message to all others, such as its number of records.
+
+| feature | largest size | beyond it |
+|---|---|---|
+| secure aggregation | {MOST_MEMBERS} members | a job for more is refused. If more join later, \
+only {MOST_MEMBERS} add updates; a job that needs all members in each sum waits |
+| one mean of `average` | {MOST_MEMBERS} members | further calls fail; use several keys |
+| members that use `average` within an hour | {MAX_USERS} | calls fail as `busy` |
+| a study's roster | {MAX_SITES} sites | the job is refused |
+| signed statements in a model's record | {MOST_SITES} sites | the record says that it omits sites |
+| `training.min_peers` counts only ready members | {notices.MAX_PROGRAMS} members | \
+a member that is no neighbour counts unless it reports a reason not to train |
+| the members' versions | {notices.MAX_PROGRAMS} members | a peer learns only its neighbours' |
+| comparing the final models | {notices.MAX_PROGRAMS} members | \
+a peer compares with its neighbours, and `status` may name others as not confirmed |
+| members named in a run's results | {run_record.MOST_MEMBERS:,} | further ones are not named |
+| sites remembered while they are away | {sites.MAX_KNOWN:,} | the first ones are forgotten |
+| notices passed on at once | {notices.MAX_FLOODED} members; {notices.MAX_PROGRAMS} for orders \
+and for the steps of rounds by the clock | neighbours first ask for what they lack, \
+which usually adds a round trip and up to {notice_transfer.PAUSE_S:g} s at each hop |
+| acting on changes at once | {local_peer.MAX_PROMPT_MEMBERS} members | rosters, readiness and \
+some commands lag by {local_peer.GATHER_PER_MEMBER_S * 1000:g} ms for each member, \
+at most {local_peer.MAX_GATHER_S:g} s for each step |
+| the notices of one job | {amount(notice_table.MAX_BYTES)} of text; \
+{notice_table.MAX_TOPICS} topics of a member | further ones are ignored, and the log says so |
+| members with gossipd 0.3.0 or earlier | about 4,000 notices | such a member sends all notices \
+over each new link at once, which ends the link; upgrade it |
 
 ## The control API
 

@@ -93,9 +93,8 @@ class Notices:
     def newest(self, topic: str) -> Iterator[Notice]:
         """Return the notices on a topic for all runs, including those of members that this peer's
         owner has blocked, but not of revoked members."""
-        revoked = self._local.overlay.members.revocations
         for notice in self.table.on_topic(topic):
-            if notice.text and notice.peer not in revoked:
+            if notice.text and notice.peer not in self._local.overlay.members.revocations:
                 yield notice
 
     def of_all(self, topic: str, run: str) -> list[Notice]:
