@@ -8,6 +8,7 @@ import pytest
 from sklearn.datasets import load_digits
 
 from cli.local.daemons import distance_of_exports, end_process, is_finished, local_peer
+from daemon.storage.kept import go_back
 from gossipd.client import ControlError
 from tests.releases.programs import COMMITS, source_of
 from tests.system.conftest import JOB
@@ -83,6 +84,9 @@ def test_peers_are_upgraded_one_by_one_while_training_goes_on(upgrades, before):
     for name in upgrades.peers:
         upgrades.trains_with_others(name)
     for name, program in (("c", NEW), ("b", NEW), ("a", NEW), ("b", before)):
+        if program == before:
+            end_process(upgrades[name].process, START_S)
+            assert go_back(upgrades.folder / name)  # as `gossipd downgrade` does
         upgrades.start(name, program)
         for other in upgrades.peers:
             upgrades.trains_with_others(other)
