@@ -18,6 +18,7 @@ from gossipd.script.agreement import facts_of, marks_of, told_by
 from gossipd.script.attached import is_alone, remember, take_place
 from gossipd.script.compared import write_figures
 from gossipd.script.connection import Attachment
+from gossipd.script.correction import why_not_corrected
 from gossipd.script.evaluations import Figures
 from gossipd.script.momentum import has_nesterov_momentum
 from gossipd.script.optimizers import Optimizers
@@ -198,6 +199,7 @@ class _Script:
             "frozen": marks_of(model, self.ranks, but=changing),
             "meaning": told_by(model, self.tokenizer),
             "by_clock": not self.whole_turns,
+            "uncorrected": why_not_corrected(self.optimizers, trained.exchanged_parameters()),
             "nesterov": has_nesterov_momentum(self.optimizers),
         }
 
@@ -257,7 +259,8 @@ def _attachment(line: Line, facts: Message, weights: Weights) -> Attachment:
         line.close()
         raise Refused(facts["reason"])
     shapes = [*weights.parameters, *(weights.buffers if facts["buffers"] else ())]
-    segments = Segments(line.segments, BYTES_PER_VALUE * dimension(shapes))
+    size_bytes = BYTES_PER_VALUE * dimension(shapes)
+    segments = Segments(line.segments, size_bytes, corrects=facts.get("corrects", False))
     return Attachment(facts, line, segments)
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.script.connection import Attachment
 from gossipd.script.copies import make_equal, moving_along
+from gossipd.script.correction import GradientCorrection
 from gossipd.script.optimizers import Optimizers, weights_in
 from gossipd.script.outliers import Recovery
 from gossipd.script.protocol import Message
@@ -43,6 +44,8 @@ class Handover:
         self._mixed: tuple[list[float], list[float]] | None = None  # values before and after
         self._has_moved = False  # whether the script's steps have changed the weights yet
         self._unshared: Unshared | None = None  # in the first process, while the script trains
+        self._ranks = ranks
+        self._correction: GradientCorrection | None = None  # once a learner asks for it
         self._check_replaced()
 
     @property
@@ -118,6 +121,26 @@ class Handover:
                 " loss.backward() and optimizer.step(), and attach the model that they train"
             )
         self._has_moved = self._has_moved or has_moved
+
+    def take_correction(self, of: Attachment, *, is_zero: bool) -> None:
+        """A turn begins: correct its gradients, if the learner asks for that."""
+        if not of.facts.get("corrects") or self._optimizers is None:
+            return
+        if self._correction is None:
+            parameters = self._trained.exchanged_parameters
+            self._correction = GradientCorrection(self._optimizers, parameters, self._ranks)
+        self._correction.begin_turn(None if is_zero or not of.segments else of.segments.gradient)
+
+    def write_gradient(self, to: Attachment) -> bool:
+        """Write the turn's mean gradient, if the learner wants one. Returns whether it has one."""
+        if not to.facts.get("corrects") or self._correction is None:
+            return False
+        return self._correction.write_mean(to.segments.gradient if to.segments else None)
+
+    def end_correction(self) -> None:
+        """Without a learner, the script's gradients stay its own."""
+        if self._correction is not None:
+            self._correction.end()
 
     def take_in(self, of: Attachment, changed: Ranges | None, *, keeps_steps: bool) -> None:
         """Continue from the learner's model: from its `changed` ranges, or from all of it. If it

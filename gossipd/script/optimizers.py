@@ -155,7 +155,7 @@ class Optimizers:
     def _watch(self, nest: list[Any]) -> None:
         for one in nest:
             after = self._after_real_step if one is nest[-1] else self._after_step
-            if _runs_hooks(one):
+            if runs_hooks(one):
                 self.hooks.append(one.register_step_pre_hook(self._open_step))
                 self.hooks.append(one.register_step_post_hook(after))
             elif hasattr(one, "step"):
@@ -223,7 +223,7 @@ def weights_in(optimizers: Iterable[Any]) -> set[int]:
     return {id(weight) for group in groups for weight in group["params"]}
 
 
-def _runs_hooks(optimizer: Any) -> bool:
+def runs_hooks(optimizer: Any) -> bool:
     """torch makes `step` run hooks in `Optimizer.__init__`, which wrappers often do not call."""
     is_hooked = getattr(getattr(type(optimizer), "step", None), "hooked", False)
     return is_hooked and "_optimizer_step_post_hooks" in vars(optimizer)

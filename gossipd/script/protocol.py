@@ -4,7 +4,8 @@ It is a local connection with one JSON object per line; on Windows, a message wi
 them in `handles` (`gossipd.system.channels`). The model is in shared memory that the learner
 creates: `model`, float32 [dimension]. Only one side writes to it at a time: the script when the
 learner asks for its weights, else the learner. With `training.delay`, a second segment `sent` has a
-copy of what the script wrote last.
+copy of what the script wrote last. If the learner `corrects`, the second segment is `gradient`: the
+learner writes a correction to it before a turn, and the script its mean gradient after it.
 
 From the script:
 - hello: `version`, `parameters` and `buffers` [[name, shape], …], `grown` (whether these are more
@@ -17,7 +18,8 @@ From the script:
   `meaning` (as `facts`, but compared only with peers that know them too);
   `batch_size` (0: not told); `stepped` (whether the weights have steps on the owner's records),
   `untrained` (whether the layers that have just `grown` have none);
-  `by_clock` (whether it can end a turn after some `seconds`);
+  `by_clock` (whether it can end a turn after some `seconds`); `uncorrected` (why its gradients
+  cannot be corrected, or '');
   `rest`: what exports need besides (`gossipd.script.tensors`);
 - folder, with a file descriptor: how a library saves the model (`gossipd.exports.archive`);
 - ready: the initial weights are in `model`;
@@ -29,7 +31,7 @@ From the script:
   `sizes`, for a learner that `guards`: the norms of the parameters' `change`, of the optimizers'
   `moments`, and of BatchNorm's `statistics` and `mixed_statistics`, and the mean learning `rate`
   times the root of the number of trained values;
-- written, undone: the answers to `write` and `undo`;
+- written, undone: the answers to `write` and `undo`; `gradient`: whether it has written that too;
 - figures: the answer to `evaluate`: `figures`, and perhaps `predictions` or `counted`
   (`gossipd.script.evaluations`).
 
@@ -39,13 +41,14 @@ From the learner:
   script that has ended), `grows` (whether it accepts layers that are unfrozen later), `compares`
   (whether it compares `facts`), `meanings` (and `meaning`), `folders` (whether it takes the
   message `folder`), `joint` (whether other peers may see sums only), `guards` (whether it holds
-  back outliers), `pid`;
+  back outliers), `corrects` (whether the script's gradients are corrected), `pid`;
 - refuse: `reason`;
 - turn: do `steps` optimizer steps in round `round` of `rounds`, and take in the next model after
   `delay` steps; in a private job with this `noise`, relative to the norm `clip`; with `mu` > 0,
   replace the optimizer's momentum first (`gossipd.script.momentum`); with `discards`, the last
   turn was undone, and the optimizer must not repeat it; with `seconds` > 0, train for that long
-  instead, if possible with this `share` of the learning rate (`gossipd.script.by_clock`);
+  instead, if possible with this `share` of the learning rate (`gossipd.script.by_clock`); if
+  `corrected`, add the segment `gradient` to each gradient (`gossipd.script.correction`);
 - write: write the weights to `model`, after `done` with at least one step; by the clock, first
   apply `carry` and `counts` (`gossipd.script.momentum`);
 - undo: in place of `write`, the turn is held back (`gossipd.script.outliers`);

@@ -49,6 +49,11 @@ class Ranks:
         """The complete tensor, if it is distributed."""
         return tensor.detach()
 
+    def mean(self, total: torch.Tensor, count: int) -> torch.Tensor:
+        """Compute the mean of the tensors that all processes have added up, each `count` of them
+        in its `total`; zeros if there are none."""
+        return total / max(1, count)
+
     def spread(self, value: torch.Tensor | None, like: torch.Tensor) -> torch.Tensor:
         """The first process's `value` on the device of `like`, distributed as `like` is."""
         assert value is not None
@@ -94,6 +99,16 @@ class DistributedRanks(Ranks):
 
         complete: torch.Tensor = tensor.full_tensor() if isinstance(tensor, DTensor) else tensor
         return complete.detach()
+
+    def mean(self, total: torch.Tensor, count: int) -> torch.Tensor:
+        import torch
+
+        if hasattr(total, "to_local"):
+            return self.whole(total) / max(1, count)
+        # With ZeRO, only one process steps each weight.
+        both = torch.cat([total.flatten(), total.new_tensor([count])])
+        self._distributed.all_reduce(both)
+        return (both[:-1] / both[-1].clamp(min=1)).view(total.shape)
 
     def spread(self, value: torch.Tensor | None, like: torch.Tensor) -> torch.Tensor:
         import torch

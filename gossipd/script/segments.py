@@ -11,9 +11,12 @@ BYTES_PER_VALUE = 4
 
 
 class Segments:
-    """`model` and, with a delay, `sent` (else None): writable bytes of float32 values."""
+    """Writable bytes of float32 values: `model`, and beside it `sent` with a delay, or `gradient`
+    if gradients are corrected. The others are None."""
 
-    def __init__(self, descriptors: Sequence[int], size_bytes: int) -> None:
+    def __init__(
+        self, descriptors: Sequence[int], size_bytes: int, *, corrects: bool = False
+    ) -> None:
         """Map the memory and close the descriptors. Raises ValueError for another size."""
         try:
             maps = [memoryview(map_memory(descriptor, size_bytes)) for descriptor in descriptors]
@@ -21,4 +24,5 @@ class Segments:
             for descriptor in descriptors:
                 os.close(descriptor)
         self.model = maps[0]
+        self.gradient = maps.pop() if corrects else None
         self.sent = maps[1] if len(maps) > 1 else None

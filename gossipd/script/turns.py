@@ -310,7 +310,8 @@ class Turns:
                 if self._deadline is not None and self._momentum is not None:
                     self._momentum.rescale(carry=message["carry"], counts=message["counts"])
                 self._handover.write(self._attachment, self._turn_steps)
-                self._connection.tell("written")
+                has_gradient = self._handover.write_gradient(self._attachment)
+                self._connection.tell("written", gradient=has_gradient)
             case "undo":
                 self._handover.undo()
                 self._connection.tell("undone")
@@ -351,6 +352,8 @@ class Turns:
         if message.get("discards") and self._optimizers is not None:
             self._optimizers.drop_momentum()
         self._begin_momentum(message.get("mu", 0.0))
+        assert self._attachment is not None
+        self._handover.take_correction(self._attachment, is_zero=not message.get("corrected"))
         if self._privately is not None:
             self._begin_private_turn(self._privately, message)
         if self._peer.round_s:  # after the momentum, whose hook has to see the script's own rate
@@ -434,6 +437,7 @@ class Turns:
 
     def _disconnect(self) -> None:
         self._connection.drop()
+        self._handover.end_correction()
         self._rate_share.end_turn()
         self._step_share.end_turn()
         self._held = None

@@ -108,10 +108,14 @@ class Trained:
         """The torch tensors of `weights`."""
         return self.weights.tensors() if isinstance(self.weights, Tensors) else []
 
+    def exchanged_parameters(self) -> list[torch.Tensor]:
+        """The same without the buffers."""
+        return self.exchanged()[: len(self.weights.parameters)]
+
     def writable(self) -> list[Any]:
         """Return the values of the exchanged parameters; none unless all can change in place."""
         if isinstance(self.weights, Tensors):
-            values = [tensor.data for tensor in self.exchanged()[: len(self.weights.parameters)]]
+            values = [tensor.data for tensor in self.exchanged_parameters()]
             is_plain = all(type(value).__name__ == "Tensor" for value in values)  # not sharded
         else:
             values = [self._model[name] for name, _ in self.weights.parameters]

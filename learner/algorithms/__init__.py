@@ -10,6 +10,7 @@ from learner.algorithms.base import Algorithm
 from learner.algorithms.momentum import DSquared, ExactDiffusion, QGDSGDm
 from learner.algorithms.outer import GossipNesterov, NoLoCo
 from learner.algorithms.push_sum import AgeMerging, StochasticGradientPush
+from learner.algorithms.scaffold import Scaffold
 from learner.algorithms.tracking import AdaptThenCombine, GradientTracking, GTAdam, GTNSGDm
 from learner.errors import LearnerError
 from learner.job import settings as job
@@ -35,6 +36,7 @@ ALGORITHMS: dict[str, type[Algorithm]] = {
     "gradient-gossip": GradientGossip,
     "gossip-nesterov": GossipNesterov,
     "noloco": NoLoCo,
+    "scaffold": Scaffold,
 }
 assert ALGORITHMS.keys() == TRAITS.keys()
 

@@ -24,7 +24,7 @@ from learner.errors import LearnerError, on_error
 from learner.exchange.copies import Copies
 from learner.exchange.interface import NO_PAYLOAD, Answer, Completed, Share
 from learner.exchange.mixing import Late, Law, Mixture, offered, with_differences
-from learner.exchange.wire_format import WireFormat
+from learner.exchange.wire_format import format_of
 from learner.job.settings import Job
 from learner.protocol.channel import Received
 from learner.protocol.messages import Meet, Message, Mix, RunLocal
@@ -81,7 +81,7 @@ class GossipExchange:
             fraction = job.gossip.sent_fraction
             self.copies = Copies(values, exact=exact, fraction=fraction, wire=wire, start=start)
             wire = "fp32"
-        self._wire = WireFormat(wire, values, exact=exact, seed=job.seed)
+        self._wire = format_of(wire, exchanged, seed=job.seed)
         self._law = Law(algorithm)
         self._sent: Sent | None = None
         is_direct = is_built_in(algorithm) and self.copies is None and not self.is_async

@@ -5,12 +5,14 @@ Rules kept here:
 - all peers compute with the values as they were sent. A peer adds back what its own message has
   lost by rounding, so the mean of all models stays the same;
 - int8 rounds up or down at random, which has no bias (QSGD: Alistarh et al., NeurIPS 2017). The
-  random numbers follow from the seed, the peer's part and the round.
+  random numbers follow from the seed, the peer's part and the round;
+- the `coarse` values at the end of a message (`learner.model.part`) are int8 in every job.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from itertools import accumulate
 
 import torch
@@ -18,8 +20,9 @@ from torch import Tensor
 from torch.nn.functional import pad
 
 from learner import seeds
-from learner.aggregation.mean import Vector, stacked
+from learner.aggregation.mean import Vector, read, stacked
 from learner.errors import LearnerError
+from learner.model.part import Part
 from learner.protocol.channel import Buffer, Received
 
 BLOCK = 256  # values that share a scale in int8
@@ -55,17 +58,20 @@ class WireFormat:
 
     def encode(self, messages: Tensor, *, part: int, round: int) -> memoryview:
         """Messages float32 [n, m]; fp32 without a copy."""
-        encoded = messages.contiguous()
-        if not self.is_exact:
-            rounded, exact = messages[:, : self._rounded], messages[:, self._rounded :]
-            if self._kind == "bf16":
-                short = rounded.to(torch.bfloat16).contiguous().view(torch.uint8)
-            else:
-                short = _to_int8(rounded, seeds.generator(self._seed, part, f"wire {round}"))
-            encoded = short
-            if exact.numel():
-                encoded = torch.cat([short, exact.contiguous().view(torch.uint8)], 1)
-        return encoded.numpy().data.cast("B")
+        return self.as_bytes(messages, part=part, round=round).numpy().data.cast("B")
+
+    def as_bytes(self, messages: Tensor, *, part: int, round: int) -> Tensor:
+        """The same as uint8 [n, size_bytes]."""
+        if self.is_exact:
+            return messages.contiguous().view(torch.uint8)
+        rounded, exact = messages[:, : self._rounded], messages[:, self._rounded :]
+        if self._kind == "bf16":
+            short = rounded.to(torch.bfloat16).contiguous().view(torch.uint8)
+        else:
+            short = _to_int8(rounded, seeds.generator(self._seed, part, f"wire {round}"))
+        if not exact.numel():
+            return short
+        return torch.cat([short, exact.contiguous().view(torch.uint8)], 1)
 
     def decode(self, payload: Received, count: int) -> Tensor:
         """A copy of the `count` messages in a payload, float32 [count, m]. Raises LearnerError
@@ -111,6 +117,61 @@ class Encoded:
 
     def __getitem__(self, part: slice) -> Tensor:
         return self._wire.read(self._data, part.start, part.stop)
+
+
+class WithCoarseEnd:
+    """The format of messages whose last values are int8. Its methods are those of WireFormat."""
+
+    is_exact = False
+
+    def __init__(self, kind: str, part: Part, *, seed: int) -> None:
+        self._values = part.values
+        self._border = part.values - part.coarse
+        self._first = WireFormat(kind, self._border, exact=part.exact, seed=seed)
+        self._last = WireFormat("int8", part.coarse, exact=0, seed=seed + 1)
+        self.size_bytes = self._first.size_bytes + self._last.size_bytes
+
+    def encode(self, messages: Tensor, *, part: int, round: int) -> memoryview:
+        first = self._first.as_bytes(messages[:, : self._border], part=part, round=round)
+        last = self._last.as_bytes(messages[:, self._border :], part=part, round=round)
+        return torch.cat([first, last], 1).numpy().data.cast("B")
+
+    def decode(self, payload: Received, count: int) -> Tensor:
+        return stacked(self.messages(payload, count), self._values)
+
+    def messages(self, payload: Received, count: int) -> list[Vector]:
+        border_bytes = self._first.size_bytes
+        vectors: list[Vector] = []
+        for data in split(payload, [self.size_bytes] * count):
+            message = memoryview(data)
+            (first,) = self._first.messages(message[:border_bytes], 1)
+            (last,) = self._last.messages(message[border_bytes:], 1)
+            vectors.append(Concatenated(first, last, self._border))
+        return vectors
+
+
+@dataclass(frozen=True, slots=True)
+class Concatenated:
+    """A message of two parts, of which the `first` has `border` values."""
+
+    first: Vector
+    last: Vector
+    border: int
+
+    def __getitem__(self, part: slice) -> Tensor:
+        if part.stop <= self.border:
+            return self.first[part]
+        last = read(self.last, slice(max(0, part.start - self.border), part.stop - self.border))
+        if part.start >= self.border:
+            return last
+        return torch.cat([self.first[slice(part.start, self.border)], last])
+
+
+def format_of(kind: str, part: Part, *, seed: int) -> WireFormat | WithCoarseEnd:
+    """Return the format in which this part of each message travels."""
+    if part.coarse:
+        return WithCoarseEnd(kind, part, seed=seed)
+    return WireFormat(kind, part.values, exact=part.exact, seed=seed)
 
 
 def split(payload: Received, sizes: Sequence[int]) -> list[Buffer]:

@@ -57,6 +57,7 @@ TRAITS = {
     "gradient-gossip": Traits(sends_gradients=True),
     "gossip-nesterov": Traits(over_rounds=True),
     "noloco": Traits(),
+    "scaffold": Traits(asynchronous=False, robust=False, over_rounds=True),
 }
 ALGORITHMS = tuple(TRAITS)
 # Traits that an algorithm got after it was released. A class from outside may repeat its row of
@@ -65,14 +66,16 @@ GAINED = dict.fromkeys(
     ("consensus", "dgd", "dgd-classic", "gossip-learning", "gossip-nesterov"), ("over_rounds",)
 )
 # Algorithms that send only the weights that `model.trained` names.
-SEND_TRAINED = ("dpsgd", "qg-dsgdm")
-BY_FRAGMENTS = SEND_TRAINED  # its first name, for programs that import it
+SEND_TRAINED = ("dpsgd", "qg-dsgdm", "scaffold")
+BY_FRAGMENTS = ("dpsgd", "qg-dsgdm")  # as it was released, for programs that import it
 # Algorithms with which the built-in trainer goes on during an exchange (`training.delay`).
 RUN_AHEAD = ("dpsgd", "qg-dsgdm")
 
 
 # Its steps are those of SGD with Nesterov momentum, so a script can do them with its own optimizer.
 QUASI_GLOBAL = "qg-dsgdm"
+# It corrects the gradients of any optimizer, and sends their mean beside the model.
+SCAFFOLD = "scaffold"
 
 
 def can_use_script(traits: Traits) -> bool:

@@ -11,6 +11,7 @@ from gossipd.tasks import TASKS
 from learner.job.algorithms import (
     QUASI_GLOBAL,
     RUN_AHEAD,
+    SCAFFOLD,
     SEND_TRAINED,
     TRAITS,
     Traits,
@@ -125,6 +126,9 @@ def check_fragments(job: Job, source: str) -> list[Problem]:
     if job.model.freezes:
         reason = "a job that trains few weights sends only these"
         found.append((reason, f'set model.trained = "all", {one}'))
+    if job.algorithm.name == SCAFFOLD:
+        reason = f"{SCAFFOLD} renews the correction of every weight in every round"
+        found.append((reason, f'take "dpsgd", {one}'))
     if reason := WHOLE.get(job.algorithm.name, ""):
         found.append((f"{job.algorithm.name} needs whole messages: {reason}",
                       f"take another algorithm, {one}"))  # fmt: skip
@@ -173,7 +177,7 @@ def check_delay(job: Job, source: str) -> list[Problem]:
         found.append(("must be less than training.local_steps", f"at most {most}"))
     if not job.trains_script and training.mode != "sync":
         found.append(("gains nothing in async mode, where no round waits", "leave it out"))
-    elif not job.trains_script and name not in RUN_AHEAD:
+    elif name == SCAFFOLD or (not job.trains_script and name not in RUN_AHEAD):
         needs = "may need" if is_code_reference(name) else "needs"
         reason = f"{name} {needs} the result of an exchange before its next step"
         found.append((reason, f"take {' or '.join(RUN_AHEAD)}, or leave it out"))
@@ -237,7 +241,8 @@ def _tracks(traits: Traits) -> bool:
 
 
 def _fitting() -> str:
-    fits = (name for name, t in TRAITS.items() if not _tracks(t) and name != "consensus")
+    unfit = ("consensus", SCAFFOLD)
+    fits = (name for name, t in TRAITS.items() if not _tracks(t) and name not in unfit)
     return ", ".join(fits)
 
 
@@ -275,6 +280,9 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
         problems.append(Problem(source, "privacy.mechanism", message, "leave [privacy] out"))
     elif is_code_reference(name):
         message = "an algorithm from outside could send what it likes of the records"
+        problems.append(Problem(source, "algorithm.name", message, f"take one of {_fitting()}"))
+    elif name == SCAFFOLD:
+        message = f"{name} would add the noise of one round to every step of the next"
         problems.append(Problem(source, "algorithm.name", message, f"take one of {_fitting()}"))
     elif _tracks(job.traits):
         message = f"{name} adds up the noise of all rounds, and learns little"

@@ -25,8 +25,8 @@ MOST_MEMBERS = 16
 # A round that draws this share of a site's records repeats. Sampling without replacement leaves
 # (1 − share) of the variance of independent draws. The exact value is a guess.
 MOST_RECORDS = 0.8
-# Their message is one model, and they need only the mean of all messages.
-ALGORITHMS = ("dpsgd", "qg-dsgdm", "gossip-nesterov")
+# They need only the mean of all messages.
+ALGORITHMS = ("dpsgd", "qg-dsgdm", "gossip-nesterov", "scaffold")
 WIRES = ("fp32", "bf16", "auto")
 KEY = "privacy.secure_aggregation"
 

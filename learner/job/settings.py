@@ -84,7 +84,7 @@ class Algorithm:
         "qg-dsgdm",
         "the algorithm; `algorithm = NAME` at the top of the job is short for it",
         ALGORITHMS,
-        values_since={"exact-diffusion": 15},
+        values_since={"exact-diffusion": 15, "scaffold": 21},
     )
     mu: float = setting(
         0.1, "qg-dsgdm: the weight of a round's model change in the quasi-global momentum",

@@ -25,7 +25,7 @@ from learner.algorithms.base import Algorithm
 from learner.algorithms.finishing import finish
 from learner.data.dataset import Dataset
 from learner.exchange.top_k import NO_PLACES, Copy, TopK
-from learner.exchange.wire_format import WireFormat
+from learner.exchange.wire_format import format_of
 from learner.job.merging import EQUAL, MOST_PASSES, merging_job, robust_exchanges
 from learner.job.settings import Job
 from learner.job.sizes import are_told, weighs_records
@@ -263,10 +263,11 @@ class Lockstep:
 
     def _as_sent(self, messages: Tensor) -> Tensor:
         """The messages as they arrive (see `wire_format`)."""
-        exact, gossip = self.groups[0].part(1).exact, self._job.gossip
+        part = self.groups[0].part(1)
+        gossip = self._job.gossip
         if gossip.sends_changes:
-            return self._as_copied(messages, exact)
-        wire = WireFormat(gossip.wire, messages.shape[1], exact=exact, seed=self._job.seed)
+            return self._as_copied(messages, part.exact)
+        wire = format_of(gossip.wire, part, seed=self._job.seed)
         if wire.is_exact:
             return messages
         rows = [

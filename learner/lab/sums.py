@@ -108,12 +108,12 @@ class MaskedSums(Lockstep):
         message = self._train(self._groups_and_presence(side))
         self.local = self.x.clone() if self.keeps_local else None
         self.group = self._group_of(set(side) - self._faults.late()) or self._group_of(side)
-        if self.group:
-            self._add_mean(message)
+        mixed = self._add_mean(message) if self.group else message
+        rows = self._by_group(mixed)
         for peer, (algorithm, is_in) in enumerate(self._groups_and_presence(self.group)):
             start, memory = starts[peer]
             if is_in:
-                algorithm.receive(self._joint.repeat(len(start), 1))
+                algorithm.receive(rows[peer])
                 if isinstance(algorithm, HasOwnMomentum):
                     algorithm.share_momentum(start, memory)
                 algorithm.trainer.check()
@@ -134,9 +134,13 @@ class MaskedSums(Lockstep):
         trainer = self.groups[peer].trainer
         return why_repeated(self._job, records=trainer.samples[0], drawn=trainer.drawn)
 
-    def _add_mean(self, messages: Tensor) -> None:
-        """Make the next joint model from the group's rows of `messages`, float32 [n, m]."""
-        joint, words, group = self._joint.numpy(), self._values.words, self.group
+    def _add_mean(self, messages: Tensor) -> Tensor:
+        """Make the next joint model from the group's rows of `messages`, float32 [n, m]. Returns
+        what each member gets in place of its message."""
+        mean = self._values.as_message(self._joint[None])[0]
+        joint = mean.numpy()
+        words = self._values.words
+        group = self.group
         try:
             updates = {peer: Update(messages[peer].numpy(), joint, words) for peer in group}
         except SumFailed as error:
@@ -151,7 +155,12 @@ class MaskedSums(Lockstep):
                 self.bytes_sent[other] += shares[other][place].nbytes
                 self.bytes_sent[owner] += slices[place].nbytes
         add_mean(joint, slices, terms, words, joint)
-        self._values.mend(self._joint)
+        self._values.mend(mean)
+        self._joint = mean[: len(self._joint)]
+        mixed = mean.repeat(self.count, 1)
+        for peer in group:
+            updates[peer].keep_gradients(terms, mixed[peer].numpy())
+        return mixed
 
     def _follow(self, peers: Collection[int], round: int) -> None:
         """Those of `peers` that lack it take the joint model, which is that of `round`."""

@@ -6,7 +6,7 @@ Rules kept here:
 - the part follows from the job and the round, so its receivers know it, too;
 - values that must arrive exactly are its last ones: averaged buffers, because a variance that was
   rounded to 0 ruins a model, and scalars. Only messages of several vectors that travel whole and
-  unrounded keep their own order, which earlier versions expect.
+  unrounded keep their own order, which earlier versions expect. Only `coarse` values follow them.
 """
 
 from __future__ import annotations
@@ -25,13 +25,16 @@ class Part:
 
     Of a model, the difference of two values as they were sent can be added later on. Not so of the
     values in `momentary`: averaged buffers (a variance could become negative), scalars, and vectors
-    that each round makes anew, such as gradients."""
+    that each round makes anew, such as gradients.
+
+    After all of these come `coarse` values, which travel in few bits whatever the job's wire is."""
 
     ranges: Ranges
     size: int
     exact: int
     lead: int
     momentary: Ranges
+    coarse: int = 0
 
     @classmethod
     def of(
@@ -68,6 +71,15 @@ class Part:
         momentary = [slice(models * length, vectors * length), slice(size - scalars, size)]
         momentary += [slice(end - fragments.buffers, end) for end in ends]
         return cls((slice(0, size),), size, scalars, length, _joined(momentary))
+
+    @classmethod
+    def with_tracker(cls, fragments: Fragments) -> Part:
+        """A message that has only what travels: a fragment of the model, a scalar, and a coarse
+        value for each weight in the fragment."""
+        weights = fragments.values - fragments.exact
+        size = fragments.values + 1 + weights
+        momentary = (slice(weights, size),)
+        return cls((slice(0, size),), size, fragments.exact + 1, weights, momentary, weights)
 
     @property
     def values(self) -> int:

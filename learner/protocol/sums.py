@@ -38,7 +38,7 @@ class Term:
     member: str
     key: bytes
     weight: float
-    exponents: tuple[int, int]
+    exponents: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,13 +66,13 @@ class OfferSum:
 @dataclass(frozen=True, slots=True)
 class SumOffered:
     """`key` is public, and for this update only. No value of the update reaches 2**exponent: the
-    first of `exponents` is for the weights, the second for averaged buffers. `digest` is that of
-    the joint model. `counts`: the update comes from steps on this peer's records; resting peers and
-    ended scripts hide nobody. `repeats`: why training anew would give about the same update, for
-    the owner; '' if it would not."""
+    first of `exponents` is for the weights, the second for averaged buffers, and a third one for
+    the gradients of scaffold. `digest` is that of the joint model. `counts`: the update comes from
+    steps on this peer's records; resting peers and ended scripts hide nobody. `repeats`: why
+    training anew would give about the same update, for the owner; '' if it would not."""
 
     key: bytes
-    exponents: tuple[int, int]
+    exponents: tuple[int, ...]
     digest: str
     counts: bool
     repeats: str = ""

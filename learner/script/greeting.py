@@ -8,7 +8,7 @@ from __future__ import annotations
 from gossipd.messages import Message as OwnerMessage
 from gossipd.script.protocol import VERSION, Message
 from learner.errors import LearnerError
-from learner.job.algorithms import QUASI_GLOBAL
+from learner.job.algorithms import QUASI_GLOBAL, SCAFFOLD
 from learner.job.settings import Job
 
 NO_MOMENTUM = (
@@ -25,12 +25,20 @@ OLD_COUNT = (
     "this script's copy of gossipd counts calls of peer.step, not the optimizer's steps. The ε on"
     " record is too small unless the script calls it after each step: upgrade that copy"
 )
+UNCORRECTED = "this script averages its model, but its gradients are not corrected (scaffold): {}"
 NO_DELAY = "a private script ignores training.delay: it takes no step before that is counted"
 
 
 def script_mu(job: Job) -> float:
     """Return μ of the quasi-global momentum that a script computes; 0 for other algorithms."""
     return job.algorithm.mu if job.algorithm.name == QUASI_GLOBAL else 0.0
+
+
+def why_uncorrected(job: Job, hello: Message) -> str:
+    """Say why a script takes part without the correction that its job has, or return ''."""
+    if job.algorithm.name != SCAFFOLD:
+        return ""
+    return str(hello.get("uncorrected", "its copy of gossipd is too old"))
 
 
 def check_hello(job: Job, hello: Message) -> None:
@@ -62,7 +70,7 @@ def privacy_warnings(job: Job, hello: Message) -> list[str]:
     return warnings
 
 
-def welcome(job: Job, *, part: int, starts: bool) -> Message:
+def welcome(job: Job, hello: Message, *, part: int, starts: bool) -> Message:
     """Return the fields of the welcome. If the script `starts`, its weights are the first ones."""
     shared = job.partition
     return {
@@ -76,5 +84,6 @@ def welcome(job: Job, *, part: int, starts: bool) -> Message:
         "meanings": True,
         "folders": True,
         "guards": job.training.guard,
+        "corrects": job.algorithm.name == SCAFFOLD and not why_uncorrected(job, hello),
         "joint": job.privacy.secure_aggregation,
     }

@@ -17,6 +17,7 @@ from torch import Tensor
 from gossipd.script import frozen
 from gossipd.script.protocol import Message
 from learner.errors import LearnerError
+from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import Job
 from learner.model.vector import Layout
 from learner.protocol.tensors import (
@@ -147,7 +148,8 @@ class RunModel:
             self._shared.close()
 
     def _new_memory(self, layout: Layout) -> SharedModel:
-        return SharedModel(layout, has_delay=self._job.training.delay > 0)
+        corrects = self._job.algorithm.name == SCAFFOLD
+        return SharedModel(layout, has_delay=self._job.training.delay > 0, corrects=corrects)
 
 
 def _meaning(hello: Message) -> tuple[dict[str, tuple[str, ...]], tuple[str, ...]]:

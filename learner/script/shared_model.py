@@ -28,17 +28,28 @@ STORED, PARAMETERS, REST = "script.layout", "script.parameters", "script.rest"
 class SharedModel:
     """The model `x` in shared memory, float32 [1, d]."""
 
-    def __init__(self, layout: Layout, *, has_delay: bool) -> None:
-        """`has_delay`: the script needs a second vector. Raises LearnerError (model) if there is
-        too little memory."""
+    def __init__(self, layout: Layout, *, has_delay: bool, corrects: bool = False) -> None:
+        """The script needs a second vector if it `has_delay`, or if the job `corrects` gradients.
+        Raises LearnerError (model) if there is too little memory."""
         size_bytes = BYTES_PER_VALUE * layout.dimension
         try:
-            self.descriptors = [new_segment(size_bytes) for _ in range(1 + has_delay)]
-            segments = Segments([os.dup(d) for d in self.descriptors], size_bytes)
+            count = 2 if has_delay or corrects else 1
+            self.descriptors = [new_segment(size_bytes) for _ in range(count)]
+            copies = [os.dup(descriptor) for descriptor in self.descriptors]
+            segments = Segments(copies, size_bytes, corrects=corrects)
         except (OSError, ValueError) as error:
             raise LearnerError("model", f"no shared memory for {layout.text}: {error}") from error
         self.layout = layout
         self.x = torch.frombuffer(segments.model, dtype=torch.float32)[None]
+        self.gradient: Tensor | None = None
+        """A turn's correction, and after the turn its mean gradient: float32 [1, trained]."""
+        if segments.gradient is not None:
+            whole = torch.frombuffer(segments.gradient, dtype=torch.float32)
+            self.gradient = whole[None, : layout.trained]
+
+    def descriptors_for(self, *, corrects: bool) -> list[int]:
+        """Return the segments for a script. One that corrects no gradients gets none for them."""
+        return self.descriptors if corrects or self.gradient is None else self.descriptors[:1]
 
     def close(self) -> None:
         """No further script can get the memory."""

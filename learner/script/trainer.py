@@ -35,7 +35,14 @@ from learner.model.vector import ANOTHER_MODEL, Layout
 from learner.script import folder
 from learner.script.answers import evaluation_of, finite
 from learner.script.by_clock import Scaling, TurnClock
-from learner.script.greeting import check_hello, privacy_warnings, script_mu, welcome
+from learner.script.greeting import (
+    UNCORRECTED,
+    check_hello,
+    privacy_warnings,
+    script_mu,
+    welcome,
+    why_uncorrected,
+)
 from learner.script.outliers import TurnGuard
 from learner.script.run_model import RunModel
 from learner.script.server import NO_SCRIPT, ScriptServer
@@ -102,6 +109,8 @@ class ScriptTrainer:
         self._planned_rate = 0.0  # that of the noise
         self._warnings: list[str] = []  # for the script, before its first turn
         self._processes = 1  # of the script
+        self._has_correction = False  # whether the shared memory has one for the next turn
+        self._has_gradient = False  # or the mean gradient of the last turn
         self._server = ScriptServer(path, self._greet, self._keep)
         if known is None:
             self.wait_for_script(wait)
@@ -174,18 +183,23 @@ class ScriptTrainer:
         if self.clock is not None:
             self.clock.admit(hello)
         memory = self.model.admit(hello)
-        if memory is not self.model.memory:  # of more layers
-            return welcome(self._job, part=self._part, starts=True), memory.descriptors
+        has_grown = memory is not self.model.memory
+        starts = has_grown or not self.model.has_weights
+        fields = welcome(self._job, hello, part=self._part, starts=starts)
+        descriptors = memory.descriptors_for(corrects=fields["corrects"])
+        if has_grown:
+            return fields, descriptors
         self.samples, self._processes = (hello["samples"],), hello["processes"]
         self._evaluates, self._replaces = hello["evaluates"], True
         self._told_problem = ""
         self._batch_size = hello.get("batch_size", 0) if hello["samples"] > 1 else 0
         self._rate, self._has_ended = hello["rate"], False
         self._warnings = privacy_warnings(self._job, hello)
+        if reason := why_uncorrected(self._job, hello):
+            self._warnings.append(UNCORRECTED.format(reason))
         if self.model.has_weights:
             self._warnings.append(GOES_ON)
-        starts = not self.model.has_weights
-        return welcome(self._job, part=self._part, starts=starts), memory.descriptors
+        return fields, descriptors
 
     def _keep(self, archive: int) -> None:
         """Store how the script's library saves its model, for exports."""
@@ -276,6 +290,7 @@ class ScriptTrainer:
             noise=self._noise,
             clip=self._job.privacy.clip,
             mu=script_mu(self._job),
+            corrected=self._has_correction,
             discards=self._discards,
             seconds=training.round_s,
             share=1.0 if self.clock is None else self.clock.rate_share,
@@ -338,9 +353,22 @@ class ScriptTrainer:
         parameters = self.x[:, : self.layout.trained]
         start = None if scaling.stretch == 1 else parameters.clone()
         self._server.send("write", carry=scaling.carry, counts=scaling.counts)
-        self._server.receive("written")
+        self._has_gradient = bool(self._server.receive("written").get("gradient"))
         if start is not None:
             self.put(start.lerp_(parameters, scaling.stretch), (slice(0, self.layout.trained),))
+
+    def correct_by(self, correction: Tensor | None) -> None:
+        """See CorrectsGradients."""
+        shared = self.model.memory.gradient
+        self._has_correction = False
+        self._has_gradient = False
+        if shared is not None and correction is not None:
+            shared.copy_(correction)
+            self._has_correction = True
+
+    def take_mean_gradient(self) -> Tensor | None:
+        """See CorrectsGradients. The next `correct_by` overwrites it."""
+        return self.model.memory.gradient if self._has_gradient else None
 
     def _let_others_train(self) -> None:
         """An asynchronous peer waits for nobody. Without its own training, it would have done all

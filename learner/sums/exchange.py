@@ -11,7 +11,7 @@ Rules kept here:
   the algorithm's memory returns, and the batches go on;
 - checkpoints have the joint model, and neither a key nor the optimizer's state nor a place in the
   round. So a restore is the same as a discarded round;
-- the algorithm's memory follows from joint models alone (`HasOwnMomentum`).
+- the algorithm's momentum follows from joint models alone (`HasOwnMomentum`).
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ NOT_HERE = (
 )
 # A checkpoint of a joint model has this tensor: the ranges of its personal layers, int64 [k, 2].
 PERSONAL = "joint.personal"
-OF_OWN_STEPS = ("optimizer.", "clock.")  # the tensors that it does not have
+OF_OWN_STEPS = ("optimizer.", "clock.", "correction.")  # the tensors that it does not have
 
 
 @runtime_checkable
@@ -140,7 +140,7 @@ class SumExchange:
         round = self._round
         assert round is not None
         round.number, round.message, round.steps = command.round, message, steps
-        round.joint = self._values.take(round.start)
+        round.joint = self._values.as_message(self._values.take(round.start))
         try:
             round.update = Update(message[0].numpy(), round.joint[0].numpy(), self._words)
         except SumFailed as error:
@@ -182,12 +182,15 @@ class SumExchange:
         if not command.counts:
             self.forget()
             return Completed()
-        round, _ = self._trained(command.round)
+        round, update = self._trained(command.round)
         if not round.slices or round.message is None or round.joint is None:
             raise LearnerError("job", f"round {command.round} cannot be mixed: it has no sum")
         with on_error(self.forget):
-            mixed, joint = round.message, round.joint[0].numpy()
+            # With gradients, the message is still needed, and `joint` is a copy.
+            mixed = round.joint if self._words.coarse else round.message
+            joint = round.joint[0].numpy()
             masked_sum.add_mean(joint, round.slices, round.group, self._words, mixed[0].numpy())
+            update.keep_gradients(round.group, mixed[0].numpy())
             self._values.mend(mixed[0])
             self._algorithm.receive(mixed)
             if isinstance(self._algorithm, HasOwnMomentum):
@@ -206,7 +209,9 @@ class SumExchange:
         return round, round.update
 
     def _offer(self, round: _Round, update: Update) -> sums.SumOffered:
-        counts = round.steps > 0 and max(update.exponents) > sums.LEAST_EXPONENT
+        # Beside gradients, the buffers' words have a flag, which is no change of the model.
+        changes = update.exponents[:1] if self._words.coarse else update.exponents
+        counts = round.steps > 0 and max(changes) > sums.LEAST_EXPONENT
         repeats = why_repeated(self._job, **self._length) if counts else ""
         is_held_back = isinstance(self._trainer, ScriptTrainer) and self._trainer.is_held_back
         return sums.SumOffered(

@@ -6,12 +6,15 @@ adds it and the other subtracts it, modulo the size of a word. Member j adds the
 members. The masks cancel there, and the n slices together are the mean.
 
 The bytes of a message are the weights, 16 or 32 bits each, and from the next multiple of 4 bytes
-the averaged buffers, 32 bits each. They are cut into n equal slices, each followed by eight zeros.
+the averaged buffers, 32 bits each, and then the gradients of `scaffold`, 16 bits each. Each of
+these kinds has its own unit. The bytes are cut into n equal slices, each followed by eight zeros.
 
 Rules kept here:
 - an update is masked once: `Update.mask` deletes the key before it does anything else;
 - units are powers of two and come from exact fractions, so all machines get the same bits;
 - the units are large enough for the weighted mean of the members' bounds, so nothing is clipped;
+- gradients are in a sum only if every member with an update has them. Else they would hide among
+  fewer members than the updates do;
 - whatever another member has sent gives SumFailed at worst;
 - no vector is copied: the work is done in pieces that stay in the processor's cache.
 """
@@ -36,12 +39,14 @@ from learner.protocol import sums
 from learner.protocol.masks import BLOCK_BYTES, mask_streams
 from learner.protocol.sums import CHECK_BYTES, Term
 
-Values = NDArray[np.float32]  # [m]: the weights, then the averaged buffers
+Values = NDArray[np.float32]  # [m]: the weights, the averaged buffers, the gradients
 Bytes = NDArray[np.uint8]
 
 PIECE = 1 << 15  # values; with their words and a mask they fit into a cache of 512 kB
 SKETCH = 127  # a prime, so that the rows of a layer do not line up
 WIDE = np.dtype("<i4")
+NARROW = np.dtype("<i2")
+WEIGHTS, BUFFERS, GRADIENTS = range(3)  # the kinds of words, in the order of a message
 # A product in float32 is off by 2**-23 at most. This share of a word's range is kept free for that.
 HEADROOM = Fraction(1, 1024)
 NOT_CANCELLED = "the masks do not cancel: a member has used another group or sent other bytes"
@@ -53,8 +58,8 @@ class SumFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _Stretch:
-    """Adjacent words of one `kind`, 0 for weights and 1 for buffers: their `place` in a slice, in
-    bytes, and the `values` that they stand for. Words beyond these are zeros."""
+    """Adjacent words of one `kind`: their `place` in bytes, and the `values` that they stand for.
+    Words beyond these are zeros."""
 
     kind: int
     word: np.dtype[Any]
@@ -64,54 +69,71 @@ class _Stretch:
 
 @dataclass(frozen=True, slots=True)
 class Words:
-    """How a message becomes integers: of its `values`, the last `exact` ones are averaged buffers
-    and get 32 bits, the others `bits` (16 or 32)."""
+    """How a message becomes integers. Its `values` are weights with `bits` (16 or 32), `exact`
+    averaged buffers with 32 bits, and `coarse` gradients with 16."""
 
     values: int
     exact: int = 0
     bits: int = 32
+    coarse: int = 0
 
     @property
     def size_bytes(self) -> int:
         """Of a message, without the zeros that end its slices."""
-        return self._weights_bytes + 4 * self.exact
+        return int(self.sections[-1].place.stop)
 
     def slice_bytes(self, members: int) -> int:
         """Of each share and each slice."""
         return sums.slice_bytes(self.size_bytes, members)
 
     @property
-    def _weights_bytes(self) -> int:
-        return 4 * -(-(self.values - self.exact) * self.bits // 32)
+    def sections(self) -> list[_Stretch]:
+        """All words of each kind, with their place in the whole message."""
+        weights = self.values - self.exact - self.coarse
+        kinds = [(np.dtype(f"<i{self.bits // 8}"), weights), (WIDE, self.exact)]
+        if self.coarse:
+            kinds.append((NARROW, self.coarse))
+        sections: list[_Stretch] = []
+        place = values = slice(0, 0)
+        for kind, (word, count) in enumerate(kinds):
+            place = slice(place.stop, place.stop + 4 * -(-count * word.itemsize // 4))
+            values = slice(values.stop, values.stop + count)
+            sections.append(_Stretch(kind, word, place, values))
+        return sections
 
     def stretches(self, number: int, members: int) -> Iterator[_Stretch]:
         """All bytes of the slice `number` (from 0), in order, at most PIECE words at a time."""
-        size, weights = self.slice_bytes(members), self.values - self.exact
+        size = self.slice_bytes(members)
         content = size - CHECK_BYTES
         offset = number * content
-        border = min(content, max(0, self._weights_bytes - offset))
-        narrow = np.dtype(f"<i{self.bits // 8}")
-        for kind, word, start, stop, first, end in (
-            (0, narrow, 0, border, offset // narrow.itemsize, weights),
-            (1, WIDE, border, content, weights + (offset - self._weights_bytes) // 4, self.values),
-        ):
-            for at in range(start, stop, PIECE * word.itemsize):
-                until = min(stop, at + PIECE * word.itemsize)
-                low, high = (min(end, first + byte // word.itemsize) for byte in (at, until))
-                yield _Stretch(kind, word, slice(at, until), slice(low, high))
-        yield _Stretch(1, WIDE, slice(content, size), slice(0, 0))
+        sections = self.sections
+        for section in sections:
+            width = section.word.itemsize
+            start = max(0, section.place.start - offset)
+            # The last section also has the zeros that fill the last slices.
+            stop = content if section is sections[-1] else min(content, section.place.stop - offset)
+            first = section.values.start + (offset - section.place.start) // width
+            for at in range(start, stop, PIECE * width):
+                until = min(stop, at + PIECE * width)
+                low, high = (
+                    min(section.values.stop, first + byte // width) for byte in (at, until)
+                )
+                yield _Stretch(section.kind, section.word, slice(at, until), slice(low, high))
+        yield _Stretch(BUFFERS, WIDE, slice(content, size), slice(0, 0))
 
-    def units(self, group: Sequence[Term]) -> tuple[float, float]:
-        """What the integer 1 stands for, in the weights and in the buffers: the least powers of two
-        with which the weighted mean cannot overflow, whichever way the members round."""
+    def units(self, group: Sequence[Term]) -> tuple[float, ...]:
+        """What the integer 1 stands for in each kind: the least powers of two with which the
+        weighted mean cannot overflow, whichever way the members round."""
         total = sum(Fraction(term.weight) for term in group)
-        found = []
-        for kind, bits in enumerate((self.bits, 32)):
+        units = []
+        for section in self.sections:
+            kind = section.kind
+            bits = 8 * section.word.itemsize
             bounds = (Fraction(term.weight) * Fraction(2) ** term.exponents[kind] for term in group)
             least = sum(bounds) / total / ((1 - HEADROOM) * 2 ** (bits - 1) - len(group))
             power = least.numerator.bit_length() - least.denominator.bit_length()
-            found.append(math.ldexp(1.0, power + (Fraction(2) ** power < least)))
-        return found[0], found[1]
+            units.append(math.ldexp(1.0, power + (Fraction(2) ** power < least)))
+        return tuple(units)
 
 
 class Update:
@@ -124,8 +146,7 @@ class Update:
         """A given `secret` must mask nothing else. Raises SumFailed if a value is not finite, or
         beyond 2**MOST_EXPONENT."""
         self._message, self._joint, self._words = message, joint, words
-        weights = words.values - words.exact
-        self.exponents = self._exponent(0, weights), self._exponent(weights, words.values)
+        self.exponents = tuple(self._exponent(section.values) for section in words.sections)
         self._secret: X25519PrivateKey | None = secret or X25519PrivateKey.generate()
         self.key = self._secret.public_key().public_bytes_raw()
 
@@ -139,12 +160,11 @@ class Update:
         secret, self._secret = self._secret, None
         if secret is None:
             raise SumFailed("this update has been masked before")
-        check_group(group)
+        check_group(group, kinds=len(self.exponents))
         own, members = self.place_in(group), len(group)
         streams = _streams(secret, group, own, context)
         del secret
-        share = float(Fraction(group[own].weight) / sum(Fraction(term.weight) for term in group))
-        factors = [np.float32(share / unit) for unit in self._words.units(group)]
+        factors = self._factors(group)
         if out is None:
             out = np.empty((members, self._words.slice_bytes(members)), np.uint8)
         scaled, zeros = np.empty(PIECE, np.float32), memoryview(bytes(4 * PIECE))
@@ -161,10 +181,37 @@ class Update:
                     combine(words, mask[: words.nbytes].view(stretch.word), out=words)  # wraps
         return out
 
+    def keep_gradients(self, group: Sequence[Term], mixed: Values) -> None:
+        """Add to the mean gradients in `mixed` what the own ones have lost by rounding, as a gossip
+        exchange does. So a gradient below the unit is left uncorrected, and is not cancelled. If
+        the sum has no gradients, the result is that of a peer without partners."""
+        if not self._words.coarse:
+            return
+        values = self._words.sections[GRADIENTS].values
+        if not _has_gradients(group):
+            with_flag = slice(values.start - 1, values.stop)
+            mixed[with_flag] = self._message[with_flag]
+            return
+        factor = self._factors(group)[GRADIENTS]
+        for at in range(values.start, values.stop, PIECE):
+            part = slice(at, min(values.stop, at + PIECE))
+            own = self._message[part]
+            mixed[part] += own - np.rint(own * factor) / factor
+
+    def _factors(self, group: Sequence[Term]) -> list[np.float32]:
+        """Compute by what each kind of this member's values is multiplied before it is rounded."""
+        weight = Fraction(group[self.place_in(group)].weight)
+        share = float(weight / sum(Fraction(term.weight) for term in group))
+        factors = [np.float32(share / unit) for unit in self._words.units(group)]
+        if self._words.coarse and not _has_gradients(group):
+            factors[GRADIENTS] = np.float32(0)
+        return factors
+
     def sketch(self) -> tuple[float, ...]:
         """SKETCH sums of the weights' changes. Those of two updates differ about as much as the
         updates, relative to their length."""
-        weights, length = self._words.values - self._words.exact, PIECE // SKETCH * SKETCH
+        weights = self._words.sections[WEIGHTS].values.stop
+        length = PIECE // SKETCH * SKETCH
         total, scratch = np.zeros(length, np.float32), np.empty(PIECE, np.float32)
         for at in range(0, weights, length):
             values = self._difference(slice(at, min(weights, at + length)), scratch)
@@ -182,16 +229,25 @@ class Update:
         out = scratch[: values.stop - values.start]
         return np.subtract(self._message[values], self._joint[values], out=out)
 
-    def _exponent(self, start: int, stop: int) -> int:
+    def _exponent(self, part: slice) -> int:
         largest, scratch = 0.0, np.empty(PIECE, np.float32)
-        for at in range(start, stop, PIECE):
+        for at in range(part.start, part.stop, PIECE):
             with np.errstate(over="ignore", invalid="ignore"):
-                values = self._difference(slice(at, min(stop, at + PIECE)), scratch)
+                values = self._difference(slice(at, min(part.stop, at + PIECE)), scratch)
                 here = float(np.abs(values, out=values).max())
             if not here < 2.0**sums.MOST_EXPONENT:  # also NaN
                 raise SumFailed("the update is not finite, or too large for a sum")
             largest = max(largest, here)
         return math.frexp(max(largest, 2.0 ** (sums.LEAST_EXPONENT - 1)))[1]
+
+
+def _has_gradients(group: Sequence[Term]) -> bool:
+    """Check whether exactly the members whose weights have changed have gradients."""
+    return all(
+        (term.exponents[WEIGHTS] > sums.LEAST_EXPONENT)
+        == (term.exponents[GRADIENTS] > sums.LEAST_EXPONENT)
+        for term in group
+    )
 
 
 def context_of(run: str, round: int, digest: str) -> bytes:
@@ -201,7 +257,7 @@ def context_of(run: str, round: int, digest: str) -> bytes:
     return packed
 
 
-def check_group(group: Sequence[Term]) -> None:
+def check_group(group: Sequence[Term], *, kinds: int = 2) -> None:
     """Raises SumFailed unless all terms are within the limits and differ from each other. Whether
     the group is large enough to hide an update is the caller's decision."""
     if not 2 <= len(group) <= MOST_MEMBERS:
@@ -211,7 +267,7 @@ def check_group(group: Sequence[Term]) -> None:
             raise SumFailed("a member's public key is invalid")
         if type(term.weight) not in (int, float) or not 1 <= term.weight <= sums.MOST_WEIGHT:
             raise SumFailed("a member's weight is out of range")
-        if len(term.exponents) != 2 or not all(
+        if len(term.exponents) != kinds or not all(
             type(exponent) is int and sums.LEAST_EXPONENT <= exponent <= sums.MOST_EXPONENT
             for exponent in term.exponents
         ):

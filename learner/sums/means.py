@@ -80,7 +80,7 @@ def _check(command: means.CheckValues, values: Bytes) -> MeanStepDone:
             f"beside a number near {2.0 ** exponents[0]:.0e}, a masked sum would round most of the"
             " others away"
         )
-    return MeanStepDone(exponents=exponents)
+    return MeanStepDone(exponents=(exponents[0], exponents[1]))
 
 
 def _mask(command: means.MaskValues, values: Bytes, pool: Pool) -> Answer:

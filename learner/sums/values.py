@@ -7,6 +7,7 @@ import hashlib
 import numpy as np
 import torch
 from torch import Tensor
+from torch.nn.functional import pad
 
 from learner.algorithms.base import Algorithm
 from learner.model.fragments import take
@@ -21,7 +22,10 @@ class JointValues:
     def __init__(self, algorithm: Algorithm) -> None:
         fragments, layout = algorithm.fragments, algorithm.trainer.layout
         bits = 16 if algorithm.settings.gossip.wire == "bf16" else 32
-        self.words = Words(fragments.values, fragments.exact, bits)
+        message = algorithm.part(1)
+        self._further = message.values - fragments.values  # a flag and gradients, after the model
+        exact = fragments.exact + self._further - message.coarse
+        self.words = Words(message.values, exact, bits, message.coarse)
         self._ranges = fragments.ranges(1)
         self._is_whole = fragments.values == layout.dimension
         self._variances = torch.empty(0, dtype=torch.long)  # their places in a message
@@ -34,6 +38,11 @@ class JointValues:
     def take(self, x: Tensor) -> Tensor:
         """Those of the models [n, d], as [n, m]: a copy, or the models themselves."""
         return x if self._is_whole else take(x, self._ranges)
+
+    def as_message(self, joint: Tensor) -> Tensor:
+        """Return what is subtracted from a message, for the joint model's values [1, m]: these,
+        followed by zeros for all that belongs to one round."""
+        return pad(joint, (0, self._further)) if self._further else joint
 
     def mend(self, joint: Tensor) -> None:
         """Set to 0 the variances in `joint`, float32 [m], that the sum has rounded below it. Their

@@ -51,6 +51,18 @@ class RunsAhead(Protocol):
         made. Raises LearnerError."""
 
 
+@runtime_checkable
+class CorrectsGradients(Protocol):
+    """A trainer for `learner.algorithms.scaffold`. Both tensors are float32 [n, layout.trained]."""
+
+    def correct_by(self, correction: Tensor | None) -> None:
+        """Add this to the gradient of each step of this round; None is zero."""
+
+    def take_mean_gradient(self) -> Tensor | None:
+        """After the round's steps, return the mean of their gradients without the correction. None
+        if there was no step, or its gradients are not known."""
+
+
 class LocalTraining(Protocol):
     """Trains the models `x`, float32 [n, d]; n is 1 for a peer in the network."""
 

@@ -38,6 +38,7 @@ from learner.job.round_length import round_length
 from learner.model.fragments import Ranges, put
 from learner.model.vector import ANOTHER_MODEL, Layout
 from learner.training import optimizers
+from learner.training.correction import GradientCorrection
 from learner.training.device import CPU
 from learner.training.evaluation import Evaluation
 from learner.training.gradients import Computation
@@ -119,6 +120,7 @@ class Trainer:
         self.drawn = 0  # samples of the first peer, since the round began or was resumed
         self.lr_share = 1.0  # of the schedule's rate; a round by the clock sets it for its steps
         self.guard: BatchGuard | None = None  # only a peer in the network gets one
+        self._correction = GradientCorrection()
         self._ahead: Ahead | None = None
         self._told: tuple[int, int] | None = None
         self._take_sites(None)
@@ -228,7 +230,17 @@ class Trainer:
     def run(self, steps: int) -> None:
         """Do `steps` optimizer steps. Raises LearnerError (model) if a loss is not finite."""
         for _ in range(0 if self._rests else steps):
-            self.apply(self._gradient())
+            gradients = self._gradient()
+            self._correction.apply(gradients[:, : self.layout.trained])
+            self.apply(gradients)
+
+    def correct_by(self, correction: Tensor | None) -> None:
+        """See CorrectsGradients."""
+        self._correction.use(None if correction is None else correction.to(self.x.device))
+
+    def take_mean_gradient(self) -> Tensor | None:
+        """See CorrectsGradients. It has the clipped gradients and the penalty."""
+        return self._correction.take_mean()
 
     def gradients(self, batches: int = 0) -> Tensor:
         """`mean_gradients` plus weight decay as in torch's SGD, times the `shares`, float32 [n, d].
@@ -278,6 +290,7 @@ class Trainer:
     def reset_optimizer(self) -> None:
         """Reset the optimizer's state and the round, because the models were replaced."""
         self._optimizer, self._ahead = self._new_optimizer(), None
+        self._correction = GradientCorrection()
         self.repeat()
 
     def discard_steps(self) -> None:
@@ -320,6 +333,7 @@ class Trainer:
         for number, batches in enumerate(self._batches):
             tensors |= {f"batches.{number}.{key}": v for key, v in batches.state().items()}
         tensors |= {f"gradients.{key}": v for key, v in self.compute.state().items()}
+        tensors |= {f"correction.{key}": v for key, v in self._correction.state().items()}
         place = {"steps": torch.tensor([self._steps]), "round": torch.tensor([self._round])}
         tensors |= {"x": self.x, **place}
         if self._sites and (self._training.passes or self._penalty or self._lr_factor != 1):
@@ -353,6 +367,7 @@ class Trainer:
         self._round = int(state["round"]) if "round" in state else 0  # older checkpoints have none
         ahead = select_prefix("ahead.", state)
         self._ahead = Ahead.restored(ahead) if ahead else None
+        self._correction.restore(select_prefix("correction.", state), self.x.device)
         self._losses = []
 
     def _gradient(self) -> Tensor:

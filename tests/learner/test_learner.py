@@ -529,7 +529,7 @@ def test_a_resumed_algorithm_has_its_state(ready, configure, small_job, name, be
         sent = local(learner, 4)
         assert isinstance(mix(learner, 4, 0.5, [0.5], sent[None]), messages.Mixed)
     assert torch.equal(model_of(resumed), model_of(straight))
-    assert torch.equal(local(resumed, 5), local(straight, 5))
+    assert torch.equal(*(local(learner, 5).view(torch.int32) for learner in (resumed, straight)))
 
 
 def test_a_restart_resets_the_trackers_only(ready, small_job):

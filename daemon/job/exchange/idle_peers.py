@@ -36,7 +36,7 @@ from learner.job.settings import Job
 from learner.protocol.shared_memory import Payload
 
 # Algorithms that average locally trained models by the graph's weights.
-AVERAGING = ("dpsgd", "ad-psgd", "qg-dsgdm", "gossip-nesterov")
+AVERAGING = ("dpsgd", "ad-psgd", "qg-dsgdm", "gossip-nesterov", "scaffold")
 # The largest sum of the weights of differences. They act a round late, so with a sum of 1 the
 # models would oscillate for ever; half of that leaves room for quasi-global momentum.
 MAX_COMPARED = 0.5

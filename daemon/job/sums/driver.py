@@ -26,6 +26,8 @@ from daemon.job.state.waiting import SILENT_S
 from daemon.job.sums import events
 from daemon.job.sums.agreement import Agreement
 from daemon.job.sums.events import Event, GiveUp, Mask, Tell
+from learner.job.algorithms import SCAFFOLD
+from learner.job.settings import Job
 from learner.protocol.sums import LEAST_EXPONENT, MOST_EXPONENT, MOST_WEIGHT
 
 
@@ -33,14 +35,15 @@ class Driver:
     """The agreement of one run. `mask` and `given_up` are what it has decided about the last
     offered update."""
 
-    def __init__(self, local: LocalPeer, *, run: str, rounds: int) -> None:
+    def __init__(self, local: LocalPeer, *, run: str, job: Job) -> None:
+        self._job = job
         self._local = local
         self._run = run
         self._approved = local.approvals.current
         self.agreement = Agreement(
             local.overlay.my_id,
             run=run,
-            rounds=rounds,
+            rounds=job.training.rounds,
             session=secrets.randbits(53),
             approved=self._approved,
         )
@@ -134,7 +137,7 @@ class Driver:
         now = trio.current_time()
         if isinstance(note, GroupTerms):
             self._terms[peer] = note
-        elif note.ready is not None and not _can_be_masked(note.ready):
+        elif note.ready is not None and not _can_be_masked(note.ready, self._job):
             self._local.trust.refuse(peer, SIZE, "its weight or its exponents are out of range")
             return
         else:
@@ -210,7 +213,8 @@ class Driver:
         return stall is None or not stall.is_skipped
 
 
-def _can_be_masked(ready: Ready) -> bool:
+def _can_be_masked(ready: Ready, job: Job) -> bool:
     """Whether the learner takes these figures. Otherwise one member would fail every sum."""
     in_range = all(LEAST_EXPONENT <= exponent <= MOST_EXPONENT for exponent in ready.exponents)
-    return in_range and len(ready.exponents) == 2 and 1 <= ready.weight <= MOST_WEIGHT
+    kinds = 3 if job.algorithm.name == SCAFFOLD else 2
+    return in_range and len(ready.exponents) == kinds and 1 <= ready.weight <= MOST_WEIGHT

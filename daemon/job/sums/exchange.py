@@ -67,7 +67,7 @@ class SumExchange:
         self._setup = setup
         self._local = setup.local
         self._job = setup.job
-        self._driver = Driver(setup.local, run=setup.run, rounds=setup.job.training.rounds)
+        self._driver = Driver(setup.local, run=setup.run, job=setup.job)
         self._facts = Facts(setup.local, setup.run)
         self._served = Served()
         self._models = self._new_outbox()
@@ -229,7 +229,7 @@ class SumExchange:
         incoming.on_group(mask)
 
         group = tuple(
-            commands.Term(peer, ready.key, ready.weight, (ready.exponents[0], ready.exponents[1]))
+            commands.Term(peer, ready.key, ready.weight, tuple(ready.exponents))
             for peer, ready in mask.members.items()
         )
         command = commands.Mask(number, self._setup.run, group)

@@ -41,7 +41,7 @@ class Model:
         "all",
         "which weights are trained: all, head (the layer that gives the outputs) or adapters (the"
         " head, and an addition of rank 4 to each other layer). The others must be pretrained, by a"
-        " base or the model's code, and dpsgd and qg-dsgdm do not send them",
+        " base or the model's code, and dpsgd, qg-dsgdm and scaffold do not send them",
         choices=("all", "head", "adapters"),
         since=12,
     )

@@ -1,0 +1,241 @@
+"""A script's part in the algorithm `scaffold`: add up its gradients, and correct them.
+
+The learner computes the correction (`learner.algorithms.scaffold`). Here it is added to the
+gradients in the pre-hook of the innermost optimizer, so after accumulation, unscaling and clipping.
+
+Rules kept here:
+- the sum has the script's own gradients, without the correction. A step that GradScaler skips
+  counts for nothing, and fused optimizers, which unscale within their step, need no wait for the
+  device;
+- a closure computes the gradients within the step, so they are corrected when it returns;
+- a weight without a gradient at this owner gets the correction alone, as it would get the partners'
+  gradients in pooled training. If there is none, or the weight is frozen, it stays without one;
+- sparse gradients are neither added up nor corrected, because that would make them dense;
+- each process keeps its part of the sum in float32, and of the correction in bfloat16.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from gossipd.script.optimizers import Optimizers, listen_to_steps, runs_hooks
+from gossipd.script.ranks import Ranks
+from gossipd.script.tensors import local_part
+from gossipd.system.machine import usable_memory_bytes
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+# What the algorithm needs for each trained value, beyond what dpsgd needs (docs/measurements.md).
+SCRIPT_BYTES = 6
+LEARNER_BYTES = 40
+# It may take so much of a machine's or a GPU's memory. A guess: training needs the rest.
+MAX_MEMORY_SHARE = 0.25
+
+Arguments = tuple[tuple[Any, ...], dict[str, Any]]
+
+
+def why_not_corrected(optimizers: Optimizers | None, parameters: Sequence[Tensor]) -> str:
+    """Say why a script's gradients cannot be corrected, or return ''."""
+    if optimizers is None:
+        return "attach was given no optimizer"
+    for optimizer in optimizers.all:
+        name = type(optimizer).__name__
+        if any("line_search_fn" in group for group in optimizer.param_groups):
+            return f"{name} needs gradients that belong to its loss"
+        if not runs_hooks(optimizer):
+            return f"{name} runs no hooks before its step"
+    return _why_too_little_memory(parameters)
+
+
+def _why_too_little_memory(parameters: Sequence[Tensor]) -> str:
+    import torch
+
+    needed = {torch.device("cpu"): LEARNER_BYTES * sum(weight.numel() for weight in parameters)}
+    for weight in map(local_part, parameters):
+        device = weight.device if weight.is_cuda else torch.device("cpu")
+        needed[device] = needed.get(device, 0) + SCRIPT_BYTES * weight.numel()
+    for device, size in needed.items():
+        is_gpu = device.type == "cuda"
+        total = torch.cuda.mem_get_info(device)[1] if is_gpu else usable_memory_bytes()
+        if size > MAX_MEMORY_SHARE * total:
+            place = "GPU" if is_gpu else "machine"
+            return (
+                f"there is too little memory: it would take {size / 1e9:.1f} of this {place}'s"
+                f" {total / 1e9:.0f} GB"
+            )
+    return ""
+
+
+@dataclass(slots=True)
+class _Slot:
+    """One exchanged parameter. `local_total` is this process's part of `total`, the sum of its
+    gradients in so many `steps`."""
+
+    weight: Tensor
+    total: Tensor
+    local_total: Tensor
+    correction: Tensor | None = None  # this process's part; None if it is zero
+    steps: int = 0
+
+
+class GradientCorrection:
+    """Corrects the steps of a script's optimizers. All processes call its methods."""
+
+    def __init__(
+        self, optimizers: Optimizers, parameters: Callable[[], Sequence[Tensor]], ranks: Ranks
+    ) -> None:
+        """`parameters` returns the exchanged ones, in the order of the shared vector."""
+        self._optimizers = optimizers
+        self._parameters = parameters
+        self._ranks = ranks
+        self._slots: dict[int, _Slot] = {}  # by the id of the weight; empty without a turn
+        self._hooked: weakref.WeakSet[Any] = weakref.WeakSet()
+        self._open: set[int] = set()  # the ids of the optimizers whose `step` is running
+        self._skipped: dict[Any, Tensor] = {}  # steps of this turn, by fused optimizer
+        listen_to_steps(self)
+
+    def begin_turn(self, correction: memoryview | None) -> None:
+        """Begin a new sum, and use this correction, float32; None is zero. Of several processes,
+        only the first has one."""
+        import torch
+
+        parts = list(self._parts(correction))
+        are_used = self._ranks.share([part is not None and bool(part.any()) for _, part in parts])
+        earlier = self._slots
+        self._slots = {}
+        self._skipped.clear()
+        for (weight, part), is_used in zip(parts, are_used, strict=True):
+            slot = earlier.pop(id(weight), None) or _new_slot(weight)
+            slot.total.zero_()
+            slot.steps = 0
+            slot.correction = None
+            if is_used:
+                slot.correction = local_part(self._ranks.spread(part, weight)).to(torch.bfloat16)
+            self._slots[id(weight)] = slot
+
+    def write_mean(self, out: memoryview | None) -> bool:
+        """Write the turn's mean gradient, float32. Returns False if it has had no step."""
+        for optimizer, skipped in self._skipped.items():
+            for slot, _ in self._trained_by(optimizer):
+                slot.steps -= int(skipped)
+        self._skipped.clear()
+        has_steps = any(slot.steps > 0 for slot in self._slots.values())
+        if self._ranks.all(not has_steps):
+            return False
+        for weight, part in self._parts(out):
+            slot = self._slots.get(id(weight)) or _new_slot(weight)  # it was replaced in the turn
+            mean = self._ranks.mean(slot.total, slot.steps)
+            if part is not None:
+                part.copy_(mean)
+        return True
+
+    def end(self) -> None:
+        """Leave the gradients as they are until the next turn, and free the memory."""
+        self._slots = {}
+
+    def before_step(self, optimizer: Any) -> None:
+        """Some optimizer of this process begins a step. Its own hooks have not run yet."""
+        if optimizer in self._hooked or not any(optimizer is own for own in self._optimizers.all):
+            return
+        self._hooked.add(optimizer)
+        if not why_not_corrected(Optimizers(optimizer), ()):  # the script may have made a new one
+            self._optimizers.hooks.append(optimizer.register_step_pre_hook(self._open_step))
+            self._optimizers.hooks.append(optimizer.register_step_post_hook(self._close_step))
+
+    def _open_step(
+        self, optimizer: Any, arguments: tuple[Any, ...], options: dict[str, Any]
+    ) -> Arguments | None:
+        # Hooks run twice if `step` calls that of a base class.
+        if not self._slots or id(optimizer) in self._open:
+            return None
+        self._open.add(id(optimizer))
+        if callable(closure := options.get("closure")):
+            return arguments, options | {"closure": self._correcting(optimizer, closure)}
+        if len(arguments) > 1 and callable(arguments[1]):
+            return (optimizer, self._correcting(optimizer, arguments[1]), *arguments[2:]), options
+        self._correct(optimizer)
+        return None
+
+    def _close_step(self, optimizer: Any, *_: Any) -> None:
+        self._open.discard(id(optimizer))
+
+    def _correcting(self, optimizer: Any, closure: Callable[..., Any]) -> Callable[..., Any]:
+        def corrected_closure(*arguments: Any, **options: Any) -> Any:
+            loss = closure(*arguments, **options)
+            self._correct(optimizer)
+            return loss
+
+        return corrected_closure
+
+    def _correct(self, optimizer: Any) -> None:
+        """Add the optimizer's gradients to their sums, and then the correction to the gradients."""
+        import torch
+
+        trained = list(self._trained_by(optimizer))
+        if all(slot.weight.grad is None for slot, _ in trained):
+            return
+        # GradScaler sets both for a fused optimizer. The scale is None after `unscale_`.
+        found_inf = getattr(optimizer, "found_inf", None)
+        scale = getattr(optimizer, "grad_scale", None)
+        if found_inf is not None:
+            self._skipped[optimizer] = (found_inf > 0).int() + self._skipped.get(optimizer, 0)
+        for slot, sign in trained:
+            slot.steps += 1
+            weight = slot.weight
+            if weight.grad is None and slot.correction is not None:
+                weight.grad = torch.zeros_like(weight)
+            if weight.grad is None or weight.grad.layout != torch.strided:
+                continue
+            gradient = local_part(weight.grad)
+            if gradient.device != slot.local_total.device:
+                _move(slot, gradient.device)
+            own = gradient
+            correction = slot.correction
+            if scale is not None:
+                factor = scale.to(gradient.device)
+                own = gradient.float() / factor
+                correction = None if correction is None else correction.float() * factor
+            if found_inf is not None:
+                own = torch.where(found_inf.to(gradient.device) > 0, 0.0, own)
+            slot.local_total.add_(own, alpha=sign)
+            if correction is not None:
+                gradient.add_(correction, alpha=sign)
+
+    def _trained_by(self, optimizer: Any) -> Iterator[tuple[_Slot, int]]:
+        """Yield the exchanged parameters that an optimizer trains, each with 1, or with −1 if it
+        maximizes."""
+        for group in optimizer.param_groups:
+            sign = -1 if group.get("maximize") else 1
+            for weight in group["params"]:
+                if weight.requires_grad and (slot := self._slots.get(id(weight))) is not None:
+                    yield slot, sign
+
+    def _parts(self, vector: memoryview | None) -> Iterator[tuple[Tensor, Tensor | None]]:
+        """Yield each parameter with its part of a shared vector."""
+        import torch
+
+        flat = None if vector is None else torch.frombuffer(vector, dtype=torch.float32)
+        start = 0
+        for weight in self._parameters():
+            stop = start + weight.numel()
+            yield weight, None if flat is None else flat[start:stop].view(weight.shape)
+            start = stop
+
+
+def _new_slot(weight: Tensor) -> _Slot:
+    import torch
+
+    total = torch.zeros_like(weight.detach(), dtype=torch.float32)
+    return _Slot(weight, total, local_part(total))
+
+
+def _move(slot: _Slot, device: Any) -> None:
+    """Follow a `model.to(…)` after the turn has begun."""
+    slot.total = slot.total.to(device)
+    slot.local_total = local_part(slot.total)
+    if slot.correction is not None:
+        slot.correction = slot.correction.to(device)

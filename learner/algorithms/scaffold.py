@@ -1,0 +1,246 @@
+"""SCAFFOLD without a server: correct each gradient before the optimizer sees it.
+
+Theory of operation. Between two exchanges, an owner's optimizer moves towards the optimum of its
+own records (client drift). So each step adds a correction c to its gradient: the mean gradient of
+all peers less the own one, as measured in the last round (Karimireddy et al., "SCAFFOLD", ICML
+2020; on graphs: Liu, Lin, Koloskova & Stich, "Decentralized gradient tracking with local steps",
+2023). With d the mean of a round's own gradients, a peer sends the tracker t = d + λc beside its
+model, and computes c ← λc + Σ_j W_ij (t_j − t_i). The partners' corrections add up to zero.
+
+An outer Nesterov momentum (Douillard et al., "DiLoCo", 2023) makes up for the smaller batches. It
+follows the change of the mixed model, so it has no owner's bias.
+
+Both can harm. Adam gives a weight that has no gradient at this owner a full step in the direction
+of c, in every step of a round. And momentum makes a model oscillate near its optimum. So each
+weight has its own share of both, which follows the evidence:
+- the `gain` of c rises while the weight still drifts away from the partners', and falls when c has
+  pushed it beyond them;
+- the momentum's factor `beta` rises while the mean gradient says that the loss still falls along
+  the momentum, and falls when it does not.
+With both at zero, this is D-PSGD.
+
+Rules kept here:
+- d comes from real gradients, and is divided by the steps that were really taken;
+- a peer without a tracker says so in its message. It neither changes its partners' corrections nor
+  its own, and only averages its model;
+- an old correction is dropped. So it begins at zero after a join, a restart or an absence;
+- a peer that mixes with no other one trains as it would alone.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+
+import torch
+from torch import Tensor
+
+from learner.algorithms.base import Algorithm, Memory
+from learner.job import settings as job
+from learner.model.fragments import Ranges, put, take, take_to_cpu
+from learner.model.part import Part
+from learner.training.local_training import CorrectsGradients, LocalTraining
+
+# λ. When a peer leaves, the other corrections no longer add up to zero; this forgets that in about
+# ten rounds. A smaller λ carries gradients over fewer edges of the graph.
+KEPT = 0.9
+# The gain begins low, because the first gradients say little about later ones. It takes a few
+# rounds to reach 1, and falls twice as fast.
+FIRST_GAIN = 0.3
+GAIN_RISE = 0.3
+GAIN_FALL = 0.6
+# The momentum's factor needs five successive rounds of evidence to reach its limit.
+BETA_RISE = 0.15
+BETA_KEPT = 0.5  # after a round without evidence
+MAX_BETA = 0.7
+# A mean gradient so many times the last one is not sent. It may come from a bad record, which
+# Adam's steps hide at home, but which would spoil the second moments of all partners.
+MAX_JUMP = 10.0
+MAX_AGE = 2  # of a correction in rounds, so that it outlasts one round that is missed or held back
+# The partners have changed a tracker by less than this share of its norm: there were none.
+ALONE = 1e-4
+# Values that are computed at a time, so that a large model needs no temporary copies.
+PIECE_VALUES = 1 << 15
+STORED = torch.bfloat16  # of the memory; the tracker travels in 8 bits anyway
+TINY = torch.finfo(torch.float32).tiny
+
+
+@dataclass(frozen=True, slots=True)
+class History:
+    """What a peer keeps for each weight that it exchanges, [n, w] each."""
+
+    correction: Tensor
+    gain: Tensor
+    momentum: Tensor
+    beta: Tensor
+
+    @classmethod
+    def first(cls, like: Tensor) -> History:
+        """Before the first exchange. These tensors take no memory."""
+        zeros = torch.zeros((), dtype=STORED).expand(like.shape)
+        gain = torch.tensor(FIRST_GAIN, dtype=STORED).expand(like.shape)
+        return cls(zeros, gain, zeros, zeros)
+
+    def tensors(self) -> Memory:
+        """Return the tensors by name."""
+        return {field.name: getattr(self, field.name) for field in fields(self)}
+
+    def piece(self, part: slice) -> History:
+        """Return a copy of some columns, in float32."""
+        return History(*(tensor[:, part].float() for tensor in self.tensors().values()))
+
+
+class Scaffold(Algorithm):
+    """See the module. A message has the exchanged values of the model, 1 or 0 for whether there is
+    a tracker, and the tracker."""
+
+    exchanged = ("model", "gradient")
+    scalars = ("has gradient",)
+    takes_over = True
+    only_averages = True
+
+    def __init__(self, trainer: LocalTraining, settings: job.Job) -> None:
+        super().__init__(trainer, settings)
+        assert isinstance(trainer, CorrectsGradients)
+        self._corrected: CorrectsGradients = trainer
+
+    def part(self, round: int) -> Part:
+        return Part.with_tracker(self.fragments)
+
+    def models(self, messages: Tensor) -> Tensor:
+        return messages[:, : self.fragments.values]
+
+    def local(self, round: int) -> Tensor:
+        self._round = round
+        if "round" in self.memory and not 0 <= round - int(self.memory["round"][0]) <= MAX_AGE:
+            self.memory = {}
+        if "start" not in self.memory:  # else the round was resumed from a checkpoint
+            self.memory = self.memory | {"start": take_to_cpu(self.x, self._weight_ranges)}
+        self._corrected.correct_by(self._correction())
+        self._take_steps()
+        gradient = self._corrected.take_mean_gradient()
+
+        message = torch.zeros(len(self.x), self.message_values)
+        self.models(message).copy_(take_to_cpu(self.x, self.exchanged_ranges))
+        if gradient is None:
+            self.memory = _without(self.memory, "tracker", "has_tracker")
+        else:
+            self._extrapolate(self._split(message)[0])
+            self._add_tracker(message, take(gradient, self._weight_ranges).cpu())
+        return message
+
+    def mix(self, mixed: Tensor) -> None:
+        mixed = mixed.cpu()
+        memory = _without(self.memory, "start", "tracker", "has_tracker")
+        if "tracker" in self.memory:
+            memory |= self._next_history(mixed).tensors()
+        self.trainer.put(self.models(mixed), self.exchanged_ranges)
+        self.memory = memory
+
+    def _correction(self) -> Tensor | None:
+        """Compute what the steps of this round add to their gradients, float32 [n, trained]."""
+        if "correction" not in self.memory:
+            return None
+        history = self._history
+        correction = torch.zeros(len(self.x), self.trainer.layout.trained)
+        put(correction, self._weight_ranges, (history.correction * history.gain).cpu())
+        return correction
+
+    def _extrapolate(self, weights: Tensor) -> None:
+        """Add the outer momentum to the weights after the steps, float32 [n, w], in place."""
+        for part in _pieces(weights):
+            history = self._history.piece(part)
+            change = weights[:, part] - self.memory["start"][:, part].cpu()
+            weights[:, part] += history.beta * (change + history.beta * history.momentum)
+
+    def _add_tracker(self, message: Tensor, gradient: Tensor) -> None:
+        """Write the tracker into the message. `gradient`, float32 [n, w], is used up."""
+        norm = torch.linalg.vector_norm(gradient, dim=1, keepdim=True)
+        last_norm = self.memory.get("norm", norm).cpu()
+        has_tracker = norm.isfinite() & (norm <= MAX_JUMP * last_norm)
+        gradient.add_(self._history.correction, alpha=KEPT).masked_fill_(~has_tracker, 0.0)
+        tracker = gradient.to(STORED)
+        _, flag, sent = self._split(message)
+        flag.copy_(has_tracker)
+        sent.copy_(tracker)
+        self.memory = self.memory | {
+            "tracker": tracker,
+            "has_tracker": flag.clone(),
+            "norm": norm,
+            "round": torch.full((len(message), 1), self._round),
+        }
+
+    def _next_history(self, mixed: Tensor) -> History:
+        """Compute the history after this round, from W @ messages."""
+        weights, share_with_tracker, trackers = self._split(mixed)
+        own_tracker = self.memory["tracker"].cpu()
+        has_tracker = self.memory["has_tracker"].cpu()
+        change = torch.addcmul(trackers, share_with_tracker, own_tracker, value=-1)
+        change *= has_tracker
+        has_partner = change.norm(dim=1, keepdim=True) > ALONE * trackers.norm(dim=1, keepdim=True)
+        own_weights = take_to_cpu(self.x, self._weight_ranges)
+
+        tensors = {name: torch.empty_like(own_tracker) for name in self._history.tensors()}
+        for part in _pieces(weights):
+            start = self.memory["start"][:, part].cpu()
+            history = _updated(
+                self._history.piece(part),
+                own_step=own_weights[:, part] - start,
+                mixed_step=weights[:, part] - start,
+                tracker_change=change[:, part],
+                mean_gradient=trackers[:, part] * has_partner,
+            )
+            for name, tensor in history.tensors().items():
+                tensors[name][:, part] = tensor
+        return History(**tensors)
+
+    def _split(self, messages: Tensor) -> tuple[Tensor, Tensor, Tensor]:
+        """Return views of the weights [n, w], the flags [n, 1] and the trackers [n, w]."""
+        count = self.part(1).coarse
+        return messages[:, :count], messages[:, -count - 1 : -count], messages[:, -count:]
+
+    @property
+    def _history(self) -> History:
+        if "correction" not in self.memory:
+            return History.first(self.memory["start"])
+        return History(*(self.memory[field.name].cpu() for field in fields(History)))
+
+    @property
+    def _weight_ranges(self) -> Ranges:
+        """The exchanged values of a model without its averaged buffers."""
+        trained = self.trainer.layout.trained
+        return tuple(part for part in self.exchanged_ranges if part.start < trained)
+
+
+def _updated(
+    old: History,
+    *,
+    own_step: Tensor,
+    mixed_step: Tensor,
+    tracker_change: Tensor,
+    mean_gradient: Tensor,
+) -> History:
+    """Compute the history after a round, weight by weight. `own_step` is the change by the local
+    steps, and `mixed_step` the round's whole change, with the momentum."""
+    beta = old.beta
+    joint_step = (mixed_step - beta * beta * old.momentum) / (1 + beta)
+    # From 1, where the own gradients still move the weight away from the partners', to −1, where
+    # the correction does.
+    drift = (own_step - joint_step) / (own_step.abs() + joint_step.abs() + TINY)
+    drift *= old.correction.sign()
+    gain = old.gain + GAIN_RISE * drift.clamp(min=0) + GAIN_FALL * drift.clamp(max=0)
+    descends = mean_gradient * old.momentum < 0
+    return History(
+        correction=KEPT * old.correction + tracker_change,
+        gain=gain.clamp(0, 1),
+        momentum=beta * old.momentum + joint_step,
+        beta=torch.where(descends, (beta + BETA_RISE).clamp(max=MAX_BETA), BETA_KEPT * beta),
+    )
+
+
+def _pieces(values: Tensor) -> list[slice]:
+    """Cut the columns of [n, w] into pieces."""
+    return [slice(at, at + PIECE_VALUES) for at in range(0, values.shape[1], PIECE_VALUES)]
+
+
+def _without(memory: Memory, *names: str) -> Memory:
+    return {name: tensor for name, tensor in memory.items() if name not in names}

@@ -1,0 +1,57 @@
+"""The built-in trainer's part in `learner.algorithms.scaffold`: add up the gradients of a round,
+and correct them. Scripts do the same in `gossipd.script.correction`."""
+
+from __future__ import annotations
+
+import torch
+from torch import Tensor
+
+from learner.training.local_training import State
+
+
+class GradientCorrection:
+    """The sum of a round's gradients, and their correction: float32 [n, trained] each."""
+
+    def __init__(self) -> None:
+        self._is_on = False
+        self._correction: Tensor | None = None
+        self._total: Tensor | None = None
+        self._steps = 0
+
+    def use(self, correction: Tensor | None) -> None:
+        """Add up the gradients from now on, and correct them; None is zero."""
+        self._is_on = True
+        self._correction = correction
+
+    def apply(self, gradients: Tensor) -> None:
+        """Count a step's gradients, and correct them in place."""
+        if not self._is_on:
+            return
+        if self._total is None:
+            self._total = torch.zeros_like(gradients)
+        self._total += gradients
+        self._steps += 1
+        if self._correction is not None:
+            gradients += self._correction
+
+    def take_mean(self) -> Tensor | None:
+        """Return the mean gradient since the last call, None without a step, and stop."""
+        mean = None if self._total is None else self._total.div_(self._steps)
+        self._is_on = False
+        self._correction = None
+        self._total = None
+        self._steps = 0
+        return mean
+
+    def state(self) -> State:
+        """Return the sum of a round in progress. The algorithm gives the correction again."""
+        if self._total is None:
+            return {}
+        return {"total": self._total, "steps": torch.tensor([self._steps])}
+
+    def restore(self, state: State, device: torch.device) -> None:
+        """The inverse of `state`."""
+        self.take_mean()
+        if state:
+            self._total = state["total"].to(device, copy=True)
+            self._steps = int(state["steps"])
