@@ -44,9 +44,9 @@ from learner.training.local_training import CorrectsGradients, LocalTraining
 # ten rounds. A smaller λ carries gradients over fewer edges of the graph.
 KEPT = 0.9
 # The gain begins low, because the first gradients say little about later ones. It takes a few
-# rounds to reach 1, and falls twice as fast.
+# rounds to reach 1, and falls faster.
 FIRST_GAIN = 0.3
-GAIN_RISE = 0.3
+GAIN_RISE = 0.4
 GAIN_FALL = 0.6
 # The momentum's factor needs five successive rounds of evidence to reach its limit.
 BETA_RISE = 0.15
@@ -119,7 +119,7 @@ class Scaffold(Algorithm):
         self._take_steps()
         gradient = self._corrected.take_mean_gradient()
 
-        message = torch.zeros(len(self.x), self.message_values)
+        message = torch.zeros(len(self.x), self.message_values, dtype=self.x.dtype)
         self.models(message).copy_(take_to_cpu(self.x, self.exchanged_ranges))
         if gradient is None:
             self.memory = _without(self.memory, "tracker", "has_tracker")
@@ -186,6 +186,7 @@ class Scaffold(Algorithm):
                 self._history.piece(part),
                 own_step=own_weights[:, part] - start,
                 mixed_step=weights[:, part] - start,
+                own_tracker=own_tracker[:, part],
                 tracker_change=change[:, part],
                 mean_gradient=trackers[:, part] * has_partner,
             )
@@ -216,6 +217,7 @@ def _updated(
     *,
     own_step: Tensor,
     mixed_step: Tensor,
+    own_tracker: Tensor,
     tracker_change: Tensor,
     mean_gradient: Tensor,
 ) -> History:
@@ -227,6 +229,10 @@ def _updated(
     # the correction does.
     drift = (own_step - joint_step) / (own_step.abs() + joint_step.abs() + TINY)
     drift *= old.correction.sign()
+    # Change the corrected gradient by no more than its size. Near the optimum it is far smaller
+    # than the correction, and whole steps of the gain would keep the weight from settling.
+    corrected = own_tracker + (old.gain - KEPT) * old.correction
+    drift *= ((corrected.abs() + mean_gradient.abs()) / (old.correction.abs() + TINY)).clamp(max=1)
     gain = old.gain + GAIN_RISE * drift.clamp(min=0) + GAIN_FALL * drift.clamp(max=0)
     descends = mean_gradient * old.momentum < 0
     return History(

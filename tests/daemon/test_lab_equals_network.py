@@ -166,6 +166,7 @@ async def test_weighted_records_give_the_same_models(peers, algorithm, liars, go
         ("dpsgd", "fp32", "samples", ()),
         ("gossip-nesterov", "fp32", "equal", ("head",)),
         ("qg-dsgdm", "bf16", "samples", ()),
+        ("scaffold", "fp32", "samples", ("head",)),
     ],
 )
 async def test_masked_sums_of_whole_batches_give_the_same_models(

@@ -249,7 +249,8 @@ def test_an_algorithm_follows_its_papers_equations(name, steps, decay):
 
 def test_every_algorithm_that_trains_has_a_reference():
     by_the_same_steps = {"ad-psgd": "dpsgd"}  # it only mixes with other weights
-    assert {*NAMES, *by_the_same_steps, "consensus"} == set(ALGORITHMS)
+    elsewhere = "scaffold"  # in test_scaffold.py
+    assert {*NAMES, *by_the_same_steps, elsewhere, "consensus"} == set(ALGORITHMS)
 
 
 # Consensus.

@@ -487,8 +487,10 @@ def test_buffers_that_are_kept_are_not_exchanged(configure, small_job):
 # Algorithms.
 
 
-@pytest.mark.parametrize("name", LOCKSTEP)
+@pytest.mark.parametrize("name", [name for name in LOCKSTEP if name != "scaffold"])
 def test_learners_equal_the_laboratory(ready, small_job, name):
+    """Without a wire format. scaffold always has one: see
+    `tests.daemon.test_lab_equals_network`."""
     job = with_algorithm(name, small_job)
     dataset = data.load(job.data, "", "", job.seed)
     parts = partition.split(dataset.y_train, job.partition, job.seed)

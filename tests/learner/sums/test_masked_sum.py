@@ -108,3 +108,47 @@ def test_an_update_is_never_masked_alone_or_outside_its_group(group_of):
 def test_an_update_that_is_not_finite_gets_no_key(value):
     with pytest.raises(SumFailed, match="not finite"):
         Update(np.array([0, value], np.float32), np.zeros(2, np.float32), Words(2))
+
+
+def sum_with_gradients(messages, words):
+    """What each member gets in place of its message."""
+    joint = np.zeros(words.values, np.float32)
+    updates = [Update(message, joint, words) for message in messages]
+    group = [update.term(str(at)) for at, update in enumerate(updates)]
+    shares = [update.mask(group, b"") for update in updates]
+    slices = [
+        masked_sum.add_shares([rows[at] for rows in shares], at, words) for at in range(len(group))
+    ]
+    mean = np.empty_like(joint)
+    masked_sum.add_mean(joint, slices, group, words, mean)
+    mixed = np.tile(mean, (len(updates), 1))
+    for update, row in zip(updates, mixed, strict=True):
+        update.keep_gradients(group, row)
+    return mean, mixed
+
+
+@pytest.mark.parametrize("bits", [16, 32])
+@pytest.mark.parametrize("weights", [1, 101, PIECE + 3])
+def test_gradients_have_a_unit_of_their_own(weights, bits):
+    words = Words(2 * weights + 4, exact=4, bits=bits, coarse=weights)
+    messages = np.random.default_rng(2).normal(size=(3, words.values)).astype(np.float32)
+    messages[:, -weights:] *= 1e-9
+    _, mixed = sum_with_gradients(messages, words)
+    errors = abs(mixed - messages.mean(0))
+    assert errors[:, :-weights].max() < 1e-3
+    assert errors[:, -weights:].max() < 2e-12
+
+
+def test_a_gradient_below_the_unit_is_not_cancelled():
+    messages = np.array([[1, 1, 1, 1, 1e-7 * at] for at in (1, 2, 3)], np.float32)
+    _, mixed = sum_with_gradients(messages, Words(5, exact=1, coarse=2))
+    np.testing.assert_array_equal(mixed[:, -1], messages[:, -1])
+
+
+@pytest.mark.parametrize(("third", "are_summed"), [([0, 0, 0], True), ([1, 0, 0], False)])
+def test_gradients_are_summed_only_if_all_members_with_an_update_have_them(third, are_summed):
+    messages = np.array([[1, 1, 3], [1, 1, 6], third], np.float32)
+    mean, mixed = sum_with_gradients(messages, Words(3, exact=1, coarse=1))
+    assert mean[-1] == (3 if are_summed else 0)
+    if not are_summed:
+        np.testing.assert_array_equal(mixed[:, 1:], messages[:, 1:])

@@ -51,7 +51,7 @@ def test_the_joint_model_is_that_of_unmasked_averaging(members, name):
 
 
 @pytest.mark.parametrize("wire", ["fp32", "bf16"])
-@pytest.mark.parametrize("name", ALGORITHMS)
+@pytest.mark.parametrize("name", [*ALGORITHMS, "scaffold"])
 @pytest.mark.long
 def test_a_member_that_joins_late_without_momentum_has_the_same_bits(members, name, wire):
     job = secure_job(algorithm={"name": name}, gossip={"wire": wire}, model=NORMED)

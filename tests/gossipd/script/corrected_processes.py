@@ -1,0 +1,52 @@
+"""A script for torchrun: corrected steps with DDP, ZeRO and FSDP2 equal those of one process."""
+
+import torch
+from torch import distributed, nn
+from torch.distributed.optim import ZeroRedundancyOptimizer
+
+from gossipd.script.correction import GradientCorrection
+from gossipd.script.optimizers import Optimizers
+from gossipd.script.ranks import Ranks, current_ranks
+
+
+def train(kind, ranks):
+    """Return the weights and the mean gradient, which only the first process has."""
+    torch.manual_seed(0)
+    model = nn.Sequential(nn.Linear(4, 5), nn.Tanh(), nn.Linear(5, 1))
+    inputs = torch.randn(3, 2, 4)  # steps, processes, features
+    correction = torch.randn(31)
+    if kind == "fsdp":
+        mesh = distributed.device_mesh.init_device_mesh("cpu", (2,))
+        distributed.fsdp.fully_shard(model, mesh=mesh)
+    elif kind != "alone":
+        model = nn.parallel.DistributedDataParallel(model)
+    parameters = list(model.parameters())
+    if kind == "zero":
+        optimizer = ZeroRedundancyOptimizer(parameters, torch.optim.AdamW, lr=0.1)
+    else:
+        optimizer = torch.optim.AdamW(parameters, lr=0.1)
+    hook = GradientCorrection(Optimizers(optimizer), lambda: parameters, ranks)
+    hook.begin_turn(correction.numpy().data if ranks.is_first else None)
+    for batch in inputs:
+        optimizer.zero_grad()
+        own = batch if kind == "alone" else batch[distributed.get_rank(), None]
+        model(own).square().mean().backward()
+        optimizer.step()
+    mean = torch.zeros(31)
+    assert hook.write_mean(mean.numpy().data if ranks.is_first else None)
+    return torch.cat([ranks.whole(weight).flatten() for weight in parameters]), mean
+
+
+distributed.init_process_group("gloo")
+both = current_ranks()
+expected_weights, expected_mean = train("alone", Ranks())
+kinds = ["ddp", "zero"]
+if torch.__version__ >= "2.7":  # FSDP2 of PyTorch 2.6 does not run on the CPU
+    kinds.append("fsdp")
+for kind in kinds:
+    weights, mean = train(kind, both)
+    torch.testing.assert_close(weights, expected_weights)
+    if both.is_first:
+        torch.testing.assert_close(mean, expected_mean)
+        print(kind)
+distributed.destroy_process_group()

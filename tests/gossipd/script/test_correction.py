@@ -1,0 +1,236 @@
+"""A script's gradients are added up and corrected just before the optimizer uses them."""
+
+import copy
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import torch
+from torch import nn
+from torch.nn.utils import parameters_to_vector
+
+from gossipd.script import correction
+from gossipd.script.correction import GradientCorrection, why_not_corrected
+from gossipd.script.optimizers import Optimizers
+from gossipd.script.ranks import Ranks
+
+STEPS = 3
+
+
+class Corrected:
+    """A turn of a script. Its correction has exact values in bfloat16."""
+
+    def __init__(self, model, optimizer):
+        parameters = list(model.parameters())
+        size = sum(weight.numel() for weight in parameters)
+        self.correction = (torch.arange(size) % 7 - 3) / 8
+        self.optimizers = Optimizers(optimizer)
+        self.hook = GradientCorrection(self.optimizers, lambda: parameters, Ranks())
+        self.begin()
+
+    def begin(self):
+        self.hook.begin_turn(self.correction.numpy().data)
+
+    def mean(self):
+        mean = torch.empty_like(self.correction)
+        return mean if self.hook.write_mean(mean.numpy().data) else None
+
+
+def linear():
+    torch.manual_seed(0)
+    return nn.Linear(3, 2)
+
+
+def loss_of(model, step):
+    return model(torch.tensor([[1.0, -2.0, step]])).square().mean()
+
+
+def by_hand(model, optimizer, added, *, clip=None):
+    """Take the steps with a correction that is written out. Returns the mean gradient."""
+    gradients = []
+    for step in range(STEPS):
+        optimizer.zero_grad()
+        loss_of(model, step).backward()
+        if clip:
+            nn.utils.clip_grad_norm_(model.parameters(), clip)
+        gradients.append(parameters_to_vector(weight.grad for weight in model.parameters()))
+        model.weight.grad += added[:6].view(2, 3)
+        model.bias.grad += added[6:]
+        optimizer.step()
+    return torch.stack(gradients).mean(0)
+
+
+def assert_as_by_hand(model, turn, make_optimizer, **options):
+    expected = linear()
+    mean = by_hand(expected, make_optimizer(expected.parameters()), turn.correction, **options)
+    torch.testing.assert_close(turn.mean(), mean)
+    torch.testing.assert_close(*(parameters_to_vector(m.parameters()) for m in (model, expected)))
+
+
+def sgd(parameters, **options):
+    return torch.optim.SGD(parameters, lr=0.05, **options)
+
+
+class Derived(torch.optim.SGD):
+    def step(self, closure=None):
+        return super().step(closure)
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda weights: sgd(weights, momentum=0.9, nesterov=True, foreach=True),
+        lambda weights: torch.optim.AdamW(weights, 0.1, fused=True),
+        lambda weights: torch.optim.RMSprop(weights),
+        lambda weights: Derived(weights, lr=0.05),
+    ],
+)
+@pytest.mark.parametrize("closure", ["none", "positional", "named"])
+def test_an_optimizer_sees_the_corrected_gradient_once(make, closure):
+    sgd(linear().parameters())  # gives the base class of Derived its hooks
+    model = linear()
+    optimizer = make(model.parameters())
+    turn = Corrected(model, optimizer)
+    for step in range(STEPS):
+
+        def backward(step=step):
+            optimizer.zero_grad()
+            loss_of(model, step).backward()
+
+        if closure == "none":
+            backward()
+            optimizer.step()
+        elif closure == "positional":
+            optimizer.step(backward)
+        else:
+            optimizer.step(closure=backward)
+    assert_as_by_hand(model, turn, make)
+
+
+@pytest.mark.parametrize("fused", [False, True])
+@pytest.mark.parametrize("clip", [None, 0.5])
+def test_the_correction_follows_accumulation_unscaling_and_clipping(fused, clip):
+    def adam(weights):
+        return torch.optim.Adam(weights, 0.1, fused=fused)
+
+    model = linear()
+    optimizer = adam(model.parameters())
+    scaler = torch.amp.GradScaler("cpu", init_scale=1024.0)
+    turn = Corrected(model, optimizer)
+    for step, overflows in [(0, False), (1, True), (1, False), (2, False)]:
+        optimizer.zero_grad()
+        for _ in range(2):
+            scaler.scale(loss_of(model, step) * (torch.inf if overflows else 0.5)).backward()
+        if clip:
+            scaler.unscale_(optimizer)
+            nn.utils.clip_grad_norm_(model.parameters(), clip)
+        scaler.step(optimizer)
+        scaler.update()
+    assert_as_by_hand(model, turn, adam, clip=clip)
+
+
+def test_an_optimizer_that_maximizes_counts_as_one_that_minimizes():
+    model = linear()
+    optimizer = sgd(model.parameters(), maximize=True)
+    turn = Corrected(model, optimizer)
+    for step in range(STEPS):
+        optimizer.zero_grad()
+        (-loss_of(model, step)).backward()
+        optimizer.step()
+    assert_as_by_hand(model, turn, sgd)
+
+
+def test_each_of_several_optimizers_divides_by_its_own_steps():
+    model = nn.ParameterList([torch.zeros(1), torch.zeros(1)])
+    optimizers = [sgd([weight]) for weight in model]
+    turn = Corrected(model, optimizers)
+    for number in (0, 0, 0, 1):
+        model[number].grad = torch.tensor([2.0 + number])
+        optimizers[number].step()
+    assert turn.mean().tolist() == [2.0, 3.0]
+
+
+def test_a_weight_without_a_gradient_follows_the_partners_unless_it_is_frozen_or_unused_by_all():
+    model = nn.ParameterList([torch.ones(1) for _ in range(4)])
+    used, unused_here, frozen, unused_by_all = model
+    optimizer = sgd(model.parameters(), weight_decay=1.0)
+    turn = Corrected(model, optimizer)
+    frozen.requires_grad_(False)
+    assert turn.correction.tolist() == [-3 / 8, -2 / 8, -1 / 8, 0]
+    used.sum().backward()
+    optimizer.step()
+    assert unused_here.item() == pytest.approx(1 - 0.05 * (1 - 2 / 8))
+    assert frozen.item() == unused_by_all.item() == 1
+    assert turn.mean().tolist() == [1, 0, 0, 0]
+
+
+def test_sparse_gradients_stay_as_they_are():
+    model = nn.Embedding(5, 2, sparse=True)
+    plain = copy.deepcopy(model)
+    optimizers = [torch.optim.SparseAdam(m.parameters()) for m in (model, plain)]
+    turn = Corrected(model, optimizers[0])
+    for module, optimizer in zip((model, plain), optimizers, strict=True):
+        module(torch.tensor([1])).sum().backward()
+        optimizer.step()
+    assert torch.equal(model.weight, plain.weight)
+    assert not turn.mean().any()
+
+
+def test_small_gradients_of_a_16_bit_model_are_not_lost_in_the_sum():
+    model = nn.ParameterList([torch.zeros(1, dtype=torch.bfloat16)])
+    optimizer = sgd(model.parameters())
+    turn = Corrected(model, optimizer)
+    for gradient in (512.0, 1.0):
+        model[0].grad = torch.tensor([gradient], dtype=torch.bfloat16)
+        optimizer.step()
+    assert turn.mean().item() == 256.5
+
+
+def test_a_turn_without_a_step_has_no_mean_and_no_correction_follows_the_end():
+    model = linear()
+    optimizer = sgd(model.parameters())
+    turn = Corrected(model, optimizer)
+    assert turn.mean() is None
+    turn.hook.end()
+    loss_of(model, 0).backward()
+    before = model.bias.grad.clone()
+    optimizer.step()
+    assert torch.equal(model.bias.grad, before)
+
+
+def test_an_optimizer_that_replaces_the_attached_one_is_corrected():
+    model = linear()
+    turn = Corrected(model, sgd(model.parameters()))
+    turn.optimizers.follow(model.parameters)
+    later = sgd(model.parameters())
+    for _ in range(3):
+        model.weight.grad = torch.zeros(2, 3)
+        later.step()
+    assert torch.equal(model.weight.grad.flatten(), turn.correction[:6])
+
+
+def test_the_reasons_for_no_correction(monkeypatch):
+    weights = list(linear().parameters())
+    assert why_not_corrected(Optimizers(sgd(weights)), weights) == ""
+    assert "no optimizer" in why_not_corrected(None, weights)
+    assert "LBFGS" in why_not_corrected(Optimizers(torch.optim.LBFGS(weights)), weights)
+    monkeypatch.setattr(correction, "usable_memory_bytes", lambda: 1000)
+    assert "too little memory" in why_not_corrected(Optimizers(sgd(weights)), weights)
+
+
+@pytest.mark.long
+def test_several_processes_correct_as_one():
+    script = Path(__file__).with_name("corrected_processes.py")
+    command = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2"]
+    done = subprocess.run(
+        [*command, str(script)],
+        capture_output=True,
+        text=True,
+        timeout=300,
+        check=False,
+        env={**os.environ, "OMP_NUM_THREADS": "1"},
+    )
+    assert done.returncode == 0, done.stderr[-3000:]
+    assert {"ddp", "zero"} <= set(done.stdout.split())

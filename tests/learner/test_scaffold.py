@@ -1,0 +1,158 @@
+"""The algorithm scaffold: its equations, and what it does when peers have no gradient."""
+
+import dataclasses
+
+import numpy
+import pytest
+import torch
+
+from learner.algorithms import scaffold
+from learner.exchange.wire_format import format_of
+from learner.job.settings import Optimizer
+from learner.model.fragments import Fragments
+from learner.model.part import Part
+from tests.learner.quadratics import PATH, PLAIN, Quadratics, begin, play, play_apart
+
+STEPS = 3
+
+
+def reference(gradients, w, x, lr):
+    """The equations of docs/algorithms.md. Yields the models after each round."""
+    c = m = beta = numpy.zeros_like(x)
+    gain = numpy.full_like(x, 0.3)
+    while True:
+        y = x
+        d = 0
+        for _ in range(STEPS):
+            d = d + gradients(y) / STEPS
+            y = y - lr * (gradients(y) + gain * c)
+        t = d + 0.9 * c
+        own = y - x
+        mixed = w @ (y + beta * (own + beta * m))
+        joint = (mixed - x - beta**2 * m) / (1 + beta)
+        drift = numpy.sign(c) * (own - joint) / (abs(own) + abs(joint))
+        drift *= numpy.minimum(1, (abs(d + gain * c) + abs(w @ t)) / (abs(c) + 1e-30))
+        gain = numpy.clip(gain + numpy.where(drift > 0, 0.4, 0.6) * drift, 0, 1)
+        c = 0.9 * c + w @ t - t
+        descends = (w @ t) * m < 0
+        m = beta * m + joint
+        beta = numpy.where(descends, numpy.minimum(beta + 0.15, 0.7), beta / 2)
+        x = mixed
+        yield x
+
+
+def peers_of(problem, **options):
+    count = len(problem.a)
+    return [begin("scaffold", problem.row(at), local_steps=STEPS, **options) for at in range(count)]
+
+
+def corrections(peers):
+    return torch.cat([peer.memory["correction"] for peer in peers]).double()
+
+
+def test_it_follows_its_equations(monkeypatch):
+    monkeypatch.setattr(scaffold, "STORED", torch.float32)
+    monkeypatch.setattr(scaffold, "PIECE_VALUES", 3)
+    problem = Quadratics.random(5)
+    algorithm = begin("scaffold", problem, local_steps=STEPS)
+
+    def gradients(rows):
+        return problem.gradients(torch.from_numpy(rows)).numpy()
+
+    expected = reference(gradients, PATH.numpy(), numpy.zeros((5, 4)), PLAIN.lr)
+    for round in range(1, 10):
+        models = play(algorithm, PATH, [round])
+        torch.testing.assert_close(models, torch.from_numpy(next(expected)), rtol=1e-4, atol=1e-5)
+
+
+@pytest.mark.parametrize(
+    "optimizer", [PLAIN, Optimizer(name="adam", lr=0.05, clip_norm=0, schedule="linear")]
+)
+def test_unequal_peers_come_much_closer_to_the_joint_optimum_than_with_dpsgd(optimizer):
+    problem = Quadratics.random(5)
+    errors = {}
+    for name in ("dpsgd", "scaffold"):
+        algorithm = begin(name, problem, optimizer=optimizer, local_steps=5, rounds=40)
+        models = play(algorithm, torch.full((5, 5), 1 / 5), range(1, 41))
+        errors[name] = float((models - problem.optimum()).norm())
+    assert errors["scaffold"] < errors["dpsgd"] / 4
+
+
+def test_a_peer_without_partners_trains_as_it_would_alone():
+    problem = Quadratics.random(2)
+    models = [
+        play(begin(name, problem, local_steps=STEPS), torch.eye(2), range(1, 8))
+        for name in ("scaffold", "dpsgd")
+    ]
+    assert torch.equal(*models)
+
+
+def test_the_corrections_add_up_to_zero_beside_a_peer_without_gradients(monkeypatch):
+    peers = peers_of(Quadratics.random(5))
+    monkeypatch.setattr(peers[2].trainer, "take_mean_gradient", lambda: None)
+    models = play_apart(peers, PATH, range(1, 9))
+    others = corrections(peers[:2] + peers[3:])
+    assert others.sum(0).norm() < 0.02 * others.norm()
+    assert peers[2].memory == {}
+    assert (models[2] - models[0]).norm() < (
+        models[2] - Quadratics.random(5).row(2).optimum()
+    ).norm()
+
+
+def test_the_others_forget_a_peer_that_has_left():
+    problem = Quadratics.random(4)
+    peers = peers_of(problem)
+    play_apart(peers, torch.full((4, 4), 1 / 4), range(1, 11))
+    models = play_apart(peers[:3], torch.full((3, 3), 1 / 3), range(11, 71))
+    assert (models - problem.optimum([1, 1, 1, 0])).norm(dim=1).max() < 0.1
+
+
+@pytest.mark.parametrize(("missed", "is_kept"), [(1, True), (2, False)])
+def test_an_old_correction_is_dropped(missed, is_kept):
+    algorithm = begin("scaffold", Quadratics.random(5), local_steps=STEPS)
+    play(algorithm, PATH, range(1, 4))
+    algorithm.trainer.begin(4 + missed)
+    algorithm.message(4 + missed)
+    assert ("correction" in algorithm.memory) == is_kept
+
+
+def test_a_mean_gradient_that_jumps_stays_at_home_for_one_round():
+    problem = Quadratics.random(3)
+    peers = peers_of(problem, optimizer=dataclasses.replace(PLAIN, name="adam"))
+    w = torch.full((3, 3), 1 / 3)
+    play_apart(peers, w, range(1, 4))
+    usual = corrections(peers).norm()
+    peers[0].trainer.compute.b = problem.b[:1] * 1000
+    play_apart(peers, w, [4])
+    assert corrections(peers).norm() < 2 * usual
+    play_apart(peers, w, [5])  # it is the new scale
+    assert corrections(peers).norm() > 100 * usual
+
+
+def test_a_round_that_is_resumed_between_two_steps_has_the_same_bits():
+    problem = Quadratics.random(5)
+    straight, resumed = (begin("scaffold", problem, local_steps=STEPS) for _ in range(2))
+    play(straight, PATH, range(1, 4))
+    states = []
+    straight.trainer.between_steps = lambda: states.append(straight.state())
+    play(straight, PATH, range(4, 7))
+    resumed.restore(states[2])
+    assert torch.equal(play(resumed, PATH, range(4, 7)), straight.x)
+
+
+@pytest.mark.parametrize(("wire", "error"), [("fp32", 0), ("bf16", 0.02), ("int8", 0.04)])
+def test_gradients_travel_in_8_bits_with_scales_of_their_own(wire, error):
+    part = Part.with_tracker(Fragments(1, trained=70_001, buffers=3))
+    generator = torch.Generator().manual_seed(0)
+    messages = torch.randn(2, part.size, generator=generator)
+    messages[:, -part.coarse :] *= 1e-6
+    wire_format = format_of(wire, part, seed=1)
+    payload = wire_format.encode(messages, part=0, round=1)
+    errors = (wire_format.decode(payload, 2) - messages).abs()
+    assert errors[:, :70_001].max() <= error
+    assert not errors[:, 70_001:70_005].any()
+    assert errors[:, 70_005:].max() < 4e-8
+    assert wire_format.size_bytes < 1.26 * 4 * 70_004
+    vector = wire_format.messages(payload, 2)[1]
+    pieces = [vector[slice(at, min(part.size, at + 32_768))] for at in range(0, part.size, 32_768)]
+    assert torch.equal(torch.cat(pieces), wire_format.decode(payload, 2)[1])
