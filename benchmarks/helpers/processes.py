@@ -45,6 +45,14 @@ def rss_mb(pid: int) -> float:
     raise FileNotFoundError(f"process {pid} has ended")
 
 
+def peak_mb(pid: int) -> float:
+    """The highest `rss_mb` of a process so far. Raises OSError if it has ended."""
+    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
+        if line.startswith("VmHWM:"):
+            return int(line.split()[1]) * 1024 / 1e6
+    raise FileNotFoundError(f"process {pid} has ended")
+
+
 def pss_mb(pid: int) -> float:
     """Memory of a process in 10^6 bytes, in which a page that n processes share counts as 1/n of a
     page. Raises FileNotFoundError or ProcessLookupError if it has ended."""

@@ -1,0 +1,95 @@
+"""What is run, and the file of finished runs.
+
+The file has one JSON object a line, and lines are only appended. So several processes can share
+it, and an interrupted measurement goes on where it stopped. A line is a finished run, or it says
+that the earlier runs of a method are forgotten.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass, fields
+from pathlib import Path
+from typing import Any
+
+STEPS = 400
+LOCAL_STEPS = 10
+DEFAULT = "default"  # the method of a job that names no algorithm
+
+# The settings of each method's job. On a complete graph, the weights by records are FedAvg's.
+METHODS: dict[str, dict[str, Any]] = {
+    "pooled": {"algorithm": {"name": "dpsgd"}},
+    "fedavg": {
+        "algorithm": {"name": "dpsgd", "weighting": "samples"},
+        "gossip": {"topology": "complete"},
+    },
+    "dpsgd": {"algorithm": {"name": "dpsgd", "weighting": "equal"}},
+    "scaffold": {"algorithm": {"name": "scaffold", "weighting": "samples"}},
+    "scaffold-equal": {"algorithm": {"name": "scaffold", "weighting": "equal"}},
+    DEFAULT: {},
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Stress:
+    """How a run differs from the usual one. The owners that leave do so after a fifth of the
+    steps."""
+
+    local_steps: int = LOCAL_STEPS
+    rate_factor: float = 1.0
+    leaving_share: float = 0.0
+
+
+STRESSES = {
+    "50-steps": Stress(local_steps=50),
+    "200-steps": Stress(local_steps=200),
+    "10x-rate": Stress(rate_factor=10.0),
+    "quarter-gone": Stress(leaving_share=0.25),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """One training. `stress` is a key of STRESSES, or empty."""
+
+    part: str
+    task: str
+    method: str
+    owners: int
+    seed: int
+    steps: int
+    stress: str = ""
+
+
+Figures = dict[str, Any]
+Results = dict[Run, Figures]
+
+
+def read_results(file: Path) -> Results:
+    """The finished runs."""
+    results: Results = {}
+    if not file.exists():
+        return results
+    for line in file.read_text().splitlines():
+        entry = json.loads(line)
+        if method := entry.get("forget"):
+            results = {run: figures for run, figures in results.items() if run.method != method}
+        else:
+            run = Run(*(entry.pop(field.name) for field in fields(Run)))
+            results[run] = entry
+    return results
+
+
+def record(file: Path, run: Run, figures: Figures) -> None:
+    """Add a finished run."""
+    _append(file, asdict(run) | figures)
+
+
+def forget(file: Path, method: str) -> None:
+    """Let the runs of a method so far count as not done."""
+    _append(file, {"forget": method})
+
+
+def _append(file: Path, entry: dict[str, Any]) -> None:
+    with file.open("a") as lines:
+        lines.write(json.dumps(entry) + "\n")
