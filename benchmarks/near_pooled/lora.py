@@ -43,7 +43,7 @@ def lower_outputs(texts: list[str], base: str) -> Tensor:
     tokenizer = AutoTokenizer.from_pretrained(base)
     outputs = torch.zeros(len(texts), MAX_TOKENS, bert.config.hidden_size)
     by_length = torch.tensor([len(text) for text in texts]).argsort()
-    for rows in by_length.split(64):
+    for rows in torch.split(by_length, 64):
         batch = [texts[row] for row in rows]
         tokens = tokenizer(
             batch, truncation=True, max_length=MAX_TOKENS, padding=True, return_tensors="pt"

@@ -71,7 +71,7 @@ def by_dirichlet(labels: Tensor, owners: int, *, alpha: float, seed: int) -> lis
     """Divide each class by shares from a Dirichlet distribution. Each owner gets more than a
     hundredth of the rows. Raises ValueError if no such split is found."""
     random = numpy.random.default_rng(seed)
-    classes = [numpy.flatnonzero(labels == label) for label in labels.unique()]
+    classes = [numpy.flatnonzero(labels == label) for label in numpy.unique(labels.numpy())]
     owner_of = numpy.empty(len(labels), dtype=numpy.int64)
     for _ in range(MAX_SPLIT_TRIES):
         for rows in classes:

@@ -17,7 +17,7 @@ from typing import Any
 from PIL import Image
 
 from benchmarks.helpers.job_files import set_rounds
-from benchmarks.helpers.processes import cpu_s_total, descendants
+from benchmarks.helpers.processes import cpu_s_total, descendants, peak_mb
 from cli.local.daemons import PeerFailed, is_finished, local_peer, wait_until
 from learner.data.disk.folders import training_files
 
@@ -101,9 +101,4 @@ def _trained(folder: Path, *flags: str) -> tuple[float, float]:
 
         wait_until(has_finished, LIMIT_S, "the end of the job", poll_s=1.0)
         pids = [peer.process.pid, *descendants(peer.process.pid)]
-        return cpu_s_total(pids), sum(map(_peak_mb, pids))
-
-
-def _peak_mb(pid: int) -> float:
-    status = Path(f"/proc/{pid}/status").read_text()
-    return int(status.partition("VmHWM:")[2].split()[0]) * 1024 / 1e6
+        return cpu_s_total(pids), sum(map(peak_mb, pids))

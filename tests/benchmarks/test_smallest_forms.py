@@ -117,6 +117,12 @@ FORMS = [
         (write_mnist,),
     ),
     Form(
+        "near_pooled gap stress --data DIR --tasks words batch-norm --owners 4 --seeds 1"
+        " --steps 20 --stresses quarter-gone",
+        "words, 4 owners 1 # # # # #…batch-norm, 4 owners, quarter-gone 1 # # #…worst of 4 cases",
+        (write_questions, write_mnist),
+    ),
+    Form(
         "one_model --mnist DIR --only 'MNIST, pairs' server --seeds 1 --steps 1",
         "pairs mean # worst #…sent # server mean #",
         (write_mnist,),
