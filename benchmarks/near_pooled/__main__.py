@@ -29,18 +29,14 @@ dpsgd; and it needs at most 1.3 times the bytes of a round, and 1.1 times the ti
 from __future__ import annotations
 
 import argparse
-import multiprocessing
 import sys
 import tempfile
-import time
-from functools import partial
 from itertools import product
 from pathlib import Path
 
-import torch
-
 from benchmarks.helpers.processes import machine
-from benchmarks.near_pooled.daemons import LARGE, train_with_daemons
+from benchmarks.near_pooled.daemons import LARGE
+from benchmarks.near_pooled.measuring import measure_all
 from benchmarks.near_pooled.report import NEW, OLD, print_report
 from benchmarks.near_pooled.runs import (
     DEFAULT,
@@ -48,19 +44,14 @@ from benchmarks.near_pooled.runs import (
     METHODS,
     STEPS,
     STRESSES,
-    Figures,
     Run,
     forget,
     read_results,
-    record,
 )
-from benchmarks.near_pooled.simulation import simulate
 from benchmarks.near_pooled.tasks import TASKS
 from cli.local.daemons import interrupt_on_sigterm
-from learner.lab.run import torch_threads
 
 PARTS = ("gap", "stress", "daemons", "costs")
-SIMULATED = ("gap", "stress")
 OWNERS = (4, 8, 16)
 COST_STEPS = {"cnn": 400, "lora": 100, LARGE: 40}  # at most
 
@@ -125,38 +116,6 @@ def plan(given: argparse.Namespace, methods: list[str], daemon_methods: list[str
         if task in COST_STEPS and method in methods
     ]
     return [run for run in runs if run.part in given.parts]
-
-
-def measure(run: Run, data: Path, results: Path) -> None:
-    """Do a run and record it, unless it is finished."""
-    if run in read_results(results):
-        return
-    began = time.process_time()
-    figures: Figures
-    if run.part in SIMULATED:
-        torch.set_flush_denormal(True)
-        try:
-            with torch_threads(1):
-                score = simulate(run, data)
-        finally:
-            torch.set_flush_denormal(False)
-        figures = {"score": score, "cpu_s": round(time.process_time() - began, 1)}
-    else:
-        figures = train_with_daemons(run, data)
-    record(results, run, figures)
-    print(run, figures, file=sys.stderr, flush=True)
-
-
-def measure_all(runs: list[Run], data: Path, results: Path, processes: int) -> None:
-    """Runs with daemons have the machine to themselves."""
-    finished = read_results(results)
-    simulated = [run for run in runs if run.part in SIMULATED and run not in finished]
-    if processes > 1 and simulated:
-        with multiprocessing.get_context("spawn").Pool(processes) as pool:
-            for _ in pool.imap_unordered(partial(measure, data=data, results=results), simulated):
-                pass
-    for run in runs:
-        measure(run, data, results)
 
 
 def main(argv: list[str] | None = None) -> int:

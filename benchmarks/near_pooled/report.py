@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from benchmarks.near_pooled.daemons import LARGE, LARGE_MB
-from benchmarks.near_pooled.runs import METHODS, STRESSES, Figures, Results, Run
+from benchmarks.near_pooled.runs import METHODS, SIMULATED, STRESSES, Figures, Results, Run
 from benchmarks.near_pooled.tasks import TASKS
 from cli.tables import table
 
@@ -65,7 +65,7 @@ def cases_of(results: Results) -> list[Case]:
     """Group the simulated runs."""
     cases: dict[tuple[str, int, str], Case] = {}
     for run, figures in results.items():
-        if run.part in ("gap", "stress"):
+        if run.part in SIMULATED:
             key = (run.task, run.owners, run.stress)
             case = cases.setdefault(key, Case(*key, scores={}))
             case.scores.setdefault(run.method, {})[run.seed] = _score(run, figures)

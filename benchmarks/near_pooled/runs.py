@@ -14,6 +14,7 @@ from typing import Any
 
 STEPS = 400
 LOCAL_STEPS = 10
+SIMULATED = ("gap", "stress")  # the parts without daemons
 DEFAULT = "default"  # the method of a job that names no algorithm
 
 # The settings of each method's job. On a complete graph, the weights by records are FedAvg's.

@@ -10,7 +10,6 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 from unittest import mock
 
 import numpy
@@ -19,6 +18,7 @@ from torch import Tensor
 
 from benchmarks.near_pooled.runs import METHODS, STRESSES, Run, Stress
 from benchmarks.near_pooled.tasks import TASKS, Script
+from gossipd.script.correction import GradientCorrection
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.ranks import Ranks
 from learner.data.dataset import Dataset
@@ -46,8 +46,7 @@ class ScriptTraining:
         self.round_steps = round_steps
         self.steps_done = 0
         self._script = script
-        self._hook: Any = None
-        self._correction: Tensor | None = None
+        self._hook: GradientCorrection | None = None
 
         tensors = model.state_dict(keep_vars=True)
         pieces = self.x[0].split_with_sizes([entry.values for entry in self.layout.entries])
@@ -66,21 +65,18 @@ class ScriptTraining:
 
     def correct_by(self, correction: Tensor | None) -> None:
         if self._hook is None:  # as in a script, the other algorithms get none
-            from gossipd.script.correction import GradientCorrection
-
+            weights = self._script.weights
             optimizers = Optimizers(self._script.optimizer)
-            self._hook = GradientCorrection(optimizers, self._script.weights, Ranks())
-        self._correction = correction
+            self._hook = GradientCorrection(optimizers, lambda: weights, Ranks())
+        self._hook.begin_turn(None if correction is None else _memory_of(correction))
 
     def run(self, steps: int) -> None:
-        if self._hook is not None:
-            correction = self._correction
-            self._hook.begin_turn(None if correction is None else _memory_of(correction.clone()))
         for _ in range(steps):
             self._script.step()
         self.steps_done += steps
 
     def take_mean_gradient(self) -> Tensor | None:
+        assert self._hook is not None
         mean = torch.empty(1, self.layout.trained)
         return mean if self._hook.write_mean(_memory_of(mean)) else None
 
@@ -96,7 +92,7 @@ class ScriptTraining:
 
 
 def _memory_of(tensor: Tensor) -> memoryview:
-    return tensor.numpy().data.cast("B")
+    return tensor.contiguous().numpy().data.cast("B")
 
 
 def simulate(run: Run, data: Path) -> float | None:
