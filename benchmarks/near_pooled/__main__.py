@@ -10,7 +10,8 @@ longer than all others together. The parts:
     stress   the same with 50 and 200 steps a round, ten times the rate, or a quarter of the owners
              gone after a fifth of the steps
     daemons  each script once through four real daemons
-    costs    bytes, time of a step and memory with two real daemons; once for each seed
+    costs    bytes, time of a step and memory of dpsgd and scaffold, which run at the same time with
+             two real daemons each; once for each seed
 
 All methods take equal steps:
 
@@ -113,7 +114,7 @@ def plan(given: argparse.Namespace, methods: list[str], daemon_methods: list[str
     runs += [
         Run("costs", task, method, 2, seed, min(given.steps, COST_STEPS[task]))
         for task, seed, method in product(given.tasks, given.seeds, (OLD, NEW))
-        if task in COST_STEPS and method in methods
+        if task in COST_STEPS and NEW in methods
     ]
     return [run for run in runs if run.part in given.parts]
 

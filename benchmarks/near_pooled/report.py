@@ -196,23 +196,22 @@ def _print_daemons(results: Results) -> None:
 
 
 def _check_costs(results: Results) -> list[tuple[str, bool]]:
-    """Of each figure, the lowest of the repetitions counts: other work only raises it."""
-    repetitions: dict[tuple[str, str], list[Figures]] = defaultdict(list)
+    """Each ratio is the median over the pairs of runs that ran side by side."""
+    pairs: dict[str, list[tuple[Figures, Figures]]] = defaultdict(list)
     for run, figures in results.items():
-        if run.part == "costs":
-            repetitions[run.task, run.method].append(figures)
+        if run.part == "costs" and run.method == NEW and replace(run, method=OLD) in results:
+            pairs[run.task].append((results[replace(run, method=OLD)], figures))
     rows = []
     verdicts = []
-    for task in dict.fromkeys(task for task, _ in repetitions):
-        if (task, OLD) not in repetitions or (task, NEW) not in repetitions:
-            continue
+    for task, compared in pairs.items():
         for key, name, bound in _costs_of(task):
-            old = min(figures[key] for figures in repetitions[task, OLD])
-            new = min(figures[key] for figures in repetitions[task, NEW])
-            rows.append([task, name, f"{old:.2f}", f"{new:.2f}", f"{new / old:.2f}"])
+            old_cost = statistics.median(old[key] for old, _ in compared)
+            new_cost = statistics.median(new[key] for _, new in compared)
+            ratio = statistics.median(new[key] / old[key] for old, new in compared)
+            rows.append([task, name, f"{old_cost:.2f}", f"{new_cost:.2f}", f"{ratio:.2f}"])
             if bound:
-                text = f"{task}, {name}: {new / old:.2f} times {OLD}'s (at most {bound:g})"
-                verdicts.append((text, new / old <= bound))
+                text = f"{task}, {name}: {ratio:.2f} times {OLD}'s (at most {bound:g})"
+                verdicts.append((text, ratio <= bound))
     if rows:
         print(f"\nCosts at one of two owners. The large model has {LARGE_MB:.0f} MB.")
         print(table(["TASK", "COST", OLD.upper(), NEW.upper(), "RATIO"], rows))

@@ -47,15 +47,16 @@ def test_the_bounds_follow_from_the_runs_that_both_methods_have(more, holds, lin
     assert line in capsys.readouterr().out
 
 
-def test_costs_are_the_lowest_of_their_repetitions(capsys):
-    step_ms = {("dpsgd", 1): 2.0, ("dpsgd", 2): 3.0, ("scaffold", 1): 2.9, ("scaffold", 2): 2.4}
+def test_a_cost_is_the_median_ratio_of_the_runs_side_by_side(capsys):
+    pairs_ms = [(2.0, 2.4), (3.0, 3.0), (1.0, 5.0)]
     results = {
         Run("costs", "cnn", method, 2, seed, 400): {
             "script_ms": script_ms,
             "daemon_ms": 1.0,
             "round_bytes": 100,
         }
-        for (method, seed), script_ms in step_ms.items()
+        for seed, pair in enumerate(pairs_ms)
+        for method, script_ms in zip(("dpsgd", "scaffold"), pair, strict=True)
     }
     assert not print_report(results)
     assert "1.20 times dpsgd's (at most 1.1): MISSED" in capsys.readouterr().out
