@@ -37,6 +37,8 @@ class Declared:
         inside = {id(tensor) for _, tensor in named_tensors(model)} if shared else set()
         self._shared = [one for one in shared if self._find([one]).keys() <= inside]
         outside = [one for one in shared if self._find([one]).keys() - inside]
+        # Of an outside module that is trained, the frozen weights are a base, and are not sent.
+        self._shared += [entry for entry in outside if not self._is_trained(entry)]
         self.model = _extended(model, outside) if outside else model
         """With the shared modules and tensors that are not part of it."""
 
@@ -65,6 +67,9 @@ class Declared:
                     f"{what} cannot be shared: only floating-point parameters and finite buffers in"
                     " the model's state_dict() can be averaged. Make it one, or call it personal"
                 )
+
+    def _is_trained(self, entry: Any) -> bool:
+        return any(tensor.requires_grad for tensor in self._find([entry]).values())
 
     def _find(self, entries: list[Any]) -> dict[int, Tensor]:
         found: list[Tensor] = []

@@ -41,10 +41,11 @@ def weights_of(
         return Tensors(model, ranks, say, shared)
     names = [*model] if isinstance(model, Mapping) else [*range(len(model))]
     for name, module in zip(names, modules, strict=True):
-        if not any(weight.requires_grad for weight in module.parameters()):
+        is_shared = any(id(t) in shared for t in (*module.parameters(), *module.buffers()))
+        if not is_shared and not any(weight.requires_grad for weight in module.parameters()):
             raise Refused(
-                f"model {name} has no trainable tensors; leave it out. If it is an average that all"
-                " peers shall share, call its requires_grad_(True)"
+                f"model {name} has no trainable tensors; leave it out. If it has an average or"
+                " statistics that all peers shall share, list it in shared=[…]"
             )
     return Tensors(_together(model), ranks, say, shared)
 

@@ -73,6 +73,28 @@ def test_statistics_in_parameters_without_gradients(said, options, mean, reports
     assert text.count("changes 1.moving_mean") == text.count('shared=["*moving_mean"]') == reports
 
 
+@pytest.mark.parametrize("is_attached", [False, True])
+@pytest.mark.parametrize("kind", ["buffers", "frozen weights"])
+def test_a_module_that_is_not_trained_can_be_shared(said, kind, is_attached):
+    optimizer = sgd(model := nn.Linear(2, 2))
+    normalizer = Centre()
+    if kind == "buffers":
+        normalizer = nn.Module()
+        normalizer.register_buffer("moving_mean", torch.zeros(2))
+        normalizer.register_buffer("count", torch.tensor(0))
+
+    def step(peer):
+        if kind == "buffers":
+            normalizer.moving_mean = normalizer.moving_mean + 1
+        else:
+            normalizer(torch.zeros(2))
+        learn(model, optimizer)
+
+    attached = [model, normalizer] if is_attached else model
+    assert "differ" not in said(attached, step, optimizer, shared=[normalizer])
+    assert normalizer.moving_mean.tolist() == [1.75] * 2
+
+
 @pytest.mark.parametrize("option", ["shared", "personal"])
 def test_declared_statistics_may_differ_when_a_script_attaches_again(said, training, option):
     optimizer = sgd(model := nn.Sequential(nn.Linear(2, 2), Centre()))
@@ -154,6 +176,7 @@ def test_steps_after_the_end_are_reported_once(said):
         ({"personal": "1.*", "shared": "1.*"}, "1.moving_mean cannot be personal"),
         ({"shared": ["*tracked"]}, "tracked cannot be shared"),
         ({"shared": [torch.ones(1)]}, "must be a torch.nn.Parameter"),
+        ({"shared": [nn.ReLU()]}, "this ReLU cannot be shared"),
         ({"shared": True}, "shared takes a list"),
         ({"shared": "1.*", "privately": Privately(0.1, print)}, "would get no noise"),
         ({"shared": nn.PReLU(), "privately": Privately(0.1, print)}, "would get no noise"),
