@@ -82,11 +82,11 @@ class Peer:
         # it for their first step.
         self._was_called = privately is not None
         self._is_replaced = False
-        self._seen = -1  # the version of the model at the last `step`
+        self._seen = self._turns.weights_version  # at the last `step`
         self._idle_calls = 0  # of `step`, since the last optimizer step
         if attach is not None:
             self._turns.connect(attach())
-            self._seen = self._turns.model_version
+            self._seen = self._turns.weights_version
             self._turns.compare_plans(steps)
         if optimizers is not None:
             optimizers.on_step(self._on_optimizer_step)
@@ -116,8 +116,8 @@ class Peer:
         if self._optimizers is not None:
             self._idle_calls += 1
             self._handover.check_idling(self._idle_calls)
-        has_changed = self._turns.model_version != self._seen
-        self._seen = self._turns.model_version
+        has_changed = self._turns.weights_version != self._seen
+        self._seen = self._turns.weights_version
         return has_changed
 
     def end_turn(self, *, loss: float | None, samples: int) -> None:
@@ -171,7 +171,7 @@ class Peer:
             raise Refused(REPLACED)
 
     def has_done_turn(self) -> bool:
-        """Whether the next `step` exchanges the weights."""
+        """Whether the next `step` exchanges the weights, unless the guard needs further steps."""
         return self._turns.has_done_turn()
 
     @property

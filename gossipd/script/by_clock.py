@@ -49,6 +49,10 @@ class Deadline:
             self._is_over = not further
         return self._is_over
 
+    def steps_beyond(self, steps: int) -> int:
+        """Count how many of these steps came after the end of a turn that is over."""
+        return max(0, steps - self._next_look)
+
     def _further_steps(self, steps: int) -> int:
         """Return how many steps to take before the next look at the clock, 0 to end the turn."""
         elapsed_s = monotonic() - self._began

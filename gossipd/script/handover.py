@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any
 from gossipd.script.connection import Attachment
 from gossipd.script.copies import make_equal, moving_along
 from gossipd.script.optimizers import Optimizers, weights_in
-from gossipd.script.outliers import Recovery
+from gossipd.script.outliers import ScriptGuard
 from gossipd.script.protocol import Message
 from gossipd.script.ranks import Ranks
+from gossipd.script.recovery import Recovery
 from gossipd.script.speaking import say
 from gossipd.script.tensors import Ranges, Weights
 from gossipd.script.unfreezing import Trained
@@ -36,6 +37,7 @@ class Handover:
 
     def __init__(self, trained: Trained, optimizers: Optimizers | None, ranks: Ranks) -> None:
         self._recovery = Recovery(trained, optimizers, ranks)
+        self.guard = ScriptGuard(trained, self._recovery, ranks)
         self._trained, self._optimizers = trained, optimizers
         self._optimized: dict[str, int] = {}  # the ids of the parameters that an optimizer has
         self._idle: list[float] | None = None  # values when no step had counted for a while
@@ -92,8 +94,8 @@ class Handover:
         return has_grown
 
     def are_finite(self, to: Attachment) -> bool:
-        """Whether all values are that would be written."""
-        return self._weights.are_finite(buffers=to.facts["buffers"])
+        """Whether all values are that would be written. All processes call this."""
+        return self._recovery.are_finite(to)
 
     def write_first(self, to: Attachment) -> None:
         """Write the weights from which the run starts."""

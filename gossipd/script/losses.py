@@ -21,6 +21,8 @@ class Losses:
         self._sums: dict[str, Any] = {}  # by name; '' for the whole loss
         self._count = 0
         self._first: Any = None
+        self._step_sum: Any = 0.0  # since `take_step`
+        self._step_count = 0
 
     def add(self, loss: Any) -> None:
         """A step's loss. Raises TypeError for anything but numbers, tensors with one value, and
@@ -36,6 +38,16 @@ class Losses:
             self._first = self._sums.get("")
         self._count += 1
 
+    def take_step(self) -> Any:
+        """Return the mean loss since the last call without reading it, None without any."""
+        total = self._step_sum
+        count = self._step_count
+        self._step_sum = 0.0
+        self._step_count = 0
+        if not count:
+            return None
+        return total if count == 1 else total / count
+
     def first(self) -> float | None:
         """Return the first loss since `take`, None without any."""
         return float(self._first) if self._count and self._first is not None else None
@@ -48,6 +60,9 @@ class Losses:
 
     def _add(self, name: str, value: Any) -> None:
         self._sums[name] = self._sums.get(name, 0.0) + value
+        if not name:
+            self._step_sum = self._step_sum + value
+            self._step_count += 1
 
 
 class Reported:
@@ -67,6 +82,11 @@ class Reported:
         """The figures since the last call."""
         values, self._values = self._values, {}
         return {name: float(value) for name, value in values.items()}
+
+
+def is_on_host(loss: Any) -> bool:
+    """Check whether a loss of `Losses` can be read without waiting for a device."""
+    return isinstance(loss, float) or bool(getattr(loss, "is_cpu", False))
 
 
 def _value(loss: Any) -> Any:

@@ -1,179 +1,262 @@
-"""A script's part in the guard against outliers: it measures each turn, and undoes a bad one.
+"""The guard against accidents (`training.guard`) in a training script.
 
-The learner judges (`learner.script.outliers`), and has the last good model. So the script copies
-only what is trained and not exchanged.
+A suspicion may only delay an update. Steps are discarded on evidence that they have made the model
+worse (`gossipd.script.evidence`), or by the learner if a value is not finite.
+
+Theory of operation. The learner's model does not change during a turn, so it is the last good one.
+An inquiry puts it into the script for a step or two, and keeps the suspected model aside meanwhile.
+A turn is not handed in while an inquiry is open. The next one is shorter by the extra steps.
 
 Rules kept here:
-- Adam's steps and BatchNorm's outputs look normal after an extreme value, but their statistics are
-  spoilt for long. So these are measured beside the change of the weights;
-- an optimizer's state is not copied. After an accident it loses its momentum, and each tensor of
-  second moments is cut to the largest value that it had after the last good turn. A new state would
-  begin with full-sized steps in all weights, without a warm-up;
-- of several processes, the one with the largest value counts.
+- without a suspicion, nothing is changed, and no step is moved to another turn;
+- losses on a device, or of several processes, are read at the end of a turn. Only an open inquiry
+  and the last steps of the run read each one;
+- all processes decide on the same numbers, so they do the same collective operations;
+- a script may plan for exactly the run's steps. It is asked for more only if its very last steps
+  have changed the model or its statistics grossly, and nothing else can decide.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from collections import deque
+from dataclasses import dataclass
+from typing import Any
 
 from gossipd.script.connection import Attachment
-from gossipd.script.optimizers import Optimizers
-from gossipd.script.protocol import Message
+from gossipd.script.evidence import JUMP, MIN_SCALE, Inquiry, LossHistory, Stage
+from gossipd.script.losses import is_on_host
 from gossipd.script.ranks import Ranks
-from gossipd.script.tensors import is_ordinary, local_part
+from gossipd.script.recovery import Recovery, Suspect
+from gossipd.script.running_statistics import RunningStatistics
 from gossipd.script.unfreezing import Trained
 
-if TYPE_CHECKING:
-    from torch import Tensor
+# The most steps that a turn is extended by. An inquiry that it waits for takes up to 8.
+MAX_EXTRA_STEPS = 12
+# A turn's change is compared with those of so many earlier ones.
+RECENT_TURNS = 5
+# A smaller change counts as this share of the weights' norm.
+MIN_CHANGE = 0.001
+# An update of this share of the weights' norm is worth steps beyond the run's end.
+GROSS_CHANGE = 0.1
+# In so many steps, a momentum of 0.9 falls to a billionth.
+PUSHED_STEPS = 200
 
-# Smaller gradients and statistics count as this large. It is the usual norm for clipping, and
-# BatchNorm's first variance. A converged model's gradients vary by many powers of ten below it.
-MIN_SCALE = 1.0
-# The keys of an optimizer's state with the scale of its gradients, in torch and transformers.
-SECOND_MOMENTS = (
-    *("exp_avg_sq", "max_exp_avg_sq", "exp_inf", "square_avg", "sum"),
-    *("row_var", "col_var", "variance", "exp_avg_sq_row", "exp_avg_sq_col"),
-)
+ON_GOOD_MODEL = (Stage.GOOD, Stage.GOOD_AFTER_STEP)
+ENDED = (Stage.KEEP, Stage.WORSE, Stage.UNKNOWN)
 
 
-class Recovery:
-    """Measures a script's turns, and keeps what the learner's model cannot bring back."""
+@dataclass
+class _Turn:
+    """What the guard knows of the current turn."""
 
-    def __init__(self, trained: Trained, optimizers: Optimizers | None, ranks: Ranks) -> None:
+    to: Attachment
+    norm: float  # of the parameters at its beginning
+    statistics: RunningStatistics
+    before: list[float]  # the losses of earlier turns
+    looked_at: int = 0  # its steps at the last look
+    has_loss: bool = False
+    is_size_judged: bool = False
+    is_finite: bool = True
+    is_gross: bool = False  # whether it is worth steps beyond the run's end
+
+
+class ScriptGuard:
+    """Judges the steps of a script's turns."""
+
+    def __init__(self, trained: Trained, recovery: Recovery, ranks: Ranks) -> None:
+        self.changes = 0
+        """How often the guard has changed the script's model."""
+        self.discarded = 0
+        """How many of this turn's first steps were discarded."""
+        self.finding = ""
+        """What has happened in this turn, as in `gossipd.script.protocol`."""
+        self.has_interfered = False
+        """Whether this turn has steps of another model, or one that was cut to size."""
         self._trained = trained
-        self._optimizers = optimizers
+        self._recovery = recovery
         self._ranks = ranks
-        self._rates: dict[int, Any] = {}  # the turn's sums by group; tensors if the rates are
-        self._looks = 0  # the terms of each sum
-        self._mixed_statistics = 0.0
-        self._copies: list[tuple[Tensor, Tensor]] = []
-        # The largest second moments, by a weight's id and the key: as measured last, and when good.
-        self._moments: dict[tuple[int, str], float] = {}
-        self._good_moments: dict[tuple[int, str], float] = {}
+        self._turn: _Turn | None = None
+        self._unread: list[Any] = []
+        self._history = LossHistory()
+        self._changes: deque[float] = deque(maxlen=RECENT_TURNS)
+        self._inquiry: Inquiry | None = None
+        self._suspect: Suspect | None = None  # while the script has the good model
+        self._pushed_steps = 0  # for how long an unknown optimizer may repeat an accident
 
-    def on_mixed(self, to: Attachment) -> None:
-        """Note the statistics after the mixing: what other peers add to them is no accident."""
-        self._mixed_statistics = self._statistics() if to.facts["buffers"] else 0.0
+    @property
+    def has_judged(self) -> bool:
+        """Whether this turn has had losses to be judged by."""
+        return self._turn is not None and self._turn.has_loss
 
-    def after_step(self) -> None:
-        """Note the learning rate."""
-        self._looks += 1
-        for number, group in enumerate(self._groups()):
-            if group.get("lr") is not None:
-                self._rates[number] = self._rates.get(number, 0.0) + group["lr"]
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the turn needs further steps before it is handed in."""
+        if self._turn is None or not self._turn.is_finite:
+            return False
+        return self._inquiry is not None or self._turn.statistics.is_suspected
 
-    def measure(self, to: Attachment) -> Message:
-        """Return the `sizes` of a turn (`gossipd.script.protocol`). All processes call this."""
-        change = self._trained.weights.distance(to.segments.model if to.segments else None)
-        self._measure_moments()
-        exchanged = set(map(id, self._trained.exchanged()))
-        squares = sum(value for (weight, _), value in self._moments.items() if weight in exchanged)
-        moments, statistics = self._ranks.largest([math.sqrt(squares), self._statistics()])
-        return {
-            "change": change,
-            "moments": moments,
-            "statistics": statistics,
-            "mixed_statistics": self._mixed_statistics,
-            "rate": self._take_rate(exchanged),
-        }
+    def begin_turn(self, to: Attachment, norm: float) -> None:
+        """Judge the turn that begins. `norm` is that of the learner's parameters."""
+        statistics = RunningStatistics(self._trained.modules, self._ranks)
+        self._turn = _Turn(to, norm, statistics, self._history.losses)
+        self._history.begin_turn()
+        self._recovery.find_optimizers()
 
-    def on_attached(self, to: Attachment) -> None:
-        """Take the state with which the script attaches for a good one."""
-        self._measure_moments()
-        self.keep(to)
+    def end_turn(self, change: float | None = None) -> None:
+        """The turn is over: handed in with this `change` of the parameters, or dropped."""
+        if change is not None and math.isfinite(change):
+            self._changes.append(change)
+        self._turn = None
+        self._inquiry = None
+        self._suspect = None
+        self._unread.clear()
+        self.discarded = 0
+        self.finding = ""
+        self.has_interfered = False
 
-    def keep(self, to: Attachment) -> None:
-        """Remember the state that was measured last as the good one."""
-        self._good_moments = self._moments
-        self._copies.clear()
-        for tensor in self._unshared(to):
-            self._copies.append((tensor, local_part(tensor).to("cpu", copy=True)))
+    def add(self, loss: Any) -> None:
+        """Note a step's loss, without reading it."""
+        self._unread.append(loss)
 
-    def undo(self) -> None:
-        """Put back the tensors that are not exchanged, and mend the optimizers."""
-        for tensor, copy in self._copies:
-            if local_part(tensor).shape == copy.shape:
-                local_part(tensor).copy_(copy)
-        if self._optimizers is None:
+    def after_step(self, steps: int, *, turn_left: int, run_left: float) -> None:
+        """Look at the turn after so many `steps`. The turn and the run plan for `turn_left` and
+        `run_left` further ones, which are negative beyond their ends."""
+        turn = self._turn
+        if turn is None or not turn.is_finite or steps == turn.looked_at:
             return
-        self._optimizers.drop_momentum()
-        for weight, state, key, values in self._state_tensors():
-            if key == "grad_avg":  # centred RMSprop subtracts its square from the second moment
-                values.zero_()
-            elif key not in SECOND_MOMENTS:
-                values.nan_to_num_(0.0, 0.0, 0.0)
-            elif limit := self._good_moments.get((id(weight), key)):
-                values.nan_to_num_(limit).clamp_(max=limit)
-            else:  # it had no good step yet
-                values.zero_()
-                if "step" in state:
-                    state["step"] = state["step"] * 0
-        for optimizer in self._all_optimizers():
-            if type(optimizer).__name__ == "LBFGS":  # its state is a history of the steps
-                optimizer.state.clear()
+        turn.looked_at = steps
+        self._recovery.measure_first_step()
+        needs_look = self.is_waiting or turn_left <= 0 or run_left <= MAX_EXTRA_STEPS
+        if not needs_look and (self._ranks.count > 1 or not all(map(is_on_host, self._unread))):
+            return
+        steps_left = self._steps_left(turn, turn_left, run_left)
+        losses = self._read_losses()
+        for number, loss in enumerate(losses, 1):
+            is_latest = number == len(losses)
+            is_due = is_latest and turn_left <= 0
+            self._judge(turn, loss, steps_left, is_latest=is_latest, is_due=is_due)
+        if turn.is_finite and turn_left <= 0 and not turn.is_size_judged:
+            self._judge_size(turn)
+        if turn.is_finite and needs_look and self._inquiry is None and turn.statistics.look():
+            self.finding = self.finding or "statistics"
+            self.changes += 1
+        if not self._steps_left(turn, turn_left, run_left):
+            self.conclude()
 
-    def _take_rate(self, exchanged: set[int]) -> float:
-        """Sum the groups' mean learning rates, each times the root of its number of trained values.
+    def conclude(self) -> None:
+        """No further step comes: end an open inquiry."""
+        if (turn := self._turn) is None:
+            return
+        if self._inquiry is not None:
+            self._inquiry.stage = self._inquiry.conclusion()
+            self._follow(turn, self._inquiry)
+        if turn.statistics.is_suspected:
+            turn.statistics.look_anew()
+            self.finding = self.finding or "unknown"
 
-        Adam's step is about that long. So the limit also grows when a script begins to train layers
-        that were exchanged all along. `exchanged` has the ids of the weights that count."""
-        total = 0.0
-        for number, group in enumerate(self._groups()):
-            trained = [w for w in group["params"] if w.requires_grad and id(w) in exchanged]
-            values = sum(weight.numel() for weight in trained)
-            total += float(self._rates.get(number, 0.0)) * math.sqrt(max(1, values))
-        rate = total / max(1, self._looks)
-        self._rates.clear()
-        self._looks = 0
-        return rate
+    def _steps_left(self, turn: _Turn, turn_left: int, run_left: float) -> int:
+        may_pass_end = turn.is_gross or turn.statistics.is_suspected
+        steps = turn_left + MAX_EXTRA_STEPS
+        return max(0, steps if may_pass_end else int(min(steps, run_left)))
 
-    def _measure_moments(self) -> None:
-        self._moments = {
-            (id(weight), key): abs(float(values.max()))
-            for weight, _, key, values in self._state_tensors()
-            if key in SECOND_MOMENTS
-        }
+    def _read_losses(self) -> list[float]:
+        """Read the new losses. Of several processes, the largest one counts."""
+        losses = [float(loss) for loss in self._unread]
+        self._unread.clear()
+        if self._ranks.count > 1:
+            (count,) = self._ranks.largest([len(losses)])
+            losses += [-math.inf] * (int(count) - len(losses))
+        return self._ranks.largest(losses)
 
-    def _statistics(self) -> float:
-        tensors = running_statistics(self._trained.modules)
-        return math.hypot(*(float(local_part(tensor).float().norm()) for tensor in tensors))
+    def _judge(
+        self, turn: _Turn, loss: float, steps_left: int, *, is_latest: bool, is_due: bool
+    ) -> None:
+        turn.has_loss = True
+        self._pushed_steps = max(0, self._pushed_steps - 1)
+        if loss == math.inf and turn.is_finite and self._suspect is None:
+            turn.is_finite = self._recovery.are_finite(turn.to)
+        if not turn.is_finite:  # the learner needs no further evidence
+            self._inquiry = None
+            return
+        if self._inquiry is None:
+            if self._history.was_first_a_jump(loss):
+                self._open(turn, [], self._history.first)
+                self._history = LossHistory()
+                self._recovery.distrust_first_step()
+            elif self._history.is_jump(loss):
+                self._open(turn, self._history.losses, loss)
+                return
+            else:
+                self._history.add(loss)
+                return
+        assert self._inquiry is not None
+        self._inquiry.add(loss, steps_left=steps_left, is_latest=is_latest, is_due=is_due)
+        self._follow(turn, self._inquiry)
 
-    def _unshared(self, to: Attachment) -> list[Tensor]:
-        """List the tensors that training may change, and that the learner does not have."""
-        trained = self._trained
-        tensors = [*trained.declared.personal().values()]
-        for group in self._groups():
-            tensors += [weight for weight in group["params"] if weight.requires_grad]
-        exchanged = trained.exchanged()
-        if not to.facts["buffers"]:
-            tensors += exchanged[len(trained.weights.parameters) :]
-            exchanged = exchanged[: len(trained.weights.parameters)]
-        ids = set(map(id, exchanged))
-        return list({id(tensor): tensor for tensor in tensors if id(tensor) not in ids}.values())
+    def _judge_size(self, turn: _Turn) -> None:
+        """Suspect a turn whose change is large. A bad record need not have a large loss itself."""
+        if self._suspect is not None or self.discarded:
+            return
+        turn.is_size_judged = True
+        (change,) = self._ranks.largest([self._recovery.change(turn.to)])
+        usual = max(self._changes, default=max(turn.norm, MIN_SCALE))
+        if not JUMP * max(usual, MIN_CHANGE * turn.norm) < change < math.inf:
+            return
+        is_open = self._inquiry is None or self._inquiry.conclusion() is Stage.UNKNOWN
+        turn.is_gross = is_open and change > GROSS_CHANGE * turn.norm
+        if self._inquiry is not None or self.has_interfered or not turn.has_loss:
+            return
+        # A higher learning rate may raise the loss slowly, but not beyond an untrained model's.
+        before = [MIN_SCALE, *turn.before]
+        if turn.before and self._history.first is not None:
+            before.append(self._history.first)
+        else:
+            self._recovery.distrust_first_step()
+        self._open(turn, before, None)
 
-    def _state_tensors(self) -> Iterator[tuple[Tensor, dict[str, Any], str, Tensor]]:
-        """Yield each float tensor of the optimizers' state, after its weight, state and key."""
-        for optimizer in self._all_optimizers():
-            for weight, state in optimizer.state.items():
-                for key, value in state.items() if isinstance(state, dict) else ():
-                    is_float = hasattr(value, "is_floating_point") and value.is_floating_point()
-                    if is_float and is_ordinary(value) and (values := local_part(value)).numel():
-                        yield weight, state, key, values
+    def _open(self, turn: _Turn, before: list[float], jump: float | None) -> None:
+        self._inquiry = Inquiry(before, jump, is_pushed=self._pushed_steps > 0)
+        turn.statistics.look_anew()
 
-    def _groups(self) -> list[dict[str, Any]]:
-        return [group for optimizer in self._all_optimizers() for group in optimizer.param_groups]
+    def _follow(self, turn: _Turn, inquiry: Inquiry) -> None:
+        """Give the script the model that the inquiry's stage needs."""
+        if inquiry.stage in (Stage.GOOD, Stage.WORSE):
+            if self._suspect is None and inquiry.stage is Stage.GOOD:
+                self._suspect = self._recovery.set_aside(turn.to)
+            self._recovery.return_to_good(turn.to)
+            self.has_interfered = True
+            self.changes += 1
+        elif inquiry.stage not in ON_GOOD_MODEL and self._suspect is not None:
+            self._recovery.bring_back(turn.to, self._suspect)
+            self._suspect = None
+            self.changes += 1
+        if inquiry.stage not in ENDED:
+            return
+        self._inquiry = None
+        self._suspect = None
+        if inquiry.stage is Stage.WORSE:
+            self._discard(turn, inquiry)
+        else:
+            self._keep(inquiry)
 
-    def _all_optimizers(self) -> list[Any]:
-        return [] if self._optimizers is None else self._optimizers.all
+    def _discard(self, turn: _Turn, inquiry: Inquiry) -> None:
+        self.discarded = turn.looked_at
+        self.finding = "worse"
+        if not turn.before and inquiry.jump is None:  # all losses may be those of a spoilt model
+            self._history = LossHistory()
+        if inquiry.is_single_batch and not self._recovery.knows_optimizers:
+            self._pushed_steps = PUSHED_STEPS
 
-
-def running_statistics(modules: Iterable[Any]) -> list[Tensor]:
-    """List the means and variances that the modules' normalisation layers keep."""
-    return [
-        buffer
-        for module in modules
-        for name, buffer in module.named_buffers()
-        if name.endswith(("running_mean", "running_var"))
-    ]
+    def _keep(self, inquiry: Inquiry) -> None:
+        if inquiry.stage is Stage.UNKNOWN:
+            self.finding = self.finding or "unknown"
+        if inquiry.is_single_batch and self._recovery.cut_moments():
+            self.finding = self.finding or "moments"
+            self.has_interfered = True
+            self._history.add(inquiry.watched[-1])  # so that the batch is noticed again
+            return
+        if inquiry.jump is not None:
+            self._history.add(inquiry.jump)
+        for loss in inquiry.watched:
+            self._history.add(loss)

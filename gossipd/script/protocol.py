@@ -28,7 +28,10 @@ From the script:
   rate was multiplied; `momentum`: the factor of the momentum that `mu` replaces; `first_loss`;
   `sizes`, for a learner that `guards`: the norms of the parameters' `change`, of the optimizers'
   `moments`, and of BatchNorm's `statistics` and `mixed_statistics`, and the mean learning `rate`
-  times the root of the number of trained values;
+  times the root of the number of trained values (daemons of 0.4.0 judge by these and `first_loss`);
+  `judged`: whether the script's guard had losses to judge by; `discarded`: how many steps it has
+  discarded, which are not in `steps`; `finding`: '', or that the model got `worse`, that `moments`
+  or `statistics` were mended, or that a suspicion stayed `unknown`;
 - written, undone: the answers to `write` and `undo`;
 - figures: the answer to `evaluate`: `figures`, and perhaps `predictions` or `counted`
   (`gossipd.script.evaluations`).
@@ -38,17 +41,18 @@ From the learner:
   (whether the script's weights are the initial ones), `ends` (whether the daemon goes on without a
   script that has ended), `grows` (whether it accepts layers that are unfrozen later), `compares`
   (whether it compares `facts`), `meanings` (and `meaning`), `folders` (whether it takes the
-  message `folder`), `joint` (whether other peers may see sums only), `guards` (whether it holds
-  back outliers), `pid`;
+  message `folder`), `joint` (whether other peers may see sums only), `guards` (whether it needs
+  `sizes`, and may send `undo`), `pid`;
 - refuse: `reason`;
 - turn: do `steps` optimizer steps in round `round` of `rounds`, and take in the next model after
   `delay` steps; in a private job with this `noise`, relative to the norm `clip`; with `mu` > 0,
   replace the optimizer's momentum first (`gossipd.script.momentum`); with `discards`, the last
   turn was undone, and the optimizer must not repeat it; with `seconds` > 0, train for that long
-  instead, if possible with this `share` of the learning rate (`gossipd.script.by_clock`);
+  instead, if possible with this `share` of the learning rate (`gossipd.script.by_clock`); with
+  `judges`, guard the turn (`gossipd.script.outliers`): `norm` is that of the model's parameters;
 - write: write the weights to `model`, after `done` with at least one step; by the clock, first
   apply `carry` and `counts` (`gossipd.script.momentum`);
-- undo: in place of `write`, the turn is held back (`gossipd.script.outliers`);
+- undo: in place of `write`, the turn is held back (`learner.script.outliers`);
 - evaluate: evaluate the model;
 - pause, resume: the owner pauses training;
 - say: `reason` is something for the script's owner;

@@ -10,6 +10,8 @@ when that many steps are done. With `training.round_s`, the clock ends a turn
 Rules kept here:
 - between exchanges, a step only counts and looks for messages;
 - several processes (`gossipd.script.ranks`) look for messages at the same steps only;
+- the guard (`gossipd.script.outliers`) may extend a turn. The next turns are shorter by these
+  steps, so the run has as many as the script has planned;
 - a script that has lost its learner trains on, and attaches again after each turn;
 - a private script takes the steps of its turns and no others, because the daemon has counted these.
   So it has no delay, and waits for a learner that it has lost.
@@ -17,6 +19,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -97,6 +100,7 @@ class Turns:
         self._peer = peer
         self._connection = connection
         self._handover = handover
+        self._guard = handover.guard
         self._ranks = ranks
         self._optimizers = optimizers
         self._privately = privately
@@ -104,6 +108,9 @@ class Turns:
         self._momentum: QuasiGlobalMomentum | None = None  # if the job's algorithm replaces it
         self._done = 0  # steps of the run
         self._turn_steps = 1  # by the clock, schedules count so many
+        self._borrowed = 0  # steps that extended turns have taken from the next ones
+        self._is_extended = False
+        self._noted_steps = 0  # `new_steps` when the guard last got a loss
         self._deadline: Deadline | None = None
         self._rate_share = RateShare(optimizers)
         self._step_share = StepShare(handover.writable)
@@ -127,15 +134,26 @@ class Turns:
                 self._listen(wait=False)
         else:
             self._connection.tell_steps(self.new_steps)
-        if self.has_done_turn():
+        is_done = self.has_done_turn()
+        self._ask_guard(is_done=is_done)
+        if is_done and self._guard.is_waiting:
+            self._is_extended = True
+        elif is_done:
             self._hand_in()
+            while self._borrowed and self.has_done_turn():  # all its steps were borrowed
+                self._hand_in()
         if self._is_new_turn:
             self._is_new_turn = False
             self._look_for_more_layers()
 
+    @property
+    def weights_version(self) -> tuple[int, int]:
+        """Changes whenever the network or the guard changes the script's weights."""
+        return self.model_version, self._guard.changes
+
     def has_done_turn(self) -> bool:
         """Check whether the turn's steps are done, without those that a scaler has skipped."""
-        needed = self._turn_steps if self._deadline is None else 1
+        needed = self._turn_steps - self._borrowed if self._deadline is None else 1
         if self.new_steps < needed or self._awaits_turn or self._peer.finished:
             return False
         if self._deadline is not None and not self._deadline.is_over(self.new_steps):
@@ -153,7 +171,9 @@ class Turns:
         if self._peer.finished:
             return self._done
         rounds = self._peer.round if self._awaits_turn else max(0, self._peer.round - 1)
-        in_turn = min(self.new_steps, self._turn_steps)
+        in_turn = self._borrowed + self.new_steps
+        if not self._is_extended and not self._borrowed:
+            in_turn = min(in_turn, self._turn_steps)
         if self._deadline is not None and not self._awaits_turn:
             in_turn = (self._turn_steps - 1) // 2
         now = rounds * self._turn_steps + in_turn
@@ -196,6 +216,8 @@ class Turns:
                 return False
         if self._ranks.count > 1:  # at its exit, a process cannot count on the others
             self.new_steps = 0
+            self._guard.end_turn()
+        self._guard.conclude()
         if not is_preempted(waits=True):
             say(
                 f"this script has ended in round {self._peer.round} of {self._peer.rounds}. Its"
@@ -229,6 +251,28 @@ class Turns:
                 " model when peer.finished is true"
             )
 
+    def _ask_guard(self, *, is_done: bool) -> None:
+        """Let the guard look at a new step. `is_done`: the turn has its planned steps."""
+        if self._attachment is None or self.new_steps == self._noted_steps:
+            return
+        guard = self._guard
+        if (loss := self.losses.take_step()) is not None:
+            self._noted_steps = self.new_steps
+            guard.add(loss)
+        if self._awaits_turn:  # with a delay; the learner's model may be changing
+            return
+        turn_left = self._turn_steps - self._borrowed - self.new_steps
+        run_left: float = turn_left + (self._peer.rounds - self._peer.round) * self._turn_steps
+        if self._deadline is not None:
+            turn_left = -self._deadline.steps_beyond(self.new_steps) if is_done else 1
+            run_left = math.inf
+        changes = guard.changes
+        guard.after_step(self.new_steps, turn_left=turn_left, run_left=run_left)
+        if guard.changes != changes:  # which is no step to be scaled
+            self._step_share.begin_turn(self._step_share.end_turn())
+        if guard.discarded == self.new_steps:
+            self.losses = Losses()
+
     # The exchange.
 
     def _hand_in(self, *, ends: bool = False, samples: int = 0) -> None:
@@ -239,17 +283,22 @@ class Turns:
         if self._attachment is None:
             self._attach_again()
             return
-        steps = self.new_steps
+        guard = self._guard
+        steps = max(0, self.new_steps - guard.discarded)
         first_loss = self.losses.first()
         loss, parts = self.losses.take()
-        finite = not steps or self._ranks.all(self._handover.are_finite(self._attachment))
+        finite = not steps or self._handover.are_finite(self._attachment)
+        sizes = self._handover.measure(self._attachment) if steps else None
         figures = parts | self.figures.take()
         self._connection.tell(
             "done",
             steps=steps,
-            loss=loss,
+            loss=loss if steps else None,
             first_loss=first_loss,
-            sizes=self._handover.measure(self._attachment) if steps else None,
+            sizes=sizes,
+            judged=guard.has_judged,
+            finding=guard.finding,
+            discarded=guard.discarded,
             figures=figures,
             finite=finite,
             ends=ends,
@@ -257,7 +306,12 @@ class Turns:
             share=self._rate_share.end_turn() * self._step_share.end_turn(),
             momentum=0.0 if self._momentum is None else self._momentum.beta,
         )
+        guard.end_turn(self._ranks.share(sizes["change"]) if sizes else None)
+        if self._deadline is None and (self._is_extended or self._borrowed):
+            self._borrowed = max(0, self._borrowed + self.new_steps - self._turn_steps)
+        self._is_extended = False
         self.new_steps = 0
+        self._noted_steps = 0
         self._awaits_turn = True
         if steps:
             self._listen(wait=True)  # until the learner wants the weights
@@ -357,6 +411,8 @@ class Turns:
             self._rate_share.begin_turn(message["share"], self._handover.exchanged())
             if self._optimizers is None:
                 self._step_share.begin_turn(message["share"])
+        if message.get("judges") and self._attachment is not None:
+            self._guard.begin_turn(self._attachment, message["norm"])
         self._start_clock()
         self._awaits_turn = False
         self._is_new_turn = True
@@ -372,6 +428,8 @@ class Turns:
             return
         if changed is None and self._momentum is not None:
             self._momentum.forget()
+        if changed is None:
+            self._guard.end_turn()
         keeps_steps = changed is not None and self.new_steps > 0
         self._handover.take_in(self._attachment, changed, keeps_steps=keeps_steps)
         self.model_version = model
@@ -434,6 +492,10 @@ class Turns:
 
     def _disconnect(self) -> None:
         self._connection.drop()
+        self._guard.end_turn()
+        self._borrowed = 0
+        self._is_extended = False
+        self._noted_steps = 0
         self._rate_share.end_turn()
         self._step_share.end_turn()
         self._held = None

@@ -87,6 +87,7 @@ class ScriptTrainer:
         self.between_steps: Callable[[], None] = lambda: None
         self._job, self._part, self._run = job, part, run
         self._round = 0
+        self._norm = 0.0  # of the parameters before the turn, for the guard
         self._version = 0  # the version of `x`; the script takes in one that it does not have
         self._changed: Ranges = ()  # what was put into `x` since the last message to the script
         self._replaces = True  # whether the script has to drop its own steps
@@ -267,6 +268,8 @@ class ScriptTrainer:
             self._server.send("say", reason=self._warnings.pop())
         training = self._job.training
         delay = 0 if self._rate else training.delay
+        judges = self.guard is not None and not self._job.privacy.active
+        self._norm = 0.0 if self.guard is None else float(self.x[0, : self.layout.trained].norm())
         self._send(
             "turn",
             round=self._round,
@@ -279,6 +282,8 @@ class ScriptTrainer:
             discards=self._discards,
             seconds=training.round_s,
             share=1.0 if self.clock is None else self.clock.rate_share,
+            judges=judges,
+            norm=self._norm,
         )
         self._discards = False
         self._is_working, began = True, time.monotonic()
@@ -287,9 +292,13 @@ class ScriptTrainer:
             self._check_script(done["finite"] or bool(done.get("sizes")))  # else the guard judges
             if self._rate and done["steps"] > steps:
                 self._refuse(TOO_MANY_STEPS.format(done["steps"], steps))
+            if self.guard is not None:
+                self.guard.note_finding(done)
             if done["steps"] and not self._take_turn(done):
                 self.is_held_back = True
                 done |= {"steps": 0, "loss": None, "figures": {}}
+            elif not done["steps"] and not done.get("ends"):  # by the script's own guard
+                self.is_held_back = True
         finally:
             self._is_working = False
         self._has_ended, self._turn_s = done.get("ends", False), time.monotonic() - began
@@ -307,7 +316,7 @@ class ScriptTrainer:
             return True
         if not done.get("sizes"):
             return self._take_unmeasured_turn(done, self.guard)
-        if not self.guard.holds_back(done, float(self.x[0, : self.layout.trained].norm())):
+        if not self.guard.holds_back(done, self._norm):
             self._take_weights(done)
             return True
         if self.guard.has_diverged:
@@ -325,7 +334,7 @@ class ScriptTrainer:
         self._take_weights(done)
         before = start[0, : self.layout.trained]
         sizes = {"change": distance(self.x[0, : self.layout.trained], before)}
-        if not guard.holds_back(done | {"sizes": sizes}, float(before.norm())):
+        if not guard.holds_back(done | {"sizes": sizes}, self._norm):
             return True
         self.put(start)
         self.discard_steps()

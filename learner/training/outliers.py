@@ -1,16 +1,19 @@
-"""The guard of the built-in trainer against outliers (`training.guard`), for one peer.
+"""The guard of the built-in trainer against accidents (`training.guard`), for one peer.
 
-A batch is judged before an optimizer or an algorithm sees its gradient, and an outlier is replaced
-by the next batch. So nothing has to be undone but BatchNorm's statistics, and every algorithm and
-mode is covered. A gradient does not depend on the learning rate, so no schedule looks like an
-accident. Scripts take their steps themselves: see `learner.script.outliers`.
+A batch is judged before an optimizer or an algorithm sees its gradient, so every algorithm and mode
+is covered. Scripts take their steps themselves: see `gossipd.script.outliers`.
+
+Theory of operation. A gradient far beyond the recent ones is a suspicion. The trainer then
+rehearses its next steps twice, with and without that batch, and gives the batches back. The batch
+is replaced only if the model is worse with it, or if a value is not finite.
 
 Rules kept here:
-- without an outlier, training has the same bits as without the guard;
+- a suspicion costs time and nothing else: without evidence, training has the same bits;
 - the clipped gradient is judged, because clipping has already made an extreme one harmless;
-- outliers do not raise the limit, so a bad record is caught in every epoch;
-- if MAX_REPLACED successive batches are outliers, the cause is no single record. The next one is
-  used as it is, and sets the new scale;
+- a single batch may spoil running statistics without raising the training loss. Then it is still
+  used: BatchNorm's statistics are put back, and Adam gets its gradient at the usual size;
+- a single batch does not raise the limit, so a bad record is caught in every epoch;
+- after MAX_REPLACED successive batches, the cause is no single record. The next one is used;
 - private jobs have no such guard. Their clipping bounds each record, and another batch would spend
   privacy that was not counted.
 """
@@ -18,8 +21,9 @@ Rules kept here:
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from statistics import median
 from typing import TYPE_CHECKING
 
@@ -27,18 +31,18 @@ import torch
 from torch import Tensor
 
 from gossipd.messages import NO_MESSAGE, Message, Remedy
-from gossipd.script.outliers import MIN_SCALE, running_statistics
+from gossipd.script.evidence import JUMP, MIN_SCALE, RECENT_STEPS, WATCHED_STEPS, are_far_apart
+from gossipd.script.running_statistics import running_statistics
 
 if TYPE_CHECKING:
     from learner.training.trainer import Trainer
 
-# An outlier is more than so many times the largest earlier value. Healthy training stays well
-# below this (docs/robustness.md), and a code such as 999999 among values near 1 far above.
-MAX_RATIO = 30.0
 # A guess: more than a damaged file fills, and cheap enough to try once for each change of scale.
 MAX_REPLACED = 100
-# With so many further batches, a large first one is compared. Their median ignores one outlier.
-PROBES = 3
+# A model is worse if its loss is higher by this share, and by MIN_HARM. A rare class has to be
+# learnt although its batches raise a converged loss, which is near 0, many times.
+WORSE_SHARE = 0.5
+MIN_HARM = 0.1 * MIN_SCALE
 
 CHECK_DATA = "look for extreme or missing numbers in your data, such as 999999"
 TURN_OFF = Remedy("if they are right, submit the job with training.guard = false", page="")
@@ -53,71 +57,145 @@ class Batch:
     records: int
 
 
+@dataclass(frozen=True, slots=True)
+class Rehearsal:
+    """The `losses` of the next steps; the median norms of their `gradient` and of the `statistics`
+    after one of them; and the root of the optimizer's largest second `moment` at their end."""
+
+    losses: list[float]
+    gradient: float
+    statistics: float
+    moment: float
+
+
 class BatchGuard:
-    """Replaces the batches whose gradient or statistics are far beyond all earlier ones."""
+    """Replaces the batches that would make the model worse."""
 
     def __init__(self, trainer: Trainer) -> None:
         self._trainer = trainer
         self._statistics = running_statistics([trainer.module()])
-        self._largest: tuple[float, float] | None = None  # norms of a gradient, and of statistics
+        self._recent: deque[float] = deque(maxlen=RECENT_STEPS)  # norms of gradients
         self._replaced = 0
+        self._limited = 0
         self._reported = 0
 
     def sound_batch(self, draw: Callable[[], Batch]) -> Batch:
-        """Call `draw` until it gives a batch that is no outlier."""
-        averaged = self._trainer.x[0, self._trainer.layout.trained :]
-        buffers = [averaged] if len(averaged) else self._statistics
-        before = [buffer.clone() for buffer in buffers]
-        level = _norm(before)  # the mixing may have raised it
-        for attempt in range(MAX_REPLACED + 1):
-            batch = draw()
-            gradient, statistics = _sizes(batch, buffers)
-            if self._largest is None and max(gradient, statistics / level) > MAX_RATIO:
-                self._largest = self._probe(draw, buffers, before)
-            usual_gradient, usual_statistics = self._largest or (gradient, statistics)
-            ratio = max(gradient / usual_gradient, statistics / max(usual_statistics, level))
-            if ratio <= MAX_RATIO or attempt == MAX_REPLACED:
-                break
-            _put_back(buffers, before)
-        if math.isfinite(gradient + statistics):  # else the trainer fails
-            self._replaced += attempt
-            self._largest = max(usual_gradient, gradient), max(usual_statistics, statistics)
+        """Call `draw` until it gives a batch that does no harm."""
+        before = [buffer.clone() for buffer in self._buffers()]
+        for attempt in range(MAX_REPLACED):
+            if (batch := self._judge(draw(), draw, before)) is not None:
+                self._replaced += attempt
+                return batch
+            _put_back(self._buffers(), before)
+        batch = draw()
+        if math.isfinite(gradient := _gradient_norm(batch)):  # else the trainer fails
+            self._replaced += MAX_REPLACED
+            self._recent.append(gradient)
         return batch
 
     def take_warning(self, round: int) -> Message:
-        """Return news for the owner: at the first outlier, and when their number has doubled."""
-        if not self._replaced or self._replaced < 2 * self._reported:
+        """Return news for the owner: at the first accident, and when their number has doubled."""
+        accidents = self._replaced + self._limited
+        if not accidents or accidents < 2 * self._reported:
             return NO_MESSAGE
-        self._reported = self._replaced
-        batches = "1 batch was" if self._replaced == 1 else f"{self._replaced} batches were"
-        return Message(
-            f"up to round {round}, {batches} held back and replaced, because the update was far"
-            " beyond the earlier ones",
-            CHECK_DATA,
-            TURN_OFF,
-        )
+        self._reported = accidents
+        findings = []
+        if self._replaced:
+            findings.append(
+                f"{_batches_were(self._replaced)} held back and replaced, because the update made"
+                " the model worse or was not finite"
+            )
+        if self._limited:
+            findings.append(
+                f"{_batches_were(self._limited)} used, but kept from spoiling the statistics of"
+                " Adam or BatchNorm"
+            )
+        return Message(f"up to round {round}, {', and '.join(findings)}", CHECK_DATA, TURN_OFF)
 
-    def _probe(
-        self, draw: Callable[[], Batch], buffers: list[Tensor], before: list[Tensor]
-    ) -> tuple[float, float]:
-        """Measure the next batches without using them up."""
-        after = [buffer.clone() for buffer in buffers]
-        sizes = []
-        with self._trainer.peeking():
-            for _ in range(PROBES):
-                _put_back(buffers, before)
-                sizes.append(_sizes(draw(), buffers))
-        _put_back(buffers, after)
-        gradient, statistics = map(median, zip(*sizes, strict=True))
+    def _judge(self, batch: Batch, draw: Callable[[], Batch], before: list[Tensor]) -> Batch | None:
+        """Return the batch to be used, None to replace it. `before`: the statistics before it."""
+        gradient = _gradient_norm(batch)
+        statistics = _norm(self._buffers())
         if not math.isfinite(gradient + statistics):
-            return MIN_SCALE, MIN_SCALE
-        return gradient, statistics
+            return None
+        usual = max(self._recent, default=MIN_SCALE)
+        usual_statistics = _norm(before)
+        has_spread = statistics > JUMP * usual_statistics
+        if gradient <= JUMP * usual and not has_spread:
+            self._recent.append(gradient)
+            return batch
+
+        without = self._rehearse(None, draw, before, limit=JUMP * usual)
+        if not self._recent and math.isfinite(without.gradient):
+            usual = without.gradient
+        is_limited = False
+        if gradient > JUMP * usual:
+            with_batch = self._rehearse(batch, draw, before, limit=JUMP * usual)
+            if _is_worse(with_batch.losses, without.losses, float(batch.losses)):
+                return None
+            if gradient <= JUMP * without.gradient:  # the data have changed
+                usual = gradient
+            elif with_batch.moment > max(JUMP * without.moment, MIN_SCALE):
+                batch = replace(batch, gradients=batch.gradients * (usual / gradient))
+                is_limited = True
+        if has_spread and without.statistics**2 < statistics * usual_statistics:
+            _put_back(self._buffers(), before)
+            is_limited = True
+        self._recent.append(min(gradient, usual))
+        self._limited += is_limited
+        return batch
+
+    def _rehearse(
+        self, first: Batch | None, draw: Callable[[], Batch], before: list[Tensor], *, limit: float
+    ) -> Rehearsal:
+        """Take the next steps, after one with `first`, and undo them. Gradients with a norm above
+        `limit` are not applied, because they may be further accidents."""
+        trainer = self._trainer
+        buffers = self._buffers()
+        after = [buffer.clone() for buffer in buffers]
+        losses = []
+        gradients = []
+        statistics = []
+        with trainer.rehearsing() as optimizer:
+            if first is not None:
+                trainer.apply(first.gradients.clone())
+            for _ in range(WATCHED_STEPS):
+                _put_back(buffers, before)
+                batch = draw()
+                losses.append(float(batch.losses.nan_to_num(math.inf, math.inf)))
+                gradients.append(_gradient_norm(batch))
+                statistics.append(_norm(buffers))
+                if gradients[-1] <= limit:
+                    trainer.apply(batch.gradients)
+            states = [state for state in optimizer.state.values() if "exp_avg_sq" in state]
+            moment = max((float(state["exp_avg_sq"].max()) for state in states), default=0.0)
+        _put_back(buffers, after)
+        return Rehearsal(losses, median(gradients), median(statistics), math.sqrt(moment))
+
+    def _buffers(self) -> list[Tensor]:
+        averaged = self._trainer.x[0, self._trainer.layout.trained :]
+        return [averaged] if len(averaged) else self._statistics
 
 
-def _sizes(batch: Batch, buffers: list[Tensor]) -> tuple[float, float]:
-    """Return the norms of a batch's gradient, and of the statistics after it."""
-    is_finite = math.isfinite(float(batch.losses))
-    return _norm([batch.gradients]) if is_finite else math.inf, _norm(buffers)
+def _is_worse(losses: list[float], others: list[float], suspected: float) -> bool:
+    """Check whether most `losses` are clearly above the `others`. One batch may have a bad record
+    itself. As in `gossipd.script.evidence`, a loss that can be negative has to be far from that of
+    the `suspected` batch."""
+    is_error = min(others) > 0
+    worse = sum(
+        loss > other + max(WORSE_SHARE * abs(other), MIN_HARM)
+        and (is_error or are_far_apart(loss, suspected))
+        for loss, other in zip(losses, others, strict=True)
+    )
+    return 2 * worse > len(losses)
+
+
+def _batches_were(count: int) -> str:
+    return "1 batch was" if count == 1 else f"{count} batches were"
+
+
+def _gradient_norm(batch: Batch) -> float:
+    return _norm([batch.gradients]) if math.isfinite(float(batch.losses)) else math.inf
 
 
 def _norm(tensors: list[Tensor]) -> float:

@@ -381,13 +381,24 @@ class Trainer:
         return Batch(clipped(gradients, self._settings.clip_norm), losses, len(drawn[0]))
 
     @contextmanager
-    def peeking(self) -> Iterator[None]:
-        """Give back the batches and random numbers that this block draws."""
+    def rehearsing(self) -> Iterator[torch.optim.Optimizer]:
+        """Undo the steps of this block, and give back the batches and random numbers that it draws.
+        Yields the copy of the optimizer that takes them."""
         sources: list[Computation | Batches | PoissonBatches] = [self.compute, *self._batches]
         states = [deepcopy(source.state()) for source in sources]
-        yield
-        for source, state in zip(sources, states, strict=True):
-            source.restore(state)
+        x = self.x.to(CPU, copy=True)
+        steps = self._steps
+        optimizer = self._optimizer
+        self._optimizer = self._new_optimizer()
+        self._optimizer.load_state_dict(deepcopy(optimizer.state_dict()))
+        try:
+            yield self._optimizer
+        finally:
+            self._optimizer = optimizer
+            self._steps = steps
+            self.x.copy_(x)
+            for source, state in zip(sources, states, strict=True):
+                source.restore(state)
 
     def _decayed(self, gradients: Tensor) -> Tensor:
         decay, trained = self._settings.weight_decay, self.layout.trained

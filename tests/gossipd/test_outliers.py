@@ -1,5 +1,6 @@
-"""The guard against outliers in training scripts."""
+"""The guard against accidents in training scripts."""
 
+import itertools
 import math
 
 import numpy as np
@@ -9,10 +10,12 @@ from torch import nn
 
 import gossipd
 from daemon.job.posting.older_peers import unknown_to
-from gossipd.script.handover import Handover
+from gossipd.script import by_clock, evidence, outliers
+from gossipd.script.connection import Connection
 from learner.job.reading import job_from_table
 from learner.script.outliers import TurnGuard
-from tests.gossipd.test_secure_scripts import add_up, offer
+from learner.script.trainer import ScriptTrainer
+from tests.gossipd.test_secure_scripts import add_up, joint_of, offer
 
 STEPS = 5
 
@@ -48,13 +51,19 @@ def momentum(weights, lr):
     return torch.optim.SGD(weights, lr=lr, momentum=0.9, nesterov=True)
 
 
-def held_back(learner, rounds=10, **settings):
-    """Run a job, and list the rounds that were held back."""
+def run(learner, rounds=10, **settings):
+    """Run a job, and return the replies of its rounds."""
     learner.configure(rounds=rounds, local_steps=STEPS, **settings)
     replies = [learner.round(number)[0] for number in range(1, rounds + 1)]
     learner.finish()
-    assert all(("held back" in str(done.outlier)) == (done.steps == 0) for done in replies)
-    return [done.round for done in replies if not done.steps]
+    return replies
+
+
+def held_back(learner, rounds=10, **settings):
+    """Run a job, and list the rounds that have discarded steps."""
+    replies = run(learner, rounds, **settings)
+    assert all(not done.steps for done in replies if "held back" in str(done.outlier))
+    return [done.round for done in replies if "last good model" in str(done.outlier)]
 
 
 @pytest.mark.parametrize("value", [999999.0, math.nan])
@@ -72,22 +81,126 @@ def held_back(learner, rounds=10, **settings):
         (momentum, False, {"algorithm": {"name": "dpsgd", "weighting": "quality"}}),
     ],
 )
-def test_accidents_in_successive_rounds_leave_no_trace(
-    learner, training, optimizer, has_norm, settings, value
-):
-    script = training(lambda: classify(optimizer, {5: value, 13: value}, has_norm=has_norm))
-    assert held_back(learner, **settings) == [2, 3]
+def test_two_accidents_leave_no_trace(learner, training, optimizer, has_norm, settings, value):
+    script = training(lambda: classify(optimizer, {12: value, 24: value}, has_norm=has_norm))
+    assert [done.round for done in run(learner, 14, **settings) if done.outlier] == [3, 5]
     accuracy, largest = script.ended()
     assert accuracy > 0.9
     assert largest < 100
 
 
 @pytest.mark.parametrize("value", [999999.0, math.nan])
+@pytest.mark.parametrize("step", [0, 3])
 @pytest.mark.parametrize("optimizer", [momentum, torch.optim.Adam])
-def test_an_accident_in_the_first_round_is_held_back(learner, training, optimizer, value):
-    script = training(lambda: classify(optimizer, {3: value}))
-    assert held_back(learner) == [1]
-    assert script.ended()[0] == 1
+def test_an_accident_in_the_first_round_leaves_no_trace(learner, training, optimizer, step, value):
+    script = training(lambda: classify(optimizer, {step: value}))
+    assert [done.round for done in run(learner) if done.outlier] == [1]
+    accuracy, largest = script.ended()
+    assert accuracy == 1
+    assert largest < 100
+
+
+def fit(bad, *, steps=10**6, beta=0.0, truth=lambda step: 1.0):
+    """Fit one number with numpy, as JAX's scripts do it: on a copy that is replaced when the peer
+    says so. The targets of the `bad` steps are 999. Returns the number and the steps."""
+    random = np.random.default_rng(0)
+    weights = {"w": np.ones(1)}
+    peer = gossipd.attach(weights)
+    w = weights["w"].copy()
+    velocity = 0.0
+    step = 0
+    while not peer.finished and step < steps:
+        assert peer.round_s or peer.steps_done == step or step >= peer.steps
+        error = w - (999 if step in bad else truth(step)) + 0.1 * random.normal(size=16)
+        velocity = beta * velocity + error.mean()
+        w = w - 0.1 * velocity
+        weights["w"] = w.copy()
+        if peer.step(loss=np.square(error).mean()):
+            w = weights["w"].copy()
+        step += 1
+    peer.wait()
+    return float(weights["w"][0]), step
+
+
+@pytest.mark.parametrize("is_on_host", [True, False])
+@pytest.mark.parametrize("step", range(4 * STEPS))
+def test_an_accident_in_any_step_is_discarded(learner, training, monkeypatch, step, is_on_host):
+    monkeypatch.setattr(outliers, "is_on_host", lambda loss: is_on_host)
+    script = training(lambda: fit({step}))
+    assert len(held_back(learner, rounds=4)) == 1
+    w, steps = script.ended()
+    assert w == pytest.approx(1, abs=0.1)
+    assert steps == 4 * STEPS or step == 4 * STEPS - 1
+
+
+@pytest.mark.parametrize("period", [3, 4, 5, 7])
+def test_a_record_that_returns_in_each_epoch_is_caught_each_time(learner, training, period):
+    script = training(lambda: fit(range(6, 44, period)))
+    assert held_back(learner)
+    assert script.ended()[0] == pytest.approx(1, abs=0.1)
+
+
+def test_momentum_that_the_guard_cannot_drop_does_not_pass_for_a_new_rate(learner, training):
+    script = training(lambda: fit({12}, beta=0.5))
+    learner.configure(rounds=12, local_steps=STEPS)
+    sent = [float(learner.round(number)[1]) for number in range(1, 13)]
+    learner.finish()
+    assert max(sent) < 2
+    assert script.ended()[0] == pytest.approx(1, abs=0.1)
+
+
+def test_new_data_are_learnt_with_the_partners_progress(learner, training):
+    script = training(lambda: fit((), truth=lambda step: 1.0 if step < 9 else 50.0))
+    learner.configure(rounds=4, local_steps=STEPS)
+    learner.round(1)
+    done, sent = learner.round(2, theirs=torch.tensor([50.0]))
+    assert not done.outlier
+    learnt = done.steps - 4 - evidence.COMPARISONS
+    assert float(sent) == pytest.approx(50 - 49 * 0.9**learnt, abs=0.1)
+    assert learner.round(3)[0].steps == 0  # the turn before has borrowed them
+    assert float(learner.round(4)[1]) > (50 + float(sent)) / 2
+    learner.finish()
+    assert script.ended()[1] == 4 * STEPS
+
+
+@pytest.mark.parametrize(("steps", "finding"), [(8, "unchecked"), (9, "worse"), (12, "worse")])
+def test_a_script_that_ends_decides_by_its_last_steps(learner, training, steps, finding):
+    script = training(lambda: fit({7}, steps=steps))
+    assert finding in str(run(learner, rounds=3)[1].outlier)
+    assert (script.ended()[0] < 2) == (finding == "worse")
+
+
+@pytest.mark.parametrize("steps", range(8, 14))
+def test_a_script_that_ends_on_new_data_loses_no_update(learner, training, steps):
+    script = training(lambda: fit((), steps=steps, truth=lambda step: 1.0 if step < 7 else 50.0))
+    assert not held_back(learner, rounds=3)
+    learnt = min(steps - 7, 1 + evidence.WATCHED_STEPS)
+    assert script.ended()[0] == pytest.approx(50 - 49 * 0.9**learnt, abs=0.1)
+
+
+def test_an_accident_is_discarded_by_the_clock(learner, training, monkeypatch):
+    monkeypatch.setattr(by_clock, "monotonic", itertools.count().__next__)
+    script = training(lambda: fit({9}))
+    assert len(held_back(learner, rounds=4, round_s=5.5)) == 1
+    assert script.ended()[0] == pytest.approx(1, abs=0.1)
+
+
+def test_a_script_does_not_judge_for_an_older_daemon(learner, training, monkeypatch):
+    send = ScriptTrainer._send
+
+    def send_as_before(self, kind, *, judges=None, norm=None, **fields):
+        send(self, kind, **fields)
+
+    def judge_as_before(self, done, norm):
+        assert done["sizes"].keys() >= {"moments", "statistics", "mixed_statistics", "rate"}
+        assert (done["steps"], done["judged"]) == (STEPS, False)
+        return done["loss"] > 10 * max(1, done["first_loss"])
+
+    monkeypatch.setattr(ScriptTrainer, "_send", send_as_before)
+    monkeypatch.setattr(TurnGuard, "holds_back", judge_as_before)
+    script = training(lambda: fit({7}, steps=3 * STEPS))
+    assert [done.steps for done in run(learner, rounds=3)] == [STEPS, 0, STEPS]
+    assert script.ended()[0] == pytest.approx(1, abs=0.1)
 
 
 def with_arrays(length):
@@ -99,19 +212,29 @@ def with_arrays(length):
     return weights["w"][0]
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-def test_arrays_and_older_scripts_are_guarded(learner, training, monkeypatch, is_older):
+@pytest.mark.parametrize(("is_older", "advice"), [(False, "loss=loss"), (True, "upgrade")])
+def test_without_evidence_a_large_update_is_sent_with_a_warning(
+    learner, training, monkeypatch, is_older, advice
+):
+    tell = Connection.tell
+
+    def tell_as_before(self, kind, *, sizes=None, judged=None, **fields):
+        tell(self, kind, **fields)
+
     if is_older:
-        monkeypatch.setattr(Handover, "measure", lambda self, to: None)
-    script = training(lambda: with_arrays(lambda round: 1000 if round == 2 else 1))
-    assert held_back(learner, rounds=3) == [2]
-    assert script.ended() == 2 * STEPS
+        monkeypatch.setattr(Connection, "tell", tell_as_before)
+    script = training(lambda: with_arrays(lambda round: (1, 1000)[round - 1]))
+    warnings = [str(done.outlier) for done in run(learner, rounds=2)]
+    assert not warnings[0]
+    assert "was sent, although it is 1,000 times as large" in warnings[1]
+    assert advice in warnings[1]
+    assert script.ended() == 1001 * STEPS
 
 
 def test_a_job_can_turn_the_guard_off_which_alone_needs_new_peers(learner, training):
-    script = training(lambda: with_arrays(lambda round: 1000 if round == 2 else 1))
+    script = training(lambda: fit({7}))
     assert held_back(learner, rounds=3, guard=False) == []
-    assert script.ended() == 1002 * STEPS
+    assert script.ended()[0] > 10
     for guard, unknown in ((True, []), (False, ["training.guard"])):
         job = job_from_table({"training": {"guard": guard}}, source="test")
         assert unknown_to(19, job) == unknown
@@ -176,49 +299,60 @@ def test_unfreezing_a_layer_that_is_exchanged_already_is_no_accident(learner, tr
     script.ended()
 
 
-@pytest.mark.parametrize("settings", [{}, {"round_s": 0.1}])
-def test_a_held_back_update_does_not_count_in_a_masked_sum(learner, training, settings):
-    script = training(lambda: with_arrays(lambda round: 1e9 if round == 2 else 1))
-    learner.configure(secure=True, **settings)
-    for round in (1, 2, 3):
+@pytest.mark.parametrize("bad", [5, 6, 9])
+def test_a_discarded_update_does_not_count_in_a_masked_sum(learner, training, bad):
+    script = training(lambda: fit({bad}))
+    learner.configure(secure=True, local_steps=STEPS, rounds=4)
+    for round in (1, 2, 3, 4):
         offered = offer(learner, round)
-        assert (offered.counts, offered.is_held_back) == (round != 2, round == 2)
+        if round == 2:
+            assert (offered.counts, offered.is_held_back) == (False, True)
         add_up(learner, round, offered)
+        assert float(joint_of(learner)) == pytest.approx(1, abs=0.1)
     learner.finish()
-    assert script.ended() < 1e6
+    assert script.ended()[0] == float(joint_of(learner))
 
 
-def turn(change, *, loss=1.0, **sizes):
-    sizes["change"] = change
-    return {"steps": 10, "finite": True, "first_loss": 1.0, "loss": loss, "sizes": sizes}
+def test_a_private_job_does_not_look_at_the_loss(learner, training):
+    script = training(lambda: fit({2}))
+    privacy = {"mechanism": "records", "epsilon": 3}
+    assert [done.steps for done in run(learner, rounds=2, privacy=privacy)] == [STEPS] * 2
+    assert script.ended()[0] > 10
 
 
-def verdicts(turns, *, is_private=False):
+def turn(change, **sizes):
+    return {"steps": 10, "finite": True, "sizes": {"change": change, **sizes}}
+
+
+def verdicts(turns, *, is_private=True):
     guard = TurnGuard(is_private=is_private)
     return [number for number, done in enumerate(turns) if guard.holds_back(done, norm=10.0)]
 
 
-def test_a_lasting_scale_gets_through_but_no_returning_record():
+def test_in_a_private_job_a_lasting_scale_gets_through_but_no_returning_record():
     assert verdicts([turn(1)] + [turn(100)] * 20) == [1, 2, 3, 4]
     assert verdicts([turn(1), turn(40)] * 20) == list(range(1, 40, 2))
-    assert verdicts([turn(1)] + [turn(100, loss=500)] * 20) == list(range(1, 21))
 
 
-def test_a_private_job_judges_nothing_but_the_noised_change():
-    turns = [turn(1e4, loss=1e6), turn(1, statistics=1), turn(1, statistics=1e6), turn(1e9)]
-    assert verdicts(turns) == [0, 2, 3]
-    assert verdicts(turns, is_private=True) == [3]
-
-
-def test_statistics_from_other_peers_are_no_accident():
-    assert not verdicts([turn(1, statistics=1), turn(1, statistics=900, mixed_statistics=1000)])
+def test_only_a_private_job_judges_by_size_and_only_the_noised_change():
+    turns = [turn(1e4), turn(1, statistics=1e6), turn(1, moments=math.inf), turn(1e9)]
+    assert verdicts(turns) == [3]
+    assert verdicts(turns, is_private=False) == [2]
 
 
 def test_the_guard_remembers_across_a_restart_but_not_across_unfreezing():
-    before = TurnGuard(is_private=False)
+    before = TurnGuard(is_private=True)
     before.holds_back(turn(1), norm=10.0)
-    guard = TurnGuard(is_private=False)
+    guard = TurnGuard(is_private=True)
     guard.restore(before.state())
     assert guard.holds_back(turn(100), norm=10.0)
     guard.forget()
     assert not guard.holds_back(turn(100), norm=10.0)
+
+
+def test_the_turns_in_a_checkpoint_of_release_0_4_0_keep_their_meaning():
+    guard = TurnGuard(is_private=True)
+    change_moments_statistics_steps_effort = [[1.0, 7.0, 9.0, 10.0, 5.0]]
+    guard.restore({"script.recent_turns": torch.tensor(change_moments_statistics_steps_effort)})
+    assert guard.holds_back(turn(100, rate=0.5), norm=10.0)
+    assert not guard.holds_back(turn(100, rate=5.0), norm=10.0)

@@ -156,8 +156,9 @@ class Training:
     )
     guard: bool = setting(
         True,
-        "a peer holds back an update that is far beyond its earlier ones, as after an extreme value"
-        " in its data, and tells its owner (gossipd manual robustness)",
+        "a peer checks an update that looks odd, as after an extreme value in its data. It discards"
+        " one that has made the model worse or is not finite, and tells its owner (gossipd manual"
+        " robustness)",
         since=20,
         continues=True,
     )

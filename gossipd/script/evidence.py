@@ -1,0 +1,196 @@
+"""Decide from a script's losses whether its steps have made the model worse.
+
+Theory of operation. A loss that jumps is a suspicion, and no evidence. A bad record, a rare reward,
+a change of data and a restart of the learning rate all begin so. An inquiry tells them apart:
+
+1. watch: training goes on for a few steps. If the loss is as before, the jump has done no harm;
+2. compare: the script takes a step from the last good model. If that is no better on the new
+   batches, the data have changed. If its next step makes it as bad, the learning rate is the cause;
+3. confirm: the suspected model gets one more batch, because the batches of step 1 may have been
+   hard ones. If it is still worse, that is evidence.
+
+Rules kept here:
+- no tensors and no I/O: losses in, a stage out;
+- only step 2 costs a healthy script steps. It is tried twice, because it may meet a bad record too;
+- a loss that has been 0 or negative may be no error, and a policy gradient's rises with the reward.
+  Its rise counts only if it is far from the jump, which further rewards are not;
+- a hard example or a rare class may raise a converged loss many times, and has to be learnt all the
+  same. So a rise counts only if it, or the jump, is large for an untrained model too.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections import deque
+from collections.abc import Sequence
+from statistics import median
+
+# A value is suspicious if it is so many times the recent ones. It only trades the number of
+# inquiries against the smallest accident that is caught.
+JUMP = 10.0
+# Values that differ by more than this factor come from different kinds of batches. A guess: the
+# batches of one kind stay well within it, and a code such as 999 among values near 1 does not.
+MAX_RATIO = 30.0
+# The usual norm for clipping, and about the loss of an untrained model.
+MIN_SCALE = 1.0
+# Enough to know the noise of a loss, and too few to remember the beginning of a run for long.
+RECENT_STEPS = 20
+# Momentum spreads one gradient over about ten steps. After three, a third of the harm shows.
+WATCHED_STEPS = 3
+MAX_WATCHED_STEPS = 10  # if no turn has to wait for them
+COMPARISONS = 2
+
+
+class Stage(enum.Enum):
+    """Whose loss an inquiry needs next, or how it has ended."""
+
+    WATCH = enum.auto()  # the suspected model's
+    GOOD = enum.auto()  # the last good model's
+    GOOD_AFTER_STEP = enum.auto()  # that of the last good model after one step
+    CONFIRM = enum.auto()  # the suspected model's
+    KEEP = enum.auto()
+    WORSE = enum.auto()
+    UNKNOWN = enum.auto()  # the steps have run out
+
+
+class LossHistory:
+    """The recent losses of a script, without those of discarded steps."""
+
+    def __init__(self) -> None:
+        self.first: float | None = None
+        self._recent: deque[float] = deque(maxlen=RECENT_STEPS)
+        # With non-IID data, the loss jumps after each mixing. So the first ones of turns are kept.
+        self._turn_starts: deque[float] = deque(maxlen=2)
+        self._is_turn_start = True
+
+    @property
+    def losses(self) -> list[float]:
+        """The losses with which a new one is compared."""
+        return [*self._turn_starts, *self._recent]
+
+    def begin_turn(self) -> None:
+        """The next loss is that of a mixed model."""
+        self._is_turn_start = True
+
+    def add(self, loss: float) -> None:
+        """Remember a loss, if it is finite."""
+        if not math.isfinite(loss):
+            return
+        if self.first is None:
+            self.first = loss
+        if self._is_turn_start:
+            self._is_turn_start = False
+            self._turn_starts.append(loss)
+        self._recent.append(loss)
+
+    def is_jump(self, loss: float) -> bool:
+        """Check whether a loss is far above the recent ones."""
+        losses = self.losses
+        if not losses or loss <= max(losses):
+            return False
+        usual = median(losses)
+        return loss - max(losses) > JUMP * max(max(losses) - usual, abs(usual))
+
+    def was_first_a_jump(self, loss: float) -> bool:
+        """Check whether this is the second loss, and far below the first one."""
+        return len(self._recent) == 1 and self._recent[0] > JUMP * max(abs(loss), MIN_SCALE)
+
+
+class Inquiry:
+    """Follows one suspicion to its end."""
+
+    def __init__(
+        self, before: Sequence[float], jump: float | None, *, is_pushed: bool = False
+    ) -> None:
+        """`before` are losses of good models. `jump` is the loss that has raised the suspicion, or
+        None if something else has. `is_pushed`: an earlier accident's momentum could not be
+        dropped, so it proves nothing if a step spoils the good model."""
+        self.stage = Stage.WATCH
+        self.jump = jump
+        self.watched: list[float] = []
+        self._before = list(before)
+        self._is_pushed = is_pushed
+        self._good: list[float] = []  # the good model's loss in the current comparison
+        self._comparisons = 0
+
+    @property
+    def is_single_batch(self) -> bool:
+        """Whether one loss was far above those that followed it."""
+        if self.jump is None or not self.watched:
+            return False
+        return max(self.jump, *self.watched) > MAX_RATIO * abs(self.watched[-1])
+
+    def add(self, loss: float, *, steps_left: int, is_latest: bool, is_due: bool) -> None:
+        """Take the loss that `stage` has asked for; infinity stands for NaN. The script can take
+        `steps_left` further steps. It can change its model only if this loss `is_latest`. `is_due`:
+        its turn waits for the inquiry."""
+        match self.stage:
+            case Stage.WATCH:
+                self._watch(loss, steps_left, is_latest=is_latest, is_due=is_due)
+            case Stage.GOOD:
+                self._good = [loss]
+                if not self._is_worse(self.watched[-1]):
+                    self._compare_again(steps_left)
+                elif self.is_single_batch or self._is_pushed:
+                    self.stage = Stage.CONFIRM
+                else:
+                    self.stage = Stage.GOOD_AFTER_STEP
+            case Stage.GOOD_AFTER_STEP:
+                if loss > self._limit():
+                    self._compare_again(steps_left)
+                else:
+                    self.stage = Stage.CONFIRM
+            case Stage.CONFIRM:
+                self.stage = Stage.WORSE if self._is_worse(loss) else Stage.KEEP
+
+    def conclusion(self) -> Stage:
+        """Return how the inquiry ends if no further step comes."""
+        if self.stage in (Stage.GOOD_AFTER_STEP, Stage.CONFIRM):
+            return Stage.WORSE
+        if self._comparisons > 1 or (self.watched and not self._is_worse(self.watched[-1])):
+            return Stage.KEEP
+        if self.watched and self._before and self._is_far_from_jump(self.watched[-1]):
+            return Stage.WORSE  # after a change of data, it would be near the jump
+        return Stage.UNKNOWN
+
+    def _watch(self, loss: float, steps_left: int, *, is_latest: bool, is_due: bool) -> None:
+        self.watched.append(loss)
+        has_waited = len(self.watched) >= WATCHED_STEPS
+        if not self._is_worse(loss):
+            if (has_waited and is_due) or len(self.watched) >= MAX_WATCHED_STEPS:
+                self.stage = Stage.KEEP
+        elif is_latest and steps_left and (has_waited or steps_left == 1):
+            self._comparisons = 1
+            self.stage = Stage.GOOD
+
+    def _compare_again(self, steps_left: int) -> None:
+        self._good = []
+        self._comparisons += 1
+        is_over = self._comparisons > COMPARISONS or not steps_left
+        self.stage = Stage.KEEP if is_over else Stage.GOOD
+
+    def _limit(self) -> float:
+        """Compute the largest loss that noise explains. Few losses tell little of their noise."""
+        losses = self._before + self._good
+        if not losses:
+            return -math.inf
+        largest = max(losses)
+        if largest == math.inf:
+            return math.inf
+        return largest + max(largest - median(losses), abs(largest) / math.sqrt(len(losses)))
+
+    def _is_worse(self, loss: float) -> bool:
+        if loss <= MIN_SCALE and (self.jump or 0.0) <= JUMP * MIN_SCALE:
+            return False
+        is_error = all(earlier > 0 for earlier in self._before + self._good)
+        return loss > self._limit() and (is_error or self._is_far_from_jump(loss))
+
+    def _is_far_from_jump(self, loss: float) -> bool:
+        return self.jump is not None and are_far_apart(loss, self.jump)
+
+
+def are_far_apart(loss: float, other: float) -> bool:
+    """Check whether two losses come from different kinds of batches, or of models."""
+    smaller, larger = sorted((abs(loss), abs(other)))
+    return larger > MAX_RATIO * smaller

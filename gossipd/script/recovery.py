@@ -1,0 +1,301 @@
+"""A script's state, as the guard (`gossipd.script.outliers`) measures and restores it.
+
+The learner has the last good model. So the script keeps a copy only of what is trained and not
+exchanged, and during an inquiry of the suspected model and its optimizers' state, on the CPU.
+
+Rules kept here:
+- an optimizer's good state is not copied. After an accident it loses its momentum, and each tensor
+  of second moments is cut to the largest value that it had after the last good turn. A new state
+  would begin with full-sized steps in all weights, without a warm-up;
+- Adam's steps look normal after an extreme gradient, but its second moments stop it for thousands
+  of steps. They can be cut without dropping the momentum, which keeps the update;
+- of several processes, the one with the largest value counts.
+"""
+
+from __future__ import annotations
+
+import math
+import weakref
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from gossipd.script.connection import Attachment
+from gossipd.script.copies import make_equal
+from gossipd.script.evidence import JUMP, MIN_SCALE
+from gossipd.script.optimizers import Optimizers, listen_to_steps, weights_in
+from gossipd.script.protocol import Message
+from gossipd.script.ranks import Ranks
+from gossipd.script.running_statistics import running_statistics
+from gossipd.script.tensors import is_ordinary, local_part
+from gossipd.script.unfreezing import Trained
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+# The keys of an optimizer's state with the scale of its gradients, in torch and transformers.
+SECOND_MOMENTS = (
+    *("exp_avg_sq", "max_exp_avg_sq", "exp_inf", "square_avg", "sum"),
+    *("row_var", "col_var", "variance", "exp_avg_sq_row", "exp_avg_sq_col"),
+)
+# Second moments are cut to no less, so that Adam's ε of 1e-8 does not swallow the momentum.
+MIN_MOMENT = 1e-12
+
+
+@dataclass(frozen=True)
+class Suspect:
+    """A model that was set aside. Only the first of several processes has the `vector`."""
+
+    vector: memoryview | None
+    unshared: list[tuple[Tensor, Tensor]]
+    state: list[tuple[dict[str, Any], str, Tensor]]  # copies, after their state and key
+
+
+class Recovery:
+    """Measures a script's turns, and keeps what the learner's model cannot bring back."""
+
+    def __init__(self, trained: Trained, optimizers: Optimizers | None, ranks: Ranks) -> None:
+        self._trained = trained
+        self._optimizers = optimizers
+        self._ranks = ranks
+        self._rates: dict[int, Any] = {}  # the turn's sums by group; tensors if the rates are
+        self._looks = 0  # the terms of each sum
+        self._mixed_statistics = 0.0
+        self._copies: list[tuple[Tensor, Tensor]] = []
+        # The largest second moments, by a weight's id and the key: as measured last, and when good.
+        self._moments: dict[tuple[int, str], float] = {}
+        self._good_moments: dict[tuple[int, str], float] = {}
+        self._steps = 0
+        self._good_steps = 0  # at which `_good_moments` were measured
+        self._has_first_step = False  # whether they are those of the first step
+        self._is_given = optimizers is not None
+        self._seen: weakref.WeakSet[Any] = weakref.WeakSet()  # optimizers of the process
+        self._change: float | None = None  # until the weights change
+
+    @property
+    def knows_optimizers(self) -> bool:
+        """Whether `undo` can drop the script's momentum."""
+        return self._optimizers is not None
+
+    def find_optimizers(self) -> None:
+        """From now on, notice the torch optimizers of a script that has named none."""
+        if not self._is_given and self._trained.exchanged():
+            listen_to_steps(self)
+
+    def before_step(self, optimizer: Any) -> None:
+        """Some optimizer of this process begins a step. It replaces those of the same weights."""
+        if optimizer in self._seen:
+            return
+        self._seen.add(optimizer)
+        weights = weights_in([optimizer])
+        if weights.isdisjoint(map(id, self._trained.exchanged())):
+            return
+        others = [known for known in self._all_optimizers() if not weights & weights_in([known])]
+        self._optimizers = Optimizers([*others, optimizer])
+
+    def on_mixed(self, to: Attachment) -> None:
+        """Note the statistics after the mixing: what other peers add to them is no accident."""
+        self._mixed_statistics = self._statistics() if to.facts["buffers"] else 0.0
+
+    def after_step(self) -> None:
+        """Note the learning rate."""
+        self._steps += 1
+        self._looks += 1
+        self._change = None
+        for number, group in enumerate(self._groups()):
+            if group.get("lr") is not None:
+                self._rates[number] = self._rates.get(number, 0.0) + group["lr"]
+
+    def change(self, to: Attachment) -> float:
+        """Compute the parameters' distance from the learner's; 0 in all but the first process."""
+        if self._change is None:
+            self._change = self._trained.weights.distance(_model(to))
+        return self._change
+
+    def are_finite(self, to: Attachment) -> bool:
+        """Check whether all values are finite that would be written. All processes call this."""
+        return self._ranks.all(self._trained.weights.are_finite(buffers=to.facts["buffers"]))
+
+    def measure(self, to: Attachment) -> Message:
+        """Return the `sizes` of a turn (`gossipd.script.protocol`). All processes call this."""
+        change = self.change(to)
+        self._change = None
+        self._measure_moments()
+        exchanged = set(map(id, self._trained.exchanged()))
+        squares = sum(value for (weight, _), value in self._moments.items() if weight in exchanged)
+        moments, statistics = self._ranks.largest([math.sqrt(squares), self._statistics()])
+        return {
+            "change": change,
+            "moments": moments,
+            "statistics": statistics,
+            "mixed_statistics": self._mixed_statistics,
+            "rate": self._take_rate(exchanged),
+        }
+
+    def on_attached(self, to: Attachment) -> None:
+        """Take the state with which the script attaches for a good one."""
+        self._measure_moments()
+        self.keep(to)
+
+    def keep(self, to: Attachment) -> None:
+        """Remember the state that was measured last as the good one."""
+        self._good_moments = self._moments
+        self._good_steps = self._steps
+        self._has_first_step = False
+        self._copies.clear()
+        self._copies += [(tensor, _copy_of(tensor)) for tensor in self._unshared(to)]
+
+    def measure_first_step(self) -> None:
+        """A new optimizer has no second moments, so those after its first step count as good."""
+        if self._steps == 1 and not self._good_moments:
+            self._measure_moments()
+            self._good_moments = self._moments if math.isfinite(sum(self._moments.values())) else {}
+            self._good_steps = 1
+            self._has_first_step = True
+
+    def distrust_first_step(self) -> None:
+        """The script's first step may have been an accident."""
+        if self._has_first_step:
+            self._good_moments = {}
+
+    def set_aside(self, to: Attachment) -> Suspect:
+        """Copy the script's model and its optimizers' state. All processes call this."""
+        model = _model(to)
+        vector = None if model is None else memoryview(bytearray(model.nbytes))
+        self._trained.weights.write(vector, buffers=to.facts["buffers"])
+        unshared = [(tensor, _copy_of(tensor)) for tensor, _ in self._copies]
+        state = [(state, key, _copy_of(values)) for _, state, key, values in self._state_tensors()]
+        return Suspect(vector, unshared, state)
+
+    def bring_back(self, to: Attachment, suspect: Suspect) -> None:
+        """Continue from a model that was set aside. All processes call this."""
+        self._trained.weights.replace(suspect.vector, buffers=to.facts["buffers"])
+        self._change = None
+        _put_back(suspect.unshared)
+        _put_back([(state[key], copy) for state, key, copy in suspect.state])
+
+    def return_to_good(self, to: Attachment) -> None:
+        """Continue from the learner's model. All processes call this."""
+        self._trained.weights.replace(_model(to), buffers=to.facts["buffers"])
+        self._change = None
+        self.undo()
+        make_equal(self._optimizers)
+
+    def cut_moments(self) -> bool:
+        """Cut second moments that have jumped, and the momentum with them, so that the next step
+        stays the same. Returns whether they had jumped. All processes call this."""
+        self._measure_moments()
+        limits = [self._moment_limit(key) for key in self._moments]
+        now, good = self._ranks.largest([sum(self._moments.values()), sum(limits)])
+        if math.sqrt(now) <= max(JUMP * math.sqrt(good), MIN_SCALE):
+            return False
+        if not self._good_moments:
+            self._mend_optimizers()
+            return True
+        for weight, state, key, values in self._state_tensors():
+            if key == "grad_avg":
+                values.zero_()
+            elif key in SECOND_MOMENTS and (id(weight), key) in self._good_moments:
+                limit = max(self._moment_limit((id(weight), key)), MIN_MOMENT)
+                if key in ("exp_avg_sq", "exp_inf") and "exp_avg" in state:
+                    share = (limit / values.float()).clamp_(max=1)
+                    local_part(state["exp_avg"]).mul_(share if key == "exp_inf" else share.sqrt())
+                values.clamp_(max=limit)
+        return True
+
+    def undo(self) -> None:
+        """Put back the tensors that are not exchanged, and mend the optimizers."""
+        _put_back(self._copies)
+        self._mend_optimizers()
+
+    def _mend_optimizers(self) -> None:
+        if self._optimizers is None:
+            return
+        self._optimizers.drop_momentum()
+        for weight, state, key, values in self._state_tensors():
+            if key == "grad_avg":  # centred RMSprop subtracts its square from the second moment
+                values.zero_()
+            elif key not in SECOND_MOMENTS:
+                values.nan_to_num_(0.0, 0.0, 0.0)
+            elif limit := self._moment_limit((id(weight), key)):
+                values.nan_to_num_(limit).clamp_(max=limit)
+            else:  # it had no good step yet
+                values.zero_()
+                if "step" in state:
+                    state["step"] = state["step"] * 0
+        for optimizer in self._all_optimizers():
+            if type(optimizer).__name__ == "LBFGS":  # its state is a history of the steps
+                optimizer.state.clear()
+
+    def _moment_limit(self, key: tuple[int, str]) -> float:
+        """Return the largest good second moment of a tensor. A new optimizer's grow by steps."""
+        growth = self._steps / self._good_steps if self._good_steps else 1.0
+        return growth * self._good_moments.get(key, 0.0)
+
+    def _take_rate(self, exchanged: set[int]) -> float:
+        """Sum the groups' mean learning rates, each times the root of its number of trained values.
+
+        Adam's step is about that long. So the limit also grows when a script begins to train layers
+        that were exchanged all along. `exchanged` has the ids of the weights that count."""
+        total = 0.0
+        for number, group in enumerate(self._groups()):
+            trained = [w for w in group["params"] if w.requires_grad and id(w) in exchanged]
+            values = sum(weight.numel() for weight in trained)
+            total += float(self._rates.get(number, 0.0)) * math.sqrt(max(1, values))
+        rate = total / max(1, self._looks)
+        self._rates.clear()
+        self._looks = 0
+        return rate
+
+    def _measure_moments(self) -> None:
+        self._moments = {
+            (id(weight), key): abs(float(values.max()))
+            for weight, _, key, values in self._state_tensors()
+            if key in SECOND_MOMENTS
+        }
+
+    def _statistics(self) -> float:
+        tensors = running_statistics(self._trained.modules)
+        return math.hypot(*(float(local_part(tensor).float().norm()) for tensor in tensors))
+
+    def _unshared(self, to: Attachment) -> list[Tensor]:
+        """List the tensors that training may change, and that the learner does not have."""
+        trained = self._trained
+        tensors = [*trained.declared.personal().values()]
+        for group in self._groups():
+            tensors += [weight for weight in group["params"] if weight.requires_grad]
+        exchanged = trained.exchanged()
+        if not to.facts["buffers"]:
+            tensors += exchanged[len(trained.weights.parameters) :]
+            exchanged = exchanged[: len(trained.weights.parameters)]
+        ids = set(map(id, exchanged))
+        return list({id(tensor): tensor for tensor in tensors if id(tensor) not in ids}.values())
+
+    def _state_tensors(self) -> Iterator[tuple[Tensor, dict[str, Any], str, Tensor]]:
+        """Yield each float tensor of the optimizers' state, after its weight, state and key."""
+        for optimizer in self._all_optimizers():
+            for weight, state in optimizer.state.items():
+                for key, value in state.items() if isinstance(state, dict) else ():
+                    is_float = hasattr(value, "is_floating_point") and value.is_floating_point()
+                    if is_float and is_ordinary(value) and (values := local_part(value)).numel():
+                        yield weight, state, key, values
+
+    def _groups(self) -> list[dict[str, Any]]:
+        return [group for optimizer in self._all_optimizers() for group in optimizer.param_groups]
+
+    def _all_optimizers(self) -> list[Any]:
+        return [] if self._optimizers is None else self._optimizers.all
+
+
+def _model(to: Attachment) -> memoryview | None:
+    return to.segments.model if to.segments else None
+
+
+def _copy_of(tensor: Tensor) -> Tensor:
+    return local_part(tensor).to("cpu", copy=True)
+
+
+def _put_back(copies: list[tuple[Tensor, Tensor]]) -> None:
+    for tensor, copy in copies:
+        if local_part(tensor).shape == copy.shape:
+            local_part(tensor).copy_(copy)

@@ -1,0 +1,89 @@
+"""BatchNorm's running statistics after an extreme value.
+
+A layer normalises each training batch by itself, so the training loss stays as it was. But its
+running variance, which evaluations use, is spoilt for hundreds of steps.
+
+A variance that has jumped is a suspicion. The next step shows the variance of its own batch. If
+that is as before the jump, the statistics are wrong, and are put back. No update is discarded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+from gossipd.script.evidence import JUMP
+from gossipd.script.ranks import Ranks
+from gossipd.script.tensors import local_part
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+
+class RunningStatistics:
+    """Watches the statistics of some modules. Their current values count as good."""
+
+    def __init__(self, modules: Iterable[Any], ranks: Ranks) -> None:
+        self._layers = [
+            layer
+            for module in modules
+            for layer in module.modules()
+            if getattr(layer, "running_var", None) is not None
+        ]
+        self._ranks = ranks
+        self._suspected: list[float] = []  # the layers' variances at the last look
+        self._keep(self._variances())
+
+    @property
+    def is_suspected(self) -> bool:
+        """Whether another step has to show if the statistics are right."""
+        return bool(self._suspected)
+
+    def look(self) -> bool:
+        """Look after a step, in all processes. Returns whether the statistics were put back."""
+        variances = self._variances()
+        suspected = self._suspected
+        self._suspected = []
+        if not suspected:
+            if any(now > JUMP * good for now, good in zip(variances, self._good, strict=True)):
+                self._suspected = variances
+            return False
+        if not any(map(_is_refuted, self._layers, self._good, suspected, variances)):
+            self._keep(variances)
+            return False
+        for tensor, copy in zip(running_statistics(self._layers), self._copies, strict=True):
+            local_part(tensor).copy_(copy)
+        return True
+
+    def look_anew(self) -> None:
+        """Drop a suspicion, because the next look does not follow the last one's step."""
+        self._suspected = []
+
+    def _keep(self, variances: list[float]) -> None:
+        self._good = variances
+        self._copies = [local_part(tensor).clone() for tensor in running_statistics(self._layers)]
+
+    def _variances(self) -> list[float]:
+        sums = [float(local_part(layer.running_var).float().sum()) for layer in self._layers]
+        return self._ranks.largest(sums) if sums else []
+
+
+def _is_refuted(layer: Any, good: float, suspected: float, now: float) -> bool:
+    """Check whether the last batch's variance is nearer to the good one, on a logarithmic scale."""
+    if suspected <= JUMP * good:
+        return False
+    momentum = getattr(layer, "momentum", None)
+    if not momentum:  # a plain mean of all batches
+        momentum = 1 / max(1, int(getattr(layer, "num_batches_tracked", 1)))
+    batch = max(0.0, suspected + (now - suspected) / momentum)
+    return bool(batch * batch < suspected * good)
+
+
+def running_statistics(modules: Iterable[Any]) -> list[Tensor]:
+    """List the means and variances that the modules' normalisation layers keep."""
+    return [
+        buffer
+        for module in modules
+        for name, buffer in module.named_buffers()
+        if name.endswith(("running_mean", "running_var"))
+    ]

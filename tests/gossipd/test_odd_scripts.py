@@ -1,0 +1,66 @@
+"""The guard costs healthy scripts nothing, and one accident costs the joint model nothing."""
+
+import pytest
+import torch
+
+from tests.gossipd import odd_scripts as odd
+
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("training")]
+
+# Two runs that differ in a few steps end this far apart: a thousandth of the variance.
+NOISE = 0.001
+ROUNDS = 8
+
+
+def pair(kind, optimizer, accidents=(), **options):
+    return [kind(optimizer, 0, **options), kind(optimizer, 1, dict(accidents), **options)]
+
+
+@pytest.mark.parametrize("optimizer", ["sgd", "adam"])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        odd.SparseRewards,
+        odd.LargeRewards,
+        odd.PositiveRewards,
+        odd.HeavyBatches,
+        odd.WarmUp,
+        odd.RateRestarts,
+        odd.ScriptRestart,
+        odd.NewData,
+    ],
+)
+def test_a_healthy_script_ends_as_well_as_without_the_guard(tmp_path, kind, optimizer):
+    guarded = odd.train_together(tmp_path, pair(kind, optimizer), rounds=14)
+    unguarded = odd.train_together(tmp_path, pair(kind, optimizer), rounds=14, guard=False)
+    assert guarded.error < unguarded.error + NOISE < 0.02
+    assert not any("last good model" in warning for warning in guarded.warnings)
+    assert list(map(sum, guarded.steps)) == list(map(sum, unguarded.steps))
+
+
+@pytest.mark.parametrize("optimizer", ["momentum", "adam"])
+def test_a_run_without_a_suspicion_keeps_its_bits(tmp_path, optimizer):
+    guarded = pair(odd.Normalized, optimizer)
+    unguarded = pair(odd.Normalized, optimizer)
+    odd.train_together(tmp_path, guarded)
+    odd.train_together(tmp_path, unguarded, guard=False)
+    states = guarded[0].model.state_dict(), unguarded[0].model.state_dict()
+    assert all(torch.equal(states[0][name], states[1][name]) for name in states[0])
+
+
+@pytest.mark.parametrize(
+    ("kind", "optimizer", "accident", "options"),
+    [
+        (odd.Regression, "sgd", ("target", 999), {}),
+        (odd.Regression, "adam", ("target", 999999), {}),
+        (odd.Regression, "momentum", (1, 999999), {"names_optimizer": False}),
+        (odd.Normalized, "sgd", (1, 999), {}),
+    ],
+)
+def test_an_accident_in_any_round_costs_nothing(tmp_path, kind, optimizer, accident, options):
+    healthy = odd.train_together(tmp_path, pair(kind, optimizer, **options), rounds=ROUNDS)
+    for step in (0, 19, 21, 38, 42, 57, 63, 70, 77, 79):
+        scripts = pair(kind, optimizer, {step: accident}, **options)
+        outcome = odd.train_together(tmp_path, scripts, rounds=ROUNDS)
+        assert outcome.error < healthy.error + NOISE, step
+        assert len(outcome.warnings) == 1, step
