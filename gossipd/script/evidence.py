@@ -178,7 +178,7 @@ class Inquiry:
         largest = max(losses)
         if largest == math.inf:
             return math.inf
-        return largest + max(largest - median(losses), abs(largest) / math.sqrt(len(losses)))
+        return largest + max(largest - median(losses), abs(largest) / len(losses))
 
     def _is_worse(self, loss: float) -> bool:
         if loss <= MIN_SCALE and (self.jump or 0.0) <= JUMP * MIN_SCALE:

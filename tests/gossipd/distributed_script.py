@@ -24,8 +24,10 @@ else:
 optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
 peer = gossipd.attach(model, evaluate=lambda: {"loss": 1.0})
 while not peer.finished:
-    has_accident = peer.round == 2 and distributed.get_rank() == 1
-    loss = model(torch.full((2, 4), 999999.0 if has_accident else 1.0)).square().mean()
+    is_unlucky = distributed.get_rank() == 1
+    value = 999999.0 if is_unlucky and peer.round == 2 else 1.0  # which ends in NaN
+    target = 999.0 if is_unlucky and peer.steps_done == 6 else 0.0
+    loss = (model(torch.full((2, 4), value)) - target).square().mean()
     loss.backward()
     optimizer.step()
     optimizer.zero_grad()

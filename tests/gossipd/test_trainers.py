@@ -102,6 +102,28 @@ def test_hugging_face_trainer(learner, folder, wait_for_learner):
     assert torch.equal(found, weights)
 
 
+def test_hugging_face_trainer_reports_each_loss_while_the_guard_needs_it(
+    learner, folder, wait_for_learner
+):
+    def train():
+        wait_for_learner()
+        trainer, rates = hugging_face(folder, max_steps=16, optim="sgd", max_grad_norm=0)
+        compute_loss = trainer.compute_loss
+
+        def with_accident(*arguments, **options):
+            error = (trainer.model.transformer.ln_f.bias - 99999).square().mean()
+            return compute_loss(*arguments, **options) + error * (len(rates) == 4)
+
+        trainer.compute_loss = with_accident
+        return trainer.train().global_step, trained(trainer.model)
+
+    (steps, found), weights = beside(learner, train, rounds=8)
+    assert steps == 16
+    assert learner.losses[2] is None
+    assert torch.equal(found, weights)
+    assert weights.abs().max() < 1
+
+
 def hugging_face(folder, *, callbacks=(), records=12, **arguments):
     """A Trainer with the callback, and the learning rates of its steps."""
     transformers = pytest.importorskip("transformers")
@@ -408,8 +430,9 @@ def test_several_processes_are_one_peer(learner, folder, wait_for_learner, kind,
         assert done.returncode == 0, done.stderr[-3000:]
         return [literal_eval((folder / f"weights-{rank}").read_text()) for rank in (0, 1)]
 
-    (first, second), weights = beside(learner, train, round_s=round_s)
+    (first, second), weights = beside(learner, train, rounds=3 if round_s else 7, round_s=round_s)
     assert first == second == weights.tolist()
-    # The second process has an accident in round 2, which is held back.
-    assert [loss is None for loss in learner.losses] == [False, True, False]
+    # The second process has accidents in rounds 2 and 4. An inquiry borrows two rounds.
+    idle = [number for number, loss in enumerate(learner.losses, 1) if loss is None]
+    assert idle == ([2] if round_s else [2, 4, 5, 6])
     assert weights.abs().max() < 1
