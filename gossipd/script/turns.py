@@ -306,6 +306,8 @@ class Turns:
             share=self._rate_share.end_turn() * self._step_share.end_turn(),
             momentum=0.0 if self._momentum is None else self._momentum.beta,
         )
+        if guard.has_interfered:  # so the turn has no mean gradient
+            self._handover.end_correction()
         guard.end_turn(self._ranks.share(sizes["change"]) if sizes else None)
         if self._deadline is None and (self._is_extended or self._borrowed):
             self._borrowed = max(0, self._borrowed + self.new_steps - self._turn_steps)
@@ -364,7 +366,8 @@ class Turns:
                 if self._deadline is not None and self._momentum is not None:
                     self._momentum.rescale(carry=message["carry"], counts=message["counts"])
                 self._handover.write(self._attachment, self._turn_steps)
-                self._connection.tell("written")
+                has_gradient = self._handover.write_gradient(self._attachment)
+                self._connection.tell("written", gradient=has_gradient)
             case "undo":
                 self._handover.undo()
                 self._connection.tell("undone")
@@ -405,6 +408,8 @@ class Turns:
         if message.get("discards") and self._optimizers is not None:
             self._optimizers.drop_momentum()
         self._begin_momentum(message.get("mu", 0.0))
+        assert self._attachment is not None
+        self._handover.take_correction(self._attachment, is_zero=not message.get("corrected"))
         if self._privately is not None:
             self._begin_private_turn(self._privately, message)
         if self._peer.round_s:  # after the momentum, whose hook has to see the script's own rate
@@ -496,6 +501,7 @@ class Turns:
         self._borrowed = 0
         self._is_extended = False
         self._noted_steps = 0
+        self._handover.end_correction()
         self._rate_share.end_turn()
         self._step_share.end_turn()
         self._held = None
