@@ -38,6 +38,7 @@ MIN_SCALE = 1.0
 RECENT_STEPS = 20
 # Momentum spreads one gradient over about ten steps. After three, a third of the harm shows.
 WATCHED_STEPS = 3
+EXTREME_WATCHED_STEPS = 7  # Adam's steps have their usual size, so their harm shows late
 MAX_WATCHED_STEPS = 10  # if no turn has to wait for them
 COMPARISONS = 2
 
@@ -121,6 +122,12 @@ class Inquiry:
             return False
         return max(self.jump, *self.watched) > MAX_RATIO * abs(self.watched[-1])
 
+    @property
+    def is_extreme(self) -> bool:
+        """Whether the jump is far beyond what a heavy batch or a hard example causes."""
+        usual = max(map(abs, self._before), default=0.0)
+        return self.jump is not None and self.jump > max(MAX_RATIO**2 * usual, JUMP * MIN_SCALE)
+
     def add(self, loss: float, *, steps_left: int, is_latest: bool, is_due: bool) -> None:
         """Take the loss that `stage` has asked for; infinity stands for NaN. The script can take
         `steps_left` further steps. It can change its model only if this loss `is_latest`. `is_due`:
@@ -156,9 +163,12 @@ class Inquiry:
 
     def _watch(self, loss: float, steps_left: int, *, is_latest: bool, is_due: bool) -> None:
         self.watched.append(loss)
-        has_waited = len(self.watched) >= WATCHED_STEPS
+        # Without a jump, the earlier losses have shown the harm of all steps but the last one.
+        has_waited = self.jump is None or len(self.watched) >= WATCHED_STEPS
         if not self._is_worse(loss):
-            if (has_waited and is_due) or len(self.watched) >= MAX_WATCHED_STEPS:
+            is_patient = self.is_extreme and len(self.watched) < EXTREME_WATCHED_STEPS
+            may_end = has_waited and is_due and not is_patient
+            if may_end or len(self.watched) >= MAX_WATCHED_STEPS:
                 self.stage = Stage.KEEP
         elif is_latest and steps_left and (has_waited or steps_left == 1):
             self._comparisons = 1

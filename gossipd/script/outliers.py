@@ -31,7 +31,7 @@ from gossipd.script.recovery import Recovery, Suspect
 from gossipd.script.running_statistics import RunningStatistics
 from gossipd.script.unfreezing import Trained
 
-# The most steps that a turn is extended by. An inquiry that it waits for takes up to 8.
+# The most steps that a turn is extended by: the longest inquiry that it waits for.
 MAX_EXTRA_STEPS = 12
 # A turn's change is compared with those of so many earlier ones.
 RECENT_TURNS = 5
@@ -201,11 +201,16 @@ class ScriptGuard:
         turn.is_size_judged = True
         (change,) = self._ranks.largest([self._recovery.change(turn.to)])
         usual = max(self._changes, default=max(turn.norm, MIN_SCALE))
-        if not JUMP * max(usual, MIN_CHANGE * turn.norm) < change < math.inf:
-            return
-        is_open = self._inquiry is None or self._inquiry.conclusion() is Stage.UNKNOWN
+        is_large = change > JUMP * max(usual, MIN_CHANGE * turn.norm)
+        inquiry = self._inquiry
+        if inquiry is None:
+            is_open = is_large
+        else:
+            is_open = inquiry.conclusion() is Stage.UNKNOWN and (is_large or inquiry.is_extreme)
         turn.is_gross = is_open and change > GROSS_CHANGE * turn.norm
-        if self._inquiry is not None or self.has_interfered or not turn.has_loss:
+        if inquiry is not None or self.has_interfered or not turn.has_loss:
+            return
+        if not is_large or change == math.inf:  # the learner holds back what is not finite
             return
         # A higher learning rate may raise the loss slowly, but not beyond an untrained model's.
         before = [MIN_SCALE, *turn.before]

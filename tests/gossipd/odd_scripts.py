@@ -28,8 +28,8 @@ class Regression:
     optimizer_name: str
     seed: int
     accidents: dict = field(default_factory=dict)  # by step: the column or "target", and a value
-    names_optimizer: bool = True
-    restarts_at: int = 0  # the step before which the script begins anew
+    names_optimizer = True
+    restarts_at = 0  # the step before which the script begins anew
     rate_scale = 1
 
     def __post_init__(self):
@@ -75,7 +75,6 @@ class Regression:
         base_rate = optimizer.defaults["lr"]
         named = optimizer if self.names_optimizer else None
         peer = gossipd.attach(self.model, named, data_dir=folder)
-        self.peer = peer
         while not peer.finished:
             optimizer.param_groups[0]["lr"] = base_rate * self.rate()
             optimizer.zero_grad()
@@ -88,6 +87,10 @@ class Regression:
                 peer.close()
                 self.train(folder)
                 return
+
+
+class UnnamedOptimizer(Regression):
+    names_optimizer = False
 
 
 class Normalized(Regression):
@@ -114,9 +117,7 @@ class RateRestarts(Regression):
 
 
 class ScriptRestart(Regression):
-    def __post_init__(self):
-        super().__post_init__()
-        self.restarts_at = 64
+    restarts_at = 64
 
 
 class NewData(Regression):
@@ -166,7 +167,7 @@ class Outcome:
     steps: list[list[int]]  # by owner and round
 
 
-def train_together(folder, scripts, *, rounds=12, local_steps=10, **settings):
+def train_together(folder, scripts, *, rounds=12, **settings):
     """Run a job in which the scripts' learners average in each round. An idle one follows."""
     learners = [LearnerThread(Path(mkdtemp(dir=folder, prefix=""))) for _ in scripts]
     errors = []
@@ -182,7 +183,7 @@ def train_together(folder, scripts, *, rounds=12, local_steps=10, **settings):
     for script, learner in zip(scripts, learners, strict=True):
         threads.append(threading.Thread(target=run, args=(script, learner), daemon=True))
         threads[-1].start()
-        learner.configure(rounds=rounds, local_steps=local_steps, **settings)
+        learner.configure(rounds=rounds, local_steps=10, **settings)
     replies = []
     try:
         for number in range(1, rounds + 1):

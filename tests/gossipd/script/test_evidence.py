@@ -18,13 +18,14 @@ SIGNED = [-0.01, 0.02, -0.03, 0.0] * 5
         pytest.param(USUAL, 3e4, [3, 3, 3, 3e4, 0.1, 3], Stage.WORSE, id="two bad records"),
         pytest.param(USUAL, 50, [math.inf] * 3 + [0.1, 0.1, math.inf], Stage.WORSE, id="overflow"),
         pytest.param([-1.5, -1.4], 1e6, [900, 800, 700, -1.5, 600], Stage.WORSE, id="a density"),
-        pytest.param(USUAL, 3e4, [0.1, 0.1, 0.1], Stage.KEEP, id="a heavy batch"),
+        pytest.param(USUAL, 30, [0.1, 0.1, 0.1], Stage.KEEP, id="a heavy batch"),
+        pytest.param(USUAL, 3e4, [0.1] * 4 + [0.3, 0.1, 0.4], Stage.WORSE, id="slow harm"),
         pytest.param(USUAL, 5, [0.5, 0.5, 0.5], Stage.KEEP, id="a rare class"),
         pytest.param(USUAL, 50, [40, 30, 20, 50, 50], Stage.KEEP, id="new data"),
         pytest.param(USUAL, 500, [50, 5, 2, 500, 500], Stage.KEEP, id="new data, learnt fast"),
         pytest.param(USUAL, 50, [50, 50, 50, 0.1, 0.1, 0.1], Stage.KEEP, id="four hard batches"),
         pytest.param(USUAL, 5, [20, 40, 80, 0.1, 5, 0.1, 5], Stage.KEEP, id="a higher rate"),
-        pytest.param(SIGNED, 1400, [900, 700, 800], Stage.KEEP, id="more rewards"),
+        pytest.param(SIGNED, 1400, [900, 800] * 3 + [700], Stage.KEEP, id="more rewards"),
     ],
 )
 def test_only_a_worse_model_is_discarded(before, jump, losses, verdict):
