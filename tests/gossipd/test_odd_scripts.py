@@ -7,8 +7,8 @@ from tests.gossipd import odd_scripts as odd
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("training")]
 
-# Two runs that differ in a few steps end this far apart: a thousandth of the variance.
-NOISE = 0.001
+# A share of the variance. With Adam, runs that differ in a few steps end up to half as far apart.
+NOISE = 0.003
 ROUNDS = 8
 
 
