@@ -124,9 +124,9 @@ class Inquiry:
 
     @property
     def is_extreme(self) -> bool:
-        """Whether the jump is far beyond what a heavy batch or a hard example causes."""
+        """Whether the jump is extreme."""
         usual = max(map(abs, self._before), default=0.0)
-        return self.jump is not None and self.jump > max(MAX_RATIO**2 * usual, JUMP * MIN_SCALE)
+        return self.jump is not None and is_extreme(self.jump, usual)
 
     def add(self, loss: float, *, steps_left: int, is_latest: bool, is_due: bool) -> None:
         """Take the loss that `stage` has asked for; infinity stands for NaN. The script can take
@@ -198,6 +198,11 @@ class Inquiry:
 
     def _is_far_from_jump(self, loss: float) -> bool:
         return self.jump is not None and are_far_apart(loss, self.jump)
+
+
+def is_extreme(loss: float, usual: float) -> bool:
+    """Check whether a loss is far beyond what a heavy batch or a hard example causes."""
+    return loss > max(MAX_RATIO**2 * usual, JUMP * MIN_SCALE)
 
 
 def are_far_apart(loss: float, other: float) -> bool:

@@ -5,8 +5,10 @@ what it has found, and holds back what needs no loss. Such a round has no steps.
 
 Rules kept here:
 - a turn that is not finite is held back;
-- without losses there is no evidence, so a large turn is sent with a warning. The same holds for a
-  script whose gossipd is too old to judge;
+- without losses there is no evidence, so a large turn is sent with a warning;
+- a Flower client, or a script with an older gossipd, cannot compare models, and tells only a turn's
+  mean loss. That counts as evidence if it is extreme, and the turn has changed the model grossly.
+  So even an extreme change of its data costs it no more than one turn;
 - a private job must not look at the loss, which has no noise. So it holds back a turn whose noised
   change is far beyond the recent ones. The limit grows with the learning rate, the number of steps
   and that of trained values, and after PATIENCE successive outliers it doubles in each turn;
@@ -24,8 +26,8 @@ import torch
 
 from gossipd.messages import NO_MESSAGE
 from gossipd.messages import Message as OwnerMessage
-from gossipd.script.evidence import MAX_RATIO
-from gossipd.script.outliers import MIN_CHANGE, RECENT_TURNS
+from gossipd.script.evidence import MAX_RATIO, is_extreme
+from gossipd.script.outliers import GROSS_CHANGE, MIN_CHANGE, RECENT_TURNS
 from gossipd.script.protocol import Message
 from learner.training.local_training import State
 from learner.training.outliers import CHECK_DATA, TURN_OFF
@@ -67,6 +69,7 @@ class TurnGuard:
         self._not_finite = 0  # successive turns
         self._held_back = 0  # all
         self._unjudged = 0  # large turns that were sent
+        self._last_loss: float | None = None  # of the turn before, also if it was held back
         self._finding = ""
         self._advice: tuple[str, ...] = ()
 
@@ -99,6 +102,12 @@ class TurnGuard:
             self._hold_back("was not finite. It was held back")
             return True
         self._not_finite = 0
+        is_unjudged = not self._is_private and not done.get("judged")
+        is_worse = is_unjudged and self._has_extreme_loss(done)
+        self._last_loss = done.get("loss")
+        if is_worse and turn.change > GROSS_CHANGE * norm:
+            self._hold_back("was large, and had an extreme loss. It was held back")
+            return True
         ratio = self._ratio(turn, norm)
         if self._is_private and ratio > MAX_RATIO * 2 ** max(0, self._successive + 1 - PATIENCE):
             self._successive += 1
@@ -135,6 +144,13 @@ class TurnGuard:
         self._recent.clear()
         if (rows := state.get(STORED, state.get(STORED_BY_0_4))) is not None:
             self._recent.extend(Turn(row[0], *row[-2:]) for row in rows.tolist())
+
+    def _has_extreme_loss(self, done: Message) -> bool:
+        """Compare a turn's mean loss with earlier ones, unless these may be no errors."""
+        earlier = [loss for loss in (done.get("first_loss"), self._last_loss) if loss is not None]
+        if done.get("loss") is None or not earlier or min(earlier) <= 0:
+            return False
+        return is_extreme(done["loss"], min(earlier))
 
     def _ratio(self, turn: Turn, norm: float) -> float:
         """Compute how many times a turn is as large as the recent ones let expect."""

@@ -334,6 +334,24 @@ def test_in_a_private_job_a_lasting_scale_gets_through_but_no_returning_record()
     assert verdicts([turn(1), turn(40)] * 20) == list(range(1, 40, 2))
 
 
+@pytest.mark.parametrize(
+    ("first_and_mean_losses", "expected"),
+    [
+        pytest.param([(1, 1), (1, 1e5), (1, 1e5), (1, 1), (1e6, 1e5)], [1, 2, 4], id="accidents"),
+        pytest.param([(1, 1), (1, 1e5), (2e5, 1e5), (1e4, 1e3)], [1], id="new data"),
+        pytest.param([(0, 0), (0, 1e5), (-1, -1), (1e6, 1e5)], [], id="rewards"),
+        pytest.param([(1, 1), (1, 100)], [], id="a heavy batch"),
+    ],
+)
+def test_a_script_that_cannot_compare_models_is_judged_by_mean_losses(
+    first_and_mean_losses, expected
+):
+    turns = [turn(5) | {"first_loss": first, "loss": mean} for first, mean in first_and_mean_losses]
+    assert verdicts(turns, is_private=False) == expected
+    assert verdicts([done | {"judged": True} for done in turns], is_private=False) == []
+    assert verdicts(turns) == []
+
+
 def test_only_a_private_job_judges_by_size_and_only_the_noised_change():
     turns = [turn(1e4), turn(1, statistics=1e6), turn(1, moments=math.inf), turn(1e9)]
     assert verdicts(turns) == [3]
