@@ -13,9 +13,10 @@ from gossipd.script.connection import Attachment
 from gossipd.script.copies import make_equal, moving_along
 from gossipd.script.correction import GradientCorrection
 from gossipd.script.optimizers import Optimizers, weights_in
-from gossipd.script.outliers import Recovery
+from gossipd.script.outliers import ScriptGuard
 from gossipd.script.protocol import Message
 from gossipd.script.ranks import Ranks
+from gossipd.script.recovery import Recovery
 from gossipd.script.speaking import say
 from gossipd.script.tensors import Ranges, Weights
 from gossipd.script.unfreezing import Trained
@@ -37,6 +38,7 @@ class Handover:
 
     def __init__(self, trained: Trained, optimizers: Optimizers | None, ranks: Ranks) -> None:
         self._recovery = Recovery(trained, optimizers, ranks)
+        self.guard = ScriptGuard(trained, self._recovery, ranks)
         self._trained, self._optimizers = trained, optimizers
         self._optimized: dict[str, int] = {}  # the ids of the parameters that an optimizer has
         self._idle: list[float] | None = None  # values when no step had counted for a while
@@ -95,8 +97,8 @@ class Handover:
         return has_grown
 
     def are_finite(self, to: Attachment) -> bool:
-        """Whether all values are that would be written."""
-        return self._weights.are_finite(buffers=to.facts["buffers"])
+        """Whether all values are that would be written. All processes call this."""
+        return self._recovery.are_finite(to)
 
     def write_first(self, to: Attachment) -> None:
         """Write the weights from which the run starts."""
@@ -138,7 +140,7 @@ class Handover:
         return self._correction.write_mean(to.segments.gradient if to.segments else None)
 
     def end_correction(self) -> None:
-        """Without a learner, the script's gradients stay its own."""
+        """Drop the turn's sum. Until the next turn, the script's gradients stay its own."""
         if self._correction is not None:
             self._correction.end()
 
