@@ -117,7 +117,13 @@ class Catalogue:
         self._local = LocalPeer(overlay, store, events, self.sent, PlannedSteps())
         self.bases = BaseDirectory(config.bases_dir)
         self.first = LocalJob(
-            self._local, config, start_learner(config), self._places, self.bases, StudyExtension
+            self._local,
+            config,
+            start_learner(config),
+            self._places,
+            self.bases,
+            StudyExtension,
+            self._live_protocols,
         )
         self.notices = self.first.notices
         self.versions = MemberVersions(self._local, self.notices, self._touch)
@@ -202,9 +208,25 @@ class Catalogue:
         )
         start_learner = self._start_learner(config)
         local_job = LocalJob(
-            peer, config, start_learner, self._places, self.bases, StudyExtension, self._local
+            peer,
+            config,
+            start_learner,
+            self._places,
+            self.bases,
+            StudyExtension,
+            self._live_protocols,
+            self._local,
         )
         return _Added(local_job, peer, terms)
+
+    def _live_protocols(self) -> dict[str, int]:
+        """Return the protocol versions of the neighbours and the other live members, by id."""
+        overlay = self._local.overlay
+        return {
+            peer: version
+            for peer, version in self.versions.protocols().items()
+            if peer in overlay.links or overlay.members.is_live(peer)
+        }
 
     def _touch(self) -> None:
         for job in self.jobs():

@@ -18,10 +18,11 @@ from gossipd.script.agreement import facts_of, marks_of, told_by
 from gossipd.script.attached import is_alone, remember, take_place
 from gossipd.script.compared import write_figures
 from gossipd.script.connection import Attachment
+from gossipd.script.correction import why_not_corrected
 from gossipd.script.evaluations import Figures
 from gossipd.script.momentum import has_nesterov_momentum
 from gossipd.script.optimizers import Optimizers
-from gossipd.script.plan import plan_run
+from gossipd.script.plan import Planner
 from gossipd.script.preemption import refuse_if_preempted
 from gossipd.script.protocol import VERSION, Line, LineClosed, Message, NotRunning, Refused
 from gossipd.script.ranks import Ranks, current_ranks
@@ -53,6 +54,7 @@ def attach(
     alone: bool = False,
     privately: Privately | None = None,
     in_trainer: bool = False,
+    found_samples: int = 1,
     has_trained: bool = False,
     whole_turns: bool = False,
 ) -> Peer:
@@ -64,8 +66,9 @@ def attach(
     list of optimizers, of which the last one counts; without it, the script calls `peer.step()`
     after each step. `steps` is how many this script will do, such as `epochs * len(loader)`. If it
     founds the run and the job does not say `training.rounds`, this is the run's length. `samples`
-    is the size of this peer's training set, and `batch_size` how many of them a step takes in all
-    processes: with secure aggregation, both tell whether a round takes all.
+    is the size of this peer's training set. If the script founds a run with the default algorithm,
+    peers are then weighted by these numbers, and learn them. `batch_size` is how many records a
+    step takes in all processes: with secure aggregation, both tell whether a round takes all.
     `evaluate` returns figures of the current weights, such
     as {"accuracy": 0.9, "loss": 0.3}, or {"outputs": logits, "targets": y} of its held-out
     records, from which gossipd computes them; it is called after exchanges, in evaluation mode and
@@ -74,9 +77,10 @@ def attach(
     ["cat", "dog"]}. `tokenizer` (or a processor) joins a model of transformers or PEFT in an
     exported folder. `data_dir` is the data directory of the daemon, by default as for gossipctl.
     `alone` (or GOSSIPD_ALONE=1) trains without a daemon. `privately` is for gossipd.private,
-    `in_trainer` for the callbacks of trainers. `has_trained`: the weights were trained on this
-    owner's records, so a run with secure aggregation must not start from them. `whole_turns` is
-    for gossipd.flower, whose turns have no single steps.
+    `in_trainer` for the callbacks of trainers. `found_samples` is their count of the records, for a
+    script that passes no `samples`. `has_trained`: the weights were trained on this owner's
+    records, so a run with secure aggregation must not start from them. `whole_turns` is for
+    gossipd.flower, whose turns have no single steps.
 
     Tensors that training changes and that are not exchanged are reported. `shared` adds them to the
     exchange, `personal` says that they may differ between owners. Both list modules (a loss with
@@ -100,11 +104,20 @@ def attach(
     target = locate(data_dir=data_dir)
     trained.has_stepped = has_trained or _shows_steps(trained, optimizers)
 
+    records = samples if samples > 1 else found_samples
+    planner = Planner(
+        target,
+        steps=steps,
+        why_uncorrected=lambda: why_not_corrected(optimizers, _trainable(trained)),
+        has_samples=records > 1,
+        passes_samples=samples > 1,
+    )
     script = _Script(
         trained,
         ranks,
         optimizers,
-        samples=samples,
+        planner,
+        samples=records,
         batch_size=batch_size,
         evaluates=evaluate is not None,
         agree=agree,
@@ -113,8 +126,6 @@ def attach(
         privately=privately,
     )
     place = take_place(target.socket_path, optimizers)
-    if steps and ranks.is_first:
-        plan_run(target, steps)
     peer = Peer(
         trained,
         ranks,
@@ -152,6 +163,7 @@ class _Script:
     trained: Trained
     ranks: Ranks
     optimizers: Optimizers | None
+    planner: Planner
     samples: int
     batch_size: int
     evaluates: bool
@@ -164,7 +176,9 @@ class _Script:
         """Attach to the daemon's learner. Raises NotRunning or Refused."""
         hello = self._hello()
         weights = self.trained.weights
-        attachment = _in_all_processes(self.ranks, lambda: _attach(target, weights, hello))
+        attachment = _in_all_processes(
+            self.ranks, lambda: _attach(target, weights, hello, self.planner)
+        )
         if attachment.line is not None and attachment.facts.get("folders"):
             with contextlib.suppress(LineClosed):  # it is noticed with the next message
                 describe_to(attachment.line, self.trained.declared.model, weights, self.tokenizer)
@@ -202,6 +216,10 @@ class _Script:
         }
 
 
+def _trainable(trained: Trained) -> list[Any]:
+    return [weight for weight in trained.parameters().values() if weight.requires_grad]
+
+
 def _shows_steps(trained: Trained, optimizers: Optimizers | None) -> bool:
     """Whether gradients or an optimizer's state show that the script has trained already."""
     has_gradients = any(weight.grad is not None for weight in trained.parameters().values())
@@ -224,18 +242,21 @@ def _in_all_processes(ranks: Ranks, connect: Callable[[], Attachment]) -> Attach
     return attachment or Attachment(outcome or {})
 
 
-def _attach(target: Target, weights: Weights, hello: Message) -> Attachment:
+def _attach(target: Target, weights: Weights, hello: Message, planner: Planner) -> Attachment:
     """Wait for the learner and connect to it. Raises NotRunning or Refused."""
     last_reason = ""
     while True:
         refuse_if_preempted()
+        planner.plan()  # another job may arrive while the script waits
         path = _script_socket(target)
         with contextlib.suppress(OSError):
             line = Line(local_connections.connect(path))
             try:
                 line.send("hello", **hello)
                 if (facts := line.receive()) is not None:
-                    return _attachment(line, facts, weights)
+                    attachment = _attachment(line, facts, weights)
+                    planner.explain()
+                    return attachment
             except LineClosed:  # the daemon ends, or serves another script
                 line.close()
         if (reason := _why_not(target)) != last_reason:

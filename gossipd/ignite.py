@@ -177,12 +177,12 @@ def _steps(engine: Any, iterations: int) -> int:
 
 
 def _sizes(engine: Any) -> dict[str, int]:
-    """`samples` and `batch_size` for `attach`, as far as the data loader tells them."""
+    """`found_samples` and `batch_size` for `attach`, as far as the data loader tells them."""
     loader = engine.state.dataloader
     batch = (getattr(loader, "batch_size", None) or 0) * getattr(engine, "accumulation_steps", 1)
     sizes = {"batch_size": batch * getattr(getattr(loader, "sampler", None), "num_replicas", 1)}
     with contextlib.suppress(AttributeError, TypeError):
-        sizes["samples"] = len(loader.dataset)
+        sizes["found_samples"] = len(loader.dataset)
     return sizes
 
 

@@ -67,7 +67,7 @@ class GossipCallback(Callback):
         resumed_at = trainer.global_step // max(1, len(trainer.optimizers))
         tokenizers = (getattr(one, "tokenizer", None) for one in (pl_module, trainer.datamodule))
         usual: dict[str, Any] = {
-            "samples": len(data) if isinstance(data, Sized) else 1,
+            "found_samples": len(data) if isinstance(data, Sized) else 1,
             "batch_size": batch * trainer.accumulate_grad_batches * trainer.world_size,
             "optimizer": trainer.optimizers,
             "tokenizer": next((one for one in tokenizers if one is not None), None),

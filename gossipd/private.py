@@ -176,7 +176,7 @@ def attach(
         steps.begin_turn()
 
     private.add_noise = add_secret_noise
-    options.setdefault("samples", len(records))
+    options.setdefault("found_samples", len(records))
     privately = Privately(1 / len(batches), on_turn, steps.check)
     peer = attach_plain(model, private, privately=privately, **options)
     steps.guard(peer)

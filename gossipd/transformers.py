@@ -79,7 +79,7 @@ class GossipCallback(TrainerCallback):
         if self._has_own_scheduler:
             scheduled_steps = state.max_steps
         usual: dict[str, Any] = {
-            "samples": len(data) if isinstance(data, Sized) else 1,
+            "found_samples": len(data) if isinstance(data, Sized) else 1,
             "batch_size": args.train_batch_size
             * args.gradient_accumulation_steps
             * args.world_size,

@@ -139,7 +139,8 @@ def parse(
 def as_table(value: Any) -> dict[str, Any]:
     """The table (dicts, lists, numbers, strings) from which `parse` makes `value` again."""
     table = dataclasses.asdict(value)
-    return {key: list(item) if isinstance(item, tuple) else item for key, item in table.items()}
+    items = ((field.name, table[field.name]) for field in settable(type(value)))
+    return {key: list(item) if isinstance(item, tuple) else item for key, item in items}
 
 
 @functools.cache

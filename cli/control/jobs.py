@@ -137,6 +137,8 @@ def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
         lines.append(f"# WAITS FOR YOU: {answer['unapproved']}; gossipctl job approve")
     if answer["refused"]:
         lines.append(f"# NOT TRAINED HERE: {answer['refused']}")
+    if fallback := answer.get("fallback"):
+        lines.append(f"# {fallback}")
     if brought := answer.get("code"):
         lines.append(f"# BRINGS CODE, {brought['file']}; read it with: gossipctl job code")
         del answer["job"]["model"]["code"]

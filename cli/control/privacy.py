@@ -47,7 +47,13 @@ WHAT = (
     "A model is the weights at the moment of a member's request: they may have the steps of a round"
     "\nthat is not mixed yet. gossipd manual privacy explains the other kinds."
 )
+WITHOUT_GRADIENTS = (
+    "The attack uses the models only. This job also sends mean gradients, which tell at least\n"
+    "as much, so the true figure may be higher."
+)
 KINDS = {
+    "gradient": "the mean gradient of a round's records, if this site computed one; it is a part\n"
+    "of each round or share, whose size includes it",
     "records": "how many records this site has, not the records themselves",
     "statement": "this site's signed account of its part in the run",
     "terms": "this site's part of a study's totals, masked from three sites on",
@@ -156,12 +162,13 @@ def _meter(meter: MeterReading | None, is_summed: bool) -> str:
     who = "If a neighbour"
     if is_summed:
         who = "This is measured on your update alone, which only members that collude get.\nIf one"
+    limits = f"{WITHOUT_GRADIENTS}\n{LIMITS}" if meter.get("omits_gradients") else LIMITS
     return (
         f"{who} sees one of your training records beside another record, it guesses\n"
         f"which one you trained on, and is right in {right:.0f} (± {error:.0f}) of 100 pairs; 50 is"
         f" blind guessing.\nMeasured on {counted(seen, 'message')} of this peer up to round"
         f" {meter['round']}, with\n{meter['members']} training records and {others} others."
-        f"\n{LIMITS}"
+        f"\n{limits}"
     )
 
 
@@ -228,7 +235,7 @@ def sent(answer: SentList) -> str:
             row["what"],
             f"{row['first_round']}-{row['last_round']}" if row["run"] else "",
             row["messages"],
-            size(row["bytes"]),
+            None if row["what"] == "gradient" else size(row["bytes"]),
         )
         for row in answer["sent"]
     ]

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 # What each kind of entry in the log of sent data contains.
 KINDS = {
+    "gradient": "mean gradients, as a part of the messages of rounds",
     "round": "the model, or its changes, after a round",
     "terms": "its terms of the study's totals, masked from three sites on",
     "total": "slices of the study's totals",
@@ -110,12 +111,15 @@ def _attack_result(meter: MeterReading, *, is_masked: bool) -> Paragraph:
     else:
         target = "own messages"
         exposure = "what other sites can recognise"
+    limits = "A better attack may find more."
+    if meter.get("omits_gradients"):
+        limits += " This one did not use the mean gradients, which were sent too."
     return Paragraph(
         f"An attack on this site's {target} measured {exposure}:"
         " of a training record and another one, it found the"
         f" training record in {successes} of 100 pairs; 50 is blind guessing. This is from"
         f" {meter['members']} training records and {meter['others']} others, up to round"
-        f" {meter['round']}. A better attack may find more."
+        f" {meter['round']}. {limits}"
     )
 
 
@@ -134,7 +138,11 @@ def sent(facts: Facts) -> list[Block]:
         bytes_by_kind[entry["what"]] += entry["bytes"]
         bytes_by_receiver[entry["name"]] += entry["bytes"]
     kind_rows = [
-        (KINDS.get(kind, kind), str(messages_by_kind[kind]), size(total))
+        (
+            KINDS.get(kind, kind),
+            str(messages_by_kind[kind]),
+            "" if kind == "gradient" else size(total),
+        )
         for kind, total in bytes_by_kind.most_common()
     ]
     receiver_rows = [(name, size(total)) for name, total in bytes_by_receiver.most_common()]

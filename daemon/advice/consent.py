@@ -17,6 +17,7 @@ from gossipd.printable import printable
 from gossipd.quantities import counted
 from learner.job.analysis import KINDS, without_complete_rows
 from learner.job.columns import group_column
+from learner.job.defaults import CORRECTED
 
 if TYPE_CHECKING:
     from gossipd.api.approval import (
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
 Lines = list[tuple[str, str | None]]  # labels and texts; one without a text is not shown
 
 SHORT = 8  # characters of an id
+GRADIENTS = "with it, the mean gradient of your records in that round, which tells at least as much"
 ASKS_JOB, ASKS_MEMBERS = "Train this job on your data?", "Let these members count?"
 LATER_VERSIONS = "later versions with the same model, columns and privacy, even with new records"
 CODE = (
@@ -190,6 +192,7 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
         ],
         "What leaves this machine": [
             ("sends", sends),
+            ("and", GRADIENTS if sends_gradients(job) else None),
             ("tells", None if has_no_model else _told(job)),
             ("shows", BASE_RATE if job["model"].get("site_intercepts") else None),
         ],
@@ -201,6 +204,11 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
             ("" if number else "totals", line) for number, line in totals
         ],
     }
+
+
+def sends_gradients(job: dict[str, Any]) -> bool:
+    """Whether the messages of a job's rounds have mean gradients besides the model."""
+    return job["algorithm"].get("name") == CORRECTED and not job.get("statistics", {}).get("only")
 
 
 def _start(answer: ShownJob) -> str | None:

@@ -15,7 +15,7 @@ import textwrap
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from daemon.advice.consent import TRUST, lacking, on_threshold, open_threshold
+from daemon.advice.consent import TRUST, lacking, on_threshold, open_threshold, sends_gradients
 from gossipd.bases.pin import megabytes
 from gossipd.inputs.columns import UNSEEN
 from learner.job.columns import group_column
@@ -119,6 +119,8 @@ def _weights(answer: ShownJob) -> str:
     if not _trains(job):
         return ""
     text = "The recipients get what the model learns from your records"
+    if sends_gradients(job):
+        text += ", and their mean gradient in each round" + ("," if answer.get("sums") else "")
     if sums := answer.get("sums"):
         group = f"at least {sums['smallest']}" if sums.get("smallest") else "several"
         text += f" only in a sum of {group} members, unless the others in it collude"

@@ -12,6 +12,7 @@ from daemon.job.local_job import LocalJob
 from daemon.job.state.approved_members import APPROVED
 from gossipd.api.approval import SecureSums, SumGroup, SumMember
 from gossipd.messages import Message, Remedy
+from learner.job.defaults import CORRECTED
 from learner.job.secure_sums import MOST_MEMBERS, MOST_RECORDS
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
@@ -33,6 +34,10 @@ GO_ON = Remedy(
 REVEALS = (
     "The sum can still reveal records, most when a member is away, and values that only you change,"
     " such as a rare word's embedding."
+)
+GRADIENTS = (
+    "The sum has the members' mean gradients too. When a member leaves, its change shows about that"
+    " member's mean gradient."
 )
 UNFILTERED = "No wrong model can be filtered out, and the slowest member sets the pace."
 FEW = "A sum of fewer than five members hides little."
@@ -97,6 +102,8 @@ def promises(
     if smallest < HIDE_WELL:
         sentences.append(FEW)
     sentences.append(REVEALS)
+    if job.algorithm.name == CORRECTED:
+        sentences.append(GRADIENTS)
     if weighs_records(job):
         sentences += _heaviest(records, me, smallest)
     if repeats_among is None:

@@ -6,6 +6,8 @@ the owner's commands, and serves the blobs that neighbours request.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
+
 import trio
 
 from daemon.config.settings import Config
@@ -19,6 +21,7 @@ from daemon.job.posting.attachments import STREAM as COLUMNS
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.authors import Authors
 from daemon.job.posting.board import JobBoard, JobRejected, PostedJob
+from daemon.job.posting.defaults import Choice, Defaults
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.left_out import LeftOut
 from daemon.job.posting.notices import Notices
@@ -38,7 +41,9 @@ from daemon.job.training.launcher import StartLearner
 from daemon.job.training.places import Places
 from daemon.job.training.run import Run
 from daemon.job.training.supervisor import Supervisor
+from daemon.storage.sent import GRADIENT
 from gossipd.messages import Message, Remedy
+from learner.job.defaults import ScriptFacts
 from learner.job.settings import Job
 from learner.job.wires import with_wire
 from overlay.transfer.data_link import Blob, FetchFailed
@@ -60,11 +65,12 @@ class LocalJob:
         places: Places,
         bases: BaseDirectory,
         make_extension: MakeExtension,
+        protocols: Callable[[], Mapping[str, int]],
         first: LocalPeer | None = None,
     ) -> None:
         """`config` is that for this job, and has its id. `start_learner` as in Supervisor. `places`
-        and `bases` are shared with the other jobs of this peer. An added job gets this peer in the
-        network's `first` job."""
+        and `bases` are shared with the other jobs of this peer. `protocols` as in Defaults. An
+        added job gets this peer in the network's `first` job."""
         self.local = local
         self.config = config
         self.id = config.job
@@ -95,6 +101,7 @@ class LocalJob:
         )
         self.board = self.spreader.board
         self.approval_keeper = self.spreader.approval_keeper
+        self.defaults = Defaults(local, self.notices, self.board, protocols)
         self.extension: Extension = make_extension(local, self.notices, self.board, config)
         self.withdrawals = Withdrawals(
             local, self.notices, self.board, config.data_dir, first or local
@@ -172,6 +179,7 @@ class LocalJob:
             nursery.start_soon(self.approval_keeper.keep)
             nursery.start_soon(self.withdrawals.keep)
             nursery.start_soon(self._readiness.keep)
+            nursery.start_soon(self.defaults.keep, self._supervisor.save, self._post)
             nursery.start_soon(self.dispatcher.follow_sites)
             nursery.start_soon(watch_absences, self.local)
             nursery.start_soon(share_sizes, self.local, self.notices, self.board)
@@ -203,14 +211,26 @@ class LocalJob:
 
     # The owner's commands.
 
-    async def submit(self, job: Job, *, is_repeat: bool = False) -> PostedJob:
-        """Make `job` the network's job. It gets a wire format if it leaves the choice to gossipd,
-        and ends with one model unless it says otherwise. Raises as `JobSpreader.submit`."""
+    async def submit(
+        self, job: Job, *, is_repeat: bool = False, script: ScriptFacts | None = None
+    ) -> PostedJob:
+        """Make `job` the network's job. It gets a wire format and an algorithm if it leaves the
+        choice to gossipd. If this peer's training `script` submits it, and it comes out as the
+        current job, the run stays. Raises as `JobSpreader.submit`."""
         runs = await trio.to_thread.run_sync(saved_runs, self.config.data_dir)
+        job = with_wire(job, self.spreader.wire_for(job).wire)
+        job, choice = self.defaults.choose(job, runs, script)
+        if script is not None and self.posted is not None and self.posted.job == job:
+            self.defaults.announce(self.posted, choice)
+            return self.posted
         if reason := why_not_continued(job, runs):
             raise JobRejected(reason)
-        wire = self.spreader.wire_for(job).wire
-        posted = await self.spreader.submit(with_wire(job, wire), is_repeat=is_repeat)
+        return await self._post(job, choice, is_repeat=is_repeat)
+
+    async def _post(self, job: Job, choice: Choice, *, is_repeat: bool = False) -> PostedJob:
+        """Begin a run of `job`, which ends with one model unless the job says otherwise."""
+        posted = await self.spreader.submit(job, is_repeat=is_repeat)
+        self.defaults.announce(posted, choice)
         can_merge = job.trains and job.can_merge and not exchange_of(job).is_joint
         if can_merge and (not job.training.merge or job.training.mode == "async"):
             self.orders.merge()
@@ -329,6 +349,8 @@ class LocalJob:
             self.record.on_model_leaves()
         is_joint = want.stream == "model" and run.exchange.is_joint
         self.local.record_blob(peer, run.run, "joint" if is_joint else want.stream, blob)
+        if run.has_gradients(want.stream):
+            self.local.sent.add(peer, run.run, GRADIENT, round=blob.version, size=0)
         return blob
 
     def _on_posted(self) -> None:

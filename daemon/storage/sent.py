@@ -23,6 +23,8 @@ from daemon.storage.store import Sent, Store, StoreFailed
 
 WRITE_S = 1.0
 HOUR_S = 3600
+# The kind of a further entry for each message with a mean gradient. Its bytes are in the message's.
+GRADIENT = "gradient"
 TICKET = "ticket "  # and its id, in place of a peer: the holder was shown a job before joining
 
 

@@ -12,11 +12,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator
-from dataclasses import asdict
 from typing import Any
 
 from learner.job.settings import Job
-from learner.schema import flat
+from learner.schema import as_table, flat
 
 # The keys of a column on which a site's matching depends.
 MEANING = ("kind", "unit", "values", "labels", "levels", "since", "censored_at", "listed_in")
@@ -172,8 +171,8 @@ def _change_of_column(before: dict[str, Any], now: dict[str, Any]) -> str:
 
 
 def _other_settings(before: Job, now: Job) -> Iterator[str]:
-    earlier = flat(asdict(before))
-    settings = flat(asdict(now))
+    earlier = flat(as_table(before))
+    settings = flat(as_table(now))
     has_further = False
     for key in settings | earlier:
         if key.startswith(WORDED_APART) or earlier.get(key) == settings.get(key):

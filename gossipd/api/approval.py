@@ -100,6 +100,8 @@ class ShownJob(JobStanding):
     sums: Annotated[SecureSums | None, "null without secure aggregation"]
     budget: Annotated[str, "what earlier runs and the owner's limit mean for its ε, or ''"]
     totals: Annotated[list[str], "what a study's totals reveal, in sentences"]
+    chosen_keys: Annotated[list[str], "the keys of [algorithm] that a script's job left to gossipd"]
+    fallback: Annotated[str, "why a script's job that names no algorithm has not scaffold, or ''"]
 
 
 class NoJob(TypedDict):

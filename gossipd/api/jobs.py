@@ -73,6 +73,7 @@ class SubmittedJob(JobVersion):
         Annotated[str, "says that it asks for a lower threshold than this owner's"]
     ]
     wire: NotRequired[Annotated[str, "the format that was chosen for its messages, and why"]]
+    algorithm: NotRequired[Annotated[str, "why a script's job that names none has not scaffold"]]
     secure_aggregation: NotRequired[Annotated[str, "what secure aggregation hides, and among whom"]]
     budget: NotRequired[Annotated[str, "what earlier runs and the owner's limit mean for its ε"]]
     warning: NotRequired[Annotated[str, "a weakness of its settings"]]

@@ -1,6 +1,6 @@
 """Results of `privacy.*`: what left this machine, what it tells, and the limits."""
 
-from typing import Annotated, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 from gossipd.api.approval import SecureSums
 
@@ -15,6 +15,9 @@ class MeterReading(TypedDict):
     members: Annotated[int, "how many training records were tried"]
     others: Annotated[int, "how many held-out records were tried"]
     messages: Annotated[int, "how many messages were measured"]
+    omits_gradients: NotRequired[
+        Annotated[bool, "whether the messages also had mean gradients, which were not attacked"]
+    ]
 
 
 class JobPrivacy(TypedDict):
@@ -86,7 +89,7 @@ class SentEntry(TypedDict):
     first_round: Annotated[int, "the round of the first message"]
     last_round: Annotated[int, "the round of the last message"]
     messages: Annotated[int, "how many messages"]
-    bytes: Annotated[int, "their size together"]
+    bytes: Annotated[int, "their size together; 0 for a gradient, which is a part of others"]
 
 
 class SentInHour(SentEntry):

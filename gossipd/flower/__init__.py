@@ -87,7 +87,7 @@ def run(
     training = _Training(calls, first, samples)
     peer = attach(
         training.parameters.exchanged,
-        samples=training.samples,
+        found_samples=training.samples,
         evaluate=training.evaluate,
         agree=agree,
         data_dir=data_dir,

@@ -1,5 +1,8 @@
-"""The length of a run, if the script that founds it says how long it trains; and FedAvg's weights
-for a client of Flower.
+"""What the script that founds a run decides about its job, and what each script is told of it.
+
+The script says how long it trains. If the job names no algorithm, the daemon also needs to know
+whether the script can correct its gradients, and whether it has `samples`. A client of Flower gets
+FedAvg's weights.
 
 Rules kept here:
 - only the peer that has submitted the job changes it, and only before the first round;
@@ -9,42 +12,127 @@ Rules kept here:
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from typing import Any
 
 from gossipd.client import ControlError, Target, call
+from gossipd.script.correction import why_not_corrected
 from gossipd.script.speaking import say
 
 USUAL_ROUNDS = 100  # of a job that does not say training.rounds
 USUAL_STEPS = 10  # nor training.local_steps
+IGNORES_SAMPLES = "this job does not weigh peers by their `samples`"
+TO_WEIGH = (
+    '. For that, its submitter writes algorithm = {{{}weighting = "samples"}} at the top of the'
+    " job; your partners then learn this number"
+)
 
 
-def plan_run(target: Target, steps: int) -> None:
-    """Let the network's job have `steps` optimizer steps, if this peer may decide that."""
-    job, may_change = _script_job(target)
-    if not may_change or job["training"]["rounds"] != USUAL_ROUNDS:
-        return
-    local_steps = min(job["training"]["local_steps"], steps)
-    length = {"local_steps": local_steps, "rounds": steps // local_steps}
-    try:
-        call(target, "job.submit", {"job": {**job, "training": job["training"] | length}})
-    except ControlError as error:
-        say(f"the run keeps the length of its job: {error}")
-        return
-    if round_s := job["training"].get("round_s"):
+@dataclass(frozen=True)
+class _ScriptJob:
+    """The network's job: its `settings`, empty unless it is for scripts, and whether this peer
+    `may_change` it. The other fields are those of job.show; a daemon of 0.4.0 chooses nothing."""
+
+    settings: dict[str, Any] = field(default_factory=dict)
+    may_change: bool = False
+    run: str = ""
+    chosen_keys: tuple[str, ...] = ()
+    fallback: str = ""
+
+
+class Planner:
+    """Fits the job of each new run to one script, if its peer may decide that."""
+
+    def __init__(
+        self,
+        target: Target,
+        *,
+        steps: int,
+        why_uncorrected: Callable[[], str],
+        has_samples: bool,
+        passes_samples: bool,
+    ) -> None:
+        """`steps` are the optimizer steps that the script plans, or 0. It `has_samples` also if a
+        Trainer's callback has counted them, but then `passes_samples` is false."""
+        self._target = target
+        self._steps = steps
+        self._why_uncorrected = why_uncorrected
+        self._has_samples = has_samples
+        self._passes_samples = passes_samples
+        self._planned_run = ""
+        self._explained: set[str] = set()
+
+    def plan(self) -> None:
+        """Submit what the script decides, once for each run. Its steps count only for the job that
+        it finds at first."""
+        steps = self._steps
+        self._steps = 0
+        job = _script_job(self._target)
+        if not job.may_change or job.run == self._planned_run:
+            return
+        self._planned_run = job.run
+        training = job.settings["training"]
+        length = {}
+        if steps and training["rounds"] == USUAL_ROUNDS:
+            local_steps = min(training["local_steps"], steps)
+            length = {"local_steps": local_steps, "rounds": steps // local_steps}
+        if not (length or job.chosen_keys):
+            return
+        params: dict[str, Any] = {"job": {**job.settings, "training": training | length}}
+        if job.chosen_keys:
+            params |= {"uncorrected": self._why_uncorrected(), "has_samples": self._has_samples}
+        try:
+            self._planned_run = call(self._target, "job.submit", params)["run"]
+        except ControlError as error:
+            say(f"the run keeps the {'length' if length else 'algorithm'} of its job: {error}")
+            return
+        if length:
+            _tell_length(training | length)
+
+    def explain(self) -> None:
+        """Say once why the job has not the default algorithm, and if it ignores `samples`."""
+        job = _script_job(self._target)
+        lines = [job.fallback]
+        if self._passes_samples and job.settings:
+            lines.append(_on_ignored_samples(job))
+        for line in lines:
+            if line and line not in self._explained:
+                self._explained.add(line)
+                say(line)
+
+
+def _tell_length(training: Mapping[str, Any]) -> None:
+    rounds = training["rounds"]
+    local_steps = training["local_steps"]
+    if round_s := training.get("round_s"):
         say(
-            f"this run has {length['rounds']} rounds of {round_s:g} s, one for each {local_steps}"
+            f"this run has {rounds} rounds of {round_s:g} s, one for each {local_steps}"
             " steps that the script plans. For another length, set training.rounds in the job"
         )
     else:
-        say(f"this run has {length['rounds']} rounds of {local_steps} steps, as the script plans")
+        say(f"this run has {rounds} rounds of {local_steps} steps, as the script plans")
+
+
+def _on_ignored_samples(job: _ScriptJob) -> str:
+    """Say that the job ignores `samples`, and how to change that; '' if it does not."""
+    algorithm = job.settings["algorithm"]
+    if algorithm["weighting"] == "samples":
+        return ""
+    if job.settings["privacy"]["mechanism"] != "none":
+        return f"{IGNORES_SAMPLES}: a private job allows no such weighting"
+    name = "" if job.chosen_keys else f'name = "{algorithm["name"]}", '
+    return IGNORES_SAMPLES + TO_WEIGH.format(name)
 
 
 def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
     """Let the network's job have `rounds` (unless 0) of one step, which is a fit, and weigh peers
     by their records if it is `weighted`; as far as this peer may decide that."""
-    job, may_change = _script_job(target)
-    if not may_change:
+    current = _script_job(target)
+    if not current.may_change:
         return
+    job = current.settings
+    facts = {"uncorrected": why_not_corrected(None, ())} if current.chosen_keys else {}
     training = dict(job["training"])
     if rounds and training["rounds"] == USUAL_ROUNDS:
         training["rounds"] = rounds
@@ -54,7 +142,7 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
     if weighted and job["algorithm"]["weighting"] == "equal":
         algorithm = job["algorithm"] | {"weighting": "samples"}
         try:
-            call(target, "job.submit", {"job": {**planned, "algorithm": algorithm}})
+            call(target, "job.submit", {"job": {**planned, "algorithm": algorithm}, **facts})
         except ControlError as error:  # such as a private job
             say(f"the job keeps its weighting: {error}")
         else:
@@ -65,14 +153,14 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
             return
     if planned != job:
         try:
-            call(target, "job.submit", {"job": planned})
+            call(target, "job.submit", {"job": planned, **facts})
         except ControlError as error:
             say(f"the run keeps the length of its job: {error}")
 
 
 def check_weighting(target: Target) -> None:
     """Tell the owner of a client if the job's averages are not those of FedAvg."""
-    job, _ = _script_job(target)
+    job = _script_job(target).settings
     if job and job["algorithm"]["weighting"] != "samples":
         say(
             "this job does not weigh peers by their numbers of examples, as FedAvg does; for that,"
@@ -82,21 +170,27 @@ def check_weighting(target: Target) -> None:
 
 def goes_by_clock(target: Target) -> bool:
     """Check whether the daemon has a job for scripts with `training.round_s`."""
-    job, _ = _script_job(target)
+    job = _script_job(target).settings
     return bool(job and job["training"].get("round_s"))
 
 
-def _script_job(target: Target) -> tuple[dict[str, Any], bool]:
-    """The network's job, empty unless it is for scripts, and whether this peer may change it."""
+def _script_job(target: Target) -> _ScriptJob:
     try:
-        shown, status = call(target, "job.show"), call(target, "train.status")
+        shown = call(target, "job.show")
+        status = call(target, "train.status")
         me = call(target, "node.info")["peer"]
     except ControlError:  # `attach` tells what is wrong with the daemon
-        return {}, False
+        return _ScriptJob()
     if shown["job"] is None or shown["job"]["model"]["name"] != "script":
-        return {}, False
-    job = shown["job"]
-    run, others = shown["run"], status["neighbour_states"].values()
+        return _ScriptJob()
+    run = shown["run"]
+    others = status["neighbour_states"].values()
     # A neighbour may still be in the run before; older daemons do not say in which it is.
     rounds = [peer["round"] for peer in others if peer.get("run", run) == run]
-    return job, shown["author"] in (None, me) and not any((status["round"], *rounds))
+    return _ScriptJob(
+        shown["job"],
+        may_change=shown["author"] in (None, me) and not any((status["round"], *rounds)),
+        run=run,
+        chosen_keys=tuple(shown.get("chosen_keys", ())),
+        fallback=shown.get("fallback", ""),
+    )

@@ -43,15 +43,18 @@ from learner.job.references import is_code_reference
 from learner.job.sections.model import check_intercepts
 from learner.job.sections.study import check_study
 from learner.job.secure_sums import check_secure_sums, with_defaults
-from learner.job.settings import FEW_A_ROUND, MODELS, Gossip, Job
+from learner.job.settings import FEW_A_ROUND, MODELS, Algorithm, Gossip, Job
 from learner.job.toml_files import parse_toml, read_text, read_toml
-from learner.schema import Problem, SchemaError, as_table, parse
+from learner.schema import Problem, SchemaError, as_table, declared, parse
 
-# A training script brings its own data and takes its own steps.
+# A training script brings its own data and takes its own steps. The daemon that submits its job
+# replaces this algorithm where a better one fits (`learner.job.defaults`).
 SCRIPT_DEFAULTS: dict[str, Any] = {
-    "name": "script", "algorithm": {"name": "dpsgd"}, "data": {"source": "none"},
+    "name": "script",
+    "algorithm": {"name": "dpsgd"},
+    "data": {"source": "none"},
     "partition": {"kind": "none"},
-}  # fmt: skip
+}
 # A job is sent in one control message, which has 64 KiB.
 MAX_JOB_BYTES = 16_384
 # What many columns mean is sent apart from the job (daemon.job.posting.attachments).
@@ -99,12 +102,23 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
         table = {**table, "model": {**MODEL_DEFAULTS, **table["model"]}}
     if isinstance(name := table.get("algorithm"), str):
         table = {**table, "algorithm": {"name": name}}
+    algorithm_keys = None
     if isinstance(model := table.get("model"), dict) and model.get("name") == "script":
+        algorithm = table.get("algorithm", {})
         table = {**SCRIPT_DEFAULTS, **table}
+        if isinstance(algorithm, dict):
+            table["algorithm"] = {**SCRIPT_DEFAULTS["algorithm"], **algorithm}
+            algorithm_keys = None if _is_complete(algorithm) else tuple(algorithm)
     if isinstance(data := table.get("data"), dict) and data.get("columns"):
         table = {**table, "data": {"source": OWN, **target_given_by(data["columns"]), **data}}
     table = with_defaults(table)
-    return parse(Job, table, source=source, check=_check_posted if is_posted else _check_new)
+    job = parse(Job, table, source=source, check=_check_posted if is_posted else _check_new)
+    return replace(job, algorithm_keys=algorithm_keys)
+
+
+def _is_complete(algorithm: dict[str, Any]) -> bool:
+    """Whether an [algorithm] has all keys that the text of a posted job has."""
+    return all(setting.key in algorithm for setting in declared(Algorithm) if not setting.since)
 
 
 def job_from_toml(
@@ -204,6 +218,11 @@ def _check_texts(job: Job, source: str) -> list[Problem]:
         for key, texts in shown.items()
         if not all(text.isprintable() for text in texts)
     ]
+
+
+def problems_of(job: Job) -> list[Problem]:
+    """List the settings of a job that do not go together."""
+    return _cross_check(job, "job")
 
 
 def _check_new(job: Job, source: str) -> list[Problem]:

@@ -26,7 +26,7 @@ from learner.job.sections.statistics import Statistics
 from learner.job.sections.study import Study
 from learner.job.sections.training import Privacy, Training
 from learner.job.secure_sums import LEAST_MEMBERS
-from learner.schema import section, setting, table_without
+from learner.schema import found, section, setting, table_without
 
 __all__ = [
     "ALGORITHMS",
@@ -82,7 +82,8 @@ class Algorithm:
 
     name: str = _named(
         "qg-dsgdm",
-        "the algorithm; `algorithm = NAME` at the top of the job is short for it",
+        "the algorithm; `algorithm = NAME` at the top of the job is short for it. For training"
+        " scripts, the default is scaffold, or dpsgd where that cannot serve",
         ALGORITHMS,
         values_since={"exact-diffusion": 15},
     )
@@ -322,6 +323,9 @@ class Job:
     privacy: Privacy = section(Privacy)
     study: Study = section(Study)
     statistics: Statistics = section(Statistics)
+    # The keys that the file of a job for scripts has in [algorithm] (`learner.job.defaults`). None
+    # for other jobs, and for a posted job or its copy, which has all of them.
+    algorithm_keys: tuple[str, ...] | None = found(None)
 
     @property
     def has_statistics(self) -> bool:

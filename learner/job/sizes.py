@@ -58,7 +58,11 @@ def told(job: Job, records: int) -> int:
 
 def counted(job: Job, claims: Mapping[Peer, int]) -> dict[Peer, int]:
     """The records that count for each site. With a robust rule against b liars, the b largest
-    claims are cut to the next one, so a liar counts no more than an honest site."""
+    claims are cut to the next one, so a liar counts no more than an honest site. With scaffold,
+    a script that passes no `samples`, and so claims 1, counts as the median of the others."""
+    if job.trains_script and job.algorithm.name == "scaffold":
+        known = [claim for claim in claims.values() if claim > 1] or [1]
+        return {peer: claim if claim > 1 else median_low(known) for peer, claim in claims.items()}
     if not job.robust.active or not claims:
         return dict(claims)
     ordered = sorted(claims.values(), reverse=True)

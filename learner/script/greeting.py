@@ -9,7 +9,9 @@ from gossipd.messages import Message as OwnerMessage
 from gossipd.script.protocol import VERSION, Message
 from learner.errors import LearnerError
 from learner.job.algorithms import QUASI_GLOBAL
+from learner.job.defaults import CORRECTED
 from learner.job.settings import Job
+from learner.job.sizes import weighs_records
 
 NO_MOMENTUM = (
     "the job's algorithm qg-dsgdm replaces the momentum of the script's optimizer: write"
@@ -24,6 +26,9 @@ NO_NOISE = (
 OLD_COUNT = (
     "this script's copy of gossipd counts calls of peer.step, not the optimizer's steps. The ε on"
     " record is too small unless the script calls it after each step: upgrade that copy"
+)
+SAMPLES_ARE_TOLD = (
+    "this job weighs peers by their records, so your partners learn this number: samples={}"
 )
 NO_DELAY = "a private script ignores training.delay: it takes no step before that is counted"
 
@@ -49,7 +54,10 @@ def check_hello(job: Job, hello: Message) -> None:
 
 
 def privacy_warnings(job: Job, hello: Message) -> list[str]:
-    """What the owner of a script has to know about its part in a private job."""
+    """What the owner of a script has to know about what it reveals, and about its part in a
+    private job."""
+    if job.algorithm.name == CORRECTED and weighs_records(job) and hello["samples"] > 1:
+        return [SAMPLES_ARE_TOLD.format(hello["samples"])]
     if not job.privacy.active:
         return []
     if not hello["rate"]:

@@ -12,6 +12,7 @@ import pytest
 import torch
 
 import gossipd
+from gossipd.script.plan import Planner
 from learner.imports import torchvision
 from learner.protocol.messages import Snapshot
 
@@ -357,7 +358,13 @@ def test_steps_without_end_found_no_run(
 ):
     """Scripts for 0.1.0 have more steps than any job, as its manual advised."""
     asked = []
-    monkeypatch.setattr("gossipd.attaching.plan_run", lambda target, steps: asked.append(steps))
+
+    def planner(target, *, steps, **facts):
+        if steps:
+            asked.append(steps)
+        return Planner(target, steps=steps, **facts)
+
+    monkeypatch.setattr("gossipd.attaching.Planner", planner)
     trainer, _ = hugging_face(folder, **plan)
     beside(learner, lambda: (wait_for_learner(), trainer.train()))
     assert asked == founded

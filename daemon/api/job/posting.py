@@ -25,6 +25,7 @@ from daemon.job.bases.job_base import described
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobRejected, PostedJob
+from daemon.job.posting.defaults import MAX_REASON, in_words
 from daemon.job.posting.orders import GO_ON, PAUSE, STOP
 from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of, reach_to_read
@@ -43,6 +44,7 @@ from gossipd.messages import Message, Remedy
 from learner.job.analysis import why_too_many_terms
 from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness
+from learner.job.defaults import ScriptFacts
 from learner.job.reading import job_from_table, job_from_toml
 from learner.job.references import is_code_reference
 from learner.job.secure_sums import LEAST_MEMBERS
@@ -86,6 +88,7 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
     author = posted.brief()["author"]
     changes = board.changes
     approved = board.approved_job if posted.job.study.sites else None
+    choice = job.defaults.current()
     return {
         **posted.brief(),
         "unapproved": board.unapproved,
@@ -107,6 +110,8 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
         "sums": secure_sums.described(job),
         "budget": str(of_new_run(job)),
         "totals": revealed(posted.job),
+        "chosen_keys": list(choice.keys) if choice else [],
+        "fallback": in_words(posted.job, choice),
         "job": as_table(posted.job),
     }
 
@@ -153,6 +158,8 @@ def unposted(settings: Job, config: Config) -> ShownJob:
         "other_group": [],
         "budget": "",
         "totals": revealed(settings),
+        "chosen_keys": [],
+        "fallback": "",
         "code": None,
         "base": described(settings.base, config),
         "sums": None,
@@ -281,23 +288,32 @@ async def submit(
     job: JobTable = None,
     toml: JobToml = None,
     fresh: Annotated[bool, "set training.start to fresh"] = False,
+    uncorrected: Annotated[
+        str | None,
+        "from a training script that submits a copy of the job: why it cannot correct its"
+        " gradients, or ''. If the job then stays the same, so does its run",
+    ] = None,
+    has_samples: Annotated[bool, "with `uncorrected`: whether it passes `samples`"] = False,
 ) -> SubmittedJob:
     """Make a job (as an object, or as TOML text) the network's job."""
     parsed = await checked_job(current.config, job, toml)
     if fresh:
         training = dataclasses.replace(parsed.training, start="fresh")
         parsed = dataclasses.replace(parsed, training=training)
-    return await post(current, parsed)
+    script = None if uncorrected is None else ScriptFacts(uncorrected[:MAX_REASON], has_samples)
+    return await post(current, parsed, script=script)
 
 
-async def post(job: LocalJob, settings: Job, *, is_repeat: bool = False) -> SubmittedJob:
-    """Make a job the network's job; `is_repeat` as in `JobSpreader.submit`. Raises RpcError."""
+async def post(
+    job: LocalJob, settings: Job, *, is_repeat: bool = False, script: ScriptFacts | None = None
+) -> SubmittedJob:
+    """Make a job the network's job; the options as in `LocalJob.submit`. Raises RpcError."""
     if reason := freezing.refusal(job.local, settings.model):
         raise job_invalid(reason)
     check_company(job, settings)
     wire = job.spreader.wire_for(settings)
     try:
-        posted = await job.submit(settings, is_repeat=is_repeat)
+        posted = await job.submit(settings, is_repeat=is_repeat, script=script)
     except (NotAnAuthor, JobRejected) as error:
         raise refused(Message.of(error)) from None
     await note_run(job.config.peer_dir, settings.name, posted.run)
@@ -310,6 +326,8 @@ async def post(job: LocalJob, settings: Job, *, is_repeat: bool = False) -> Subm
         answer["threshold"] = on_threshold(request)
     if wire.reason:
         answer["wire"] = f"{wire.wire}: {wire.reason}"
+    if fallback := in_words(posted.job, job.defaults.current()):
+        answer["algorithm"] = fallback
     if sums := secure_sums.described(job):
         answer["secure_aggregation"] = " ".join([*sums["sentences"], sums["whom"]]).strip()
     if budget := of_new_run(job):

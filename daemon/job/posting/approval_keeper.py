@@ -24,6 +24,8 @@ Rules kept here:
   that are present. If they are too few, and this owner is not asked about such jobs, the approval
   stays open;
 - a later version of the job that needs no new approval gets the members of the last approval;
+- a job that only has dpsgd in place of scaffold keeps the members of the run before, also at its
+  author: a member that joins can cause that change, and must not count because of it;
 - a member that changes its key stays approved under its new id, and a revoked one does not. A
   member that is offline stays approved, because it may return;
 - a member whose release has no secure aggregation is never approved;
@@ -40,6 +42,7 @@ from collections.abc import Collection
 from daemon.job.posting.board import JobBoard, JobRejected, PostedJob, smallest_group
 from daemon.job.state.approved_members import APPROVED, able_to_sum, group_of, record_of
 from daemon.job.state.local_peer import LocalPeer
+from learner.job.defaults import is_fallback
 from learner.job.secure_sums import LEAST_MEMBERS, check_members, for_members
 from learner.job.settings import Job
 
@@ -59,6 +62,7 @@ class ApprovalKeeper:
         self._local = local
         self._board = board
         self._first_job = first
+        self._loaded: PostedJob | None = None  # the job of the last `load`
 
     # Which members could be approved.
 
@@ -133,13 +137,18 @@ class ApprovalKeeper:
     def entries_for_submission(self, posted: PostedJob) -> dict[str, str]:
         """Return the entries to write to the store when the owner submits a job."""
         job = posted.job
-        if not job.privacy.secure_aggregation:
+        if not job.privacy.secure_aggregation or self._replaced_run(job):
             return {}
         members = self._approvable_members(job)
         needed = len(job.study.expected) or job.peers_needed
         requires_consent = bool(self._board.asks(job))  # e.g. it brings code or reads private data
         stays_open = len(members) < needed and not requires_consent
         return self._member_entries(posted, None if stays_open else members)
+
+    def _replaced_run(self, job: Job) -> str:
+        """Return the run before if `job` only has dpsgd in place of its scaffold; otherwise ''."""
+        before = self._loaded
+        return before.run if before is not None and is_fallback(job, before.job) else ""
 
     def entries_for_approval(
         self, posted: PostedJob, members: Collection[str] | None
@@ -179,8 +188,12 @@ class ApprovalKeeper:
         board.recipients_before = tuple(json.loads(self._local.store.get(RECIPIENTS_KEY, "[]")))
         inherited = None
         is_later_version = posted.run != board.approval.run
-        if posted.job.privacy.secure_aggregation and is_later_version and board.is_approved(posted):
-            inherited = approvals.stored(LAST_APPROVAL)
+        if posted.job.privacy.secure_aggregation:
+            if replaced := self._replaced_run(posted.job):
+                inherited = approvals.stored(replaced)
+            elif is_later_version and board.is_approved(posted):
+                inherited = approvals.stored(LAST_APPROVAL)
+        self._loaded = posted
         approvals.begin_run(posted.run, posted.job.peers_needed, otherwise=inherited)
         if inherited is not None and approvals.stored(posted.run) is None:
             members, origin = inherited  # `origin` says whether the owner was asked

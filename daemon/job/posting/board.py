@@ -23,7 +23,8 @@ Rules kept here:
   but is sent on, because other owners may allow it;
 - another member's job that would train on this owner's private data waits for the owner's approval
   (`learner.approve`), and so does every job that contains code or needs a pretrained model;
-- the same job again needs no second approval, unless it is private and has spent some of its ε;
+- the same job again needs no second approval, unless it is private and has spent some of its ε. Nor
+  does a job for scripts that only has dpsgd in place of scaffold, and so sends less;
 - an approval of a lower threshold is for one run, so its owner is asked again about the next;
 - a job also waits if its secure sums need fewer members than those of the previous job, or if that
   was a closed study and this one has further recipients. This holds even if the owner runs a
@@ -49,6 +50,7 @@ from gossipd.bases.pin import megabytes
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from gossipd.system import shell
 from learner.job.data_sources import OWN, is_local, is_public
+from learner.job.defaults import is_fallback
 from learner.job.reading import job_from_json
 from learner.job.reasons import CODE, LARGE_BASE, PRIVACY, UNMASKED
 from learner.job.settings import Job
@@ -326,17 +328,22 @@ class JobBoard:
         return bool(last_sites) and last_sites != ",".join(job.study.expected)
 
     def is_approved_job(self, posted: PostedJob) -> bool:
-        """Whether a posted job equals the one approved last, apart from sites that it leaves out.
+        """Whether a posted job equals the one approved last, apart from sites that it leaves out,
+        or from dpsgd in place of scaffold.
 
         Leaving out sites (`study.without`) needs no new approval, because the owner has approved
         training with as few as `training.min_peers`."""
         if posted.text == self.approval.text:
             return True
         left_out = posted.job.study.without
-        if not left_out:
+        if not (left_out or posted.job.trains_script):
             return False
         approved = self.approved_job
         if approved is None:
+            return False
+        if is_fallback(posted.job, approved):
+            return True
+        if not left_out:
             return False
         if has_plain_totals(posted.job) and not has_plain_totals(approved):
             return False  # so few sites remain that their totals are no longer masked

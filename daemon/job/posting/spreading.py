@@ -38,6 +38,7 @@ from daemon.job.state.messages import NOTES, JobOffer, JobRequest, JobState
 from daemon.job.state.spent import has_spent
 from daemon.storage.stale_state import WITHDRAWAL_UNKNOWN
 from daemon.storage.store import StoreFailed
+from learner.job.defaults import as_chosen_for, open_keys
 from learner.job.settings import Job
 from learner.job.wires import Choice, chosen, with_wire
 from overlay.identity.ids import short
@@ -242,6 +243,7 @@ class JobSpreader:
         if posted is None:
             return
         # Before comparing, fill in the settings that a submission would have chosen.
+        job = as_chosen_for(job, open_keys(job), posted.job)
         if job.gossip.wire == "auto":
             job = with_wire(job, posted.job.gossip.wire)
         if job.privacy.secure_aggregation and job.training.min_peers == 1:

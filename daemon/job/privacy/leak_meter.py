@@ -4,6 +4,7 @@ neighbours can recognise this peer's training records.
 Rules kept here:
 - at most every tenth round is measured, so that measuring takes at most 1 % of the time. Half of
   the work is done while messages travel;
+- the attack uses models only. A result says so if the messages also have mean gradients;
 - the newest result stays in the store, also when the run has ended.
 """
 
@@ -15,6 +16,7 @@ import trio
 
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.local_peer import LocalPeer
+from learner.job.defaults import CORRECTED
 from learner.job.settings import Job
 from learner.protocol.messages import Attack, Attacked, Configured
 
@@ -31,6 +33,7 @@ class LeakMeter:
         self._local, self._learner, self._run = local, learner, run
         trains = not job.trains_script and job.algorithm.name != "consensus"
         self._is_possible = trains and ready.test_samples > 0
+        self._omits_gradients = job.algorithm.name == CORRECTED
         self._cost_s, self._last_s = 0.0, trio.current_time()
 
     def is_due(self, number: int) -> bool:
@@ -56,4 +59,6 @@ class LeakMeter:
             "run": self._run, "round": number, "right": found.right, "error": found.error,
             "members": found.members, "others": found.others, "messages": found.messages,
         }  # fmt: skip
+        if self._omits_gradients:
+            result["omits_gradients"] = True
         self._local.remember({RESULT: json.dumps(result)})

@@ -6,6 +6,7 @@ import trio
 
 from daemon.job.round.work import Work
 from daemon.job.state.local_peer import LocalPeer
+from learner.job.defaults import CORRECTED
 from learner.job.settings import Job
 from learner.job.sizes import are_told, weighs_records
 
@@ -16,7 +17,7 @@ TOLD_S, NEEDED_S = 3.0, 30.0
 UNCOUNTED = "samples"  # a kind of warning
 NO_SAMPLES = (
     "each record counts the same in this job, and the training script does not say how many it has,"
-    " so it counts as one. Write gossipd.attach(model, samples=len(dataset))"
+    " so it counts as {}. Write gossipd.attach(model, samples=len(dataset))"
 )
 
 
@@ -34,7 +35,9 @@ class KnownSizes:
         local = self._local
         job = self._job
         if weighs_records(job) and job.trains_script and local.progress.data.samples <= 1:
-            await work.warn(UNCOUNTED, NO_SAMPLES)
+            has_median = job.algorithm.name == CORRECTED  # see `learner.job.sizes.counted`
+            weight = "the median of the peers that do" if has_median else "one"
+            await work.warn(UNCOUNTED, NO_SAMPLES.format(weight))
         began = trio.current_time()
         while self._is_first and self._lacks_some():
             is_needed = len(local.sizes.claims) < job.training.min_peers

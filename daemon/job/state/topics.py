@@ -50,6 +50,8 @@ SLOW = _declare("slow", Topic())
 # An author's order to all peers, and the order to end with one model.
 ORDER = _declare("order", Topic(is_stored=True))
 MERGE = _declare("merge", Topic(is_stored=True, needs_exchange=True))
+# What a job for scripts has left to gossipd, and why it has not scaffold.
+DEFAULTS = _declare("defaults", Topic(is_stored=True))
 # The authority's key, encrypted for its deputies, and a deputy's confirmation that it has the key.
 DEPUTIES = _declare("deputies", Topic(is_stored=True))
 DEPUTY = _declare("deputy", Topic())

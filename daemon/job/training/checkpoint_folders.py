@@ -18,11 +18,14 @@ from pathlib import Path
 from daemon.job.posting.board import is_run_name
 from daemon.job.round.modes import exchange_of
 from gossipd.system.files import remove_tree
+from learner.job.defaults import continues, is_fallback
 from learner.job.reading import job_from_json
 from learner.job.settings import Job
 from learner.metadata.checkpoint_facts import Facts, NoCheckpoint, checkpoint_files, read_facts
 from learner.schema import SchemaError
 
+# In the store: the last run that gave way to dpsgd (`daemon.job.posting.defaults`).
+GAVE_WAY = "gave_way"
 OWN_MODEL = (
     "this job would continue run {run}, in which each member has trained its own model. With secure"
     " aggregation no member's own model may be the start, because all others would get it. Start"
@@ -121,31 +124,47 @@ def delete_runs(runs: Iterable[SavedRun]) -> None:
 
 
 def earlier_runs(
-    job: Job, runs: Iterable[SavedRun], *, run: str
+    job: Job, runs: Iterable[SavedRun], *, run: str, gave_way: str = ""
 ) -> tuple[tuple[str, str, bool], ...]:
-    """The `runs` that the new `run` of `job` may continue, in the form of messages.Configure."""
-    if job.training.start == "fresh":
-        return ()
+    """The `runs` that the new `run` of `job` may continue, in the form of messages.Configure.
+    `gave_way` is the value of GAVE_WAY."""
     found = [
         (str(saved.folder), saved.facts.layout, _is_same_training(job, saved.job))
         for saved in runs
-        if saved.run != run and saved.facts is not None and _has_same_columns(job, saved.job)
+        if saved.facts is not None and _may_start_from(saved, job, run, gave_way)
     ]
     # The model `values` is the input data of a consensus job, so another job's is not reused.
     return tuple(one for one in found if one[2] or job.model.name != "values")
 
 
-def trained_before(job: Job, runs: Iterable[SavedRun], *, run: str) -> int:
+def trained_before(job: Job, runs: Iterable[SavedRun], *, run: str, gave_way: str = "") -> int:
     """The number of rounds that trained the model from which the `run` of `job` will start, if its
-    layout fits."""
+    layout fits. The arguments as in `earlier_runs`."""
     trained = {
         saved.run: saved.facts.trained
         for saved in runs
-        if saved.facts is not None and (saved.run == run or _has_same_columns(job, saved.job))
+        if saved.facts is not None
+        and (saved.run == run or _may_start_from(saved, job, run, gave_way))
     }
-    if run in trained or job.training.start == "fresh":
-        return trained.get(run, 0)
+    if run in trained:
+        return trained[run]
     return next(iter(trained.values()), 0)
+
+
+def _may_start_from(saved: SavedRun, job: Job, run: str, gave_way: str) -> bool:
+    """Whether the `run` of `job` may take the model of another run. A job that starts fresh has had
+    its fresh start if it only takes the place of the run before."""
+    if saved.run == run:
+        return False
+    if job.training.start != "fresh":
+        return _has_same_columns(job, saved.job)
+    if saved.run != gave_way or saved.job is None:
+        return False
+    return _version_of(run) == _version_of(saved.run) + 1 and is_fallback(job, saved.job)
+
+
+def _version_of(run: str) -> int:
+    return int(run.partition("-")[0])
 
 
 def why_exposed(job: Job, earlier: Job | None, run: str) -> str:
@@ -189,4 +208,4 @@ def _has_same_columns(job: Job, earlier: Job | None) -> bool:
 
 
 def _is_same_training(job: Job, earlier: Job | None) -> bool:
-    return earlier is not None and job.is_same_training(earlier)
+    return earlier is not None and continues(job, earlier)

@@ -24,6 +24,7 @@ from daemon.job.state.network_splits import TOGETHER
 from daemon.job.state.round_result import RoundResult
 from daemon.job.training import freezing
 from daemon.job.training.checkpoint_folders import (
+    GAVE_WAY,
     SavedRun,
     checkpoint_dir,
     earlier_runs,
@@ -109,6 +110,7 @@ class Configuration:
         self._local.progress.part = part
         # Encoding thousands of columns takes long, and must not delay the heartbeats.
         text = await trio.to_thread.run_sync(job.to_json) if is_large else job.to_json()
+        gave_way = await self._store.in_thread(self._store.get, GAVE_WAY)
         self._site = self._site_in(job)
         return Configure(
             job=text,
@@ -124,7 +126,7 @@ class Configuration:
             lie=config.lie.attack,
             accomplices=self._accomplices(),
             posted=posted.text,
-            earlier=earlier_runs(posted.job, runs, run=posted.run),
+            earlier=earlier_runs(posted.job, runs, run=posted.run, gave_way=gave_way),
             script_socket=str(config.script_socket),
             own=config.own_table(job.name),
             bases=str(config.bases_dir),

@@ -21,6 +21,7 @@ from daemon.job.processes.script_process import ScriptProcess
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training import features
 from daemon.job.training.checkpoint_folders import (
+    GAVE_WAY,
     drop_older_checkpoints,
     saved_runs,
     trained_before,
@@ -88,7 +89,10 @@ class Launcher:
         configuration = self._configuration
         runs = await self._store.in_thread(saved_runs, self._config.data_dir)
         continuable = await configuration.continuable(posted, runs)
-        progress.position.earlier = trained_before(posted.job, continuable, run=posted.run)
+        gave_way = await self._store.in_thread(self._store.get, GAVE_WAY)
+        progress.position.earlier = trained_before(
+            posted.job, continuable, run=posted.run, gave_way=gave_way
+        )
         choice = await self._store.in_thread(Choice, self._store, posted, continuable)
         if self.failing_run != posted.run:  # else the reason stays until the job can be loaded
             local.enter("starting")  # the neighbours wait for a peer that loads a trained model

@@ -20,7 +20,7 @@ from typing import TypeVar
 import trio
 
 from daemon.job.exchange.downloads import Donation, ModelDownloads
-from daemon.job.exchange.inbox import BYTES_PER_VALUE
+from daemon.job.exchange.inbox import BYTES_PER_VALUE, STREAM
 from daemon.job.exchange.interface import Exchange, Setup
 from daemon.job.merging.exchange import STREAM as MERGE
 from daemon.job.merging.exchange import MergeExchange
@@ -41,12 +41,14 @@ from daemon.job.round.modes import exchange_of
 from daemon.job.round.paces import Paces
 from daemon.job.round.stalls import WatchedLearner
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.sums.transfers import SHARE
 from daemon.job.training.bootstrap import (
     TENSORS,
     model_parts,
 )
 from daemon.job.training.failed_epsilon import mark_if_new
 from daemon.job.training.loop import Loop, Start
+from learner.job.defaults import CORRECTED
 from learner.job.sizes import about
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import (
@@ -177,6 +179,10 @@ class Run:
         member record changes the epoch, and then all peers restart the sums."""
         if self._ready.keeps_sum:
             self._local.overlay.describe_me()
+
+    def has_gradients(self, stream: str) -> bool:
+        """Whether the blobs of a stream carry this peer's mean gradient, if it has computed one."""
+        return self._job.algorithm.name == CORRECTED and stream.partition(" ")[0] in (STREAM, SHARE)
 
     # Requests to the learner from outside the run.
 

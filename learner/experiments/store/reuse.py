@@ -21,6 +21,7 @@ from learner.job.algorithms import GAINED
 from learner.job.data_sources import is_local
 from learner.job.references import is_code_reference
 from learner.lab.experiment import Spec
+from learner.schema import as_table
 
 OTHER_DATA = "the data, or the way in which they are read, have changed"
 UNKNOWN_DATA = "the release that stored them did not note their data"
@@ -58,7 +59,8 @@ def _settings(spec: Spec, threads: int | None) -> str:
     training = spec.job.training
     training = replace(training, evaluate_every=training.evaluate_every or 1)  # equal in the lab
     spec = replace(spec, job=replace(spec.job, training=training), point={}, data_dir="")
-    return json.dumps([asdict(spec), threads], sort_keys=True)
+    table = asdict(spec) | {"job": as_table(spec.job)}
+    return json.dumps([table, threads], sort_keys=True)
 
 
 def _objection(run: StoredRun, spec: Spec, keys: Keys) -> str:

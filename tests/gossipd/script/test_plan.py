@@ -1,6 +1,8 @@
 """The script that founds a run says how long it trains."""
 
 import json
+import re
+import tomllib
 
 import pytest
 
@@ -28,6 +30,7 @@ class Daemon:
             "node.info": {"peer": ME},
         }
         self.refuses, self.submitted = refuses, None
+        self.submissions = []
 
     def call(self, target, method, params=None):
         if method != "job.submit":
@@ -35,10 +38,21 @@ class Daemon:
         if self.refuses:
             raise ControlError(1, "this peer's role does not permit it")
         self.submitted = params["job"]["training"]
+        self.submissions.append(params)
+        return {"run": self.answers["job.show"]["run"]}
+
+    def planner(self, monkeypatch, *, steps=0, samples=False):
+        monkeypatch.setattr(plan, "call", self.call)
+        return plan.Planner(
+            Target(None),
+            steps=steps,
+            why_uncorrected=lambda: "no optimizer",
+            has_samples=True,
+            passes_samples=samples,
+        )
 
     def planned(self, monkeypatch, steps):
-        monkeypatch.setattr(plan, "call", self.call)
-        plan.plan_run(Target(None), steps)
+        self.planner(monkeypatch, steps=steps).plan()
         return self.submitted and (self.submitted["rounds"], self.submitted["local_steps"])
 
 
@@ -72,3 +86,36 @@ def test_nobody_else_does(monkeypatch, daemon):
 def test_a_refusal_is_told(monkeypatch, capsys):
     Daemon(refuses=True).planned(monkeypatch, 600)
     assert "the run keeps the length of its job: this peer's role" in capsys.readouterr().err
+
+
+def test_a_script_describes_itself_once_for_each_run_that_names_no_algorithm(monkeypatch):
+    daemon = Daemon()
+    planner = daemon.planner(monkeypatch)
+    planner.plan()
+    assert not daemon.submissions
+    for run in ("3-next", "3-next", "4-last"):
+        daemon.answers["job.show"] |= {"run": run, "chosen_keys": ["name", "weighting"]}
+        planner.plan()
+    facts = [(params["uncorrected"], params["has_samples"]) for params in daemon.submissions]
+    assert facts == [("no optimizer", True)] * 2
+
+
+def test_each_script_reads_once_why_the_job_has_not_the_default(monkeypatch, capsys):
+    daemon = Daemon(author=OTHER)
+    daemon.answers["job.show"]["fallback"] = "this job uses dpsgd"
+    planner = daemon.planner(monkeypatch)
+    planner.explain()
+    planner.explain()
+    assert capsys.readouterr().err == "gossipd: this job uses dpsgd\n"
+
+
+@pytest.mark.parametrize(("chosen_keys", "named"), [([], {"name": "dpsgd"}), (["name"], {})])
+def test_ignored_samples_come_with_the_line_to_write(monkeypatch, capsys, chosen_keys, named):
+    daemon = Daemon()
+    daemon.answers["job.show"]["chosen_keys"] = chosen_keys
+    daemon.planner(monkeypatch, samples=True).explain()
+    line = re.search(r"algorithm = \{.*\}", capsys.readouterr().err)[0]
+    assert tomllib.loads(line) == {"algorithm": {**named, "weighting": "samples"}}
+    daemon.answers["job.show"]["job"]["algorithm"]["weighting"] = "samples"
+    daemon.planner(monkeypatch, samples=True).explain()
+    assert not capsys.readouterr().err

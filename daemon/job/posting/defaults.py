@@ -1,0 +1,248 @@
+"""Chooses the algorithm of a job for scripts that names none, and remembers that it was a choice.
+
+`learner.job.defaults` has the rule. A posted job always names its algorithm, so that a member with
+an older release can read it once it has dpsgd. What was left open, and why the job has not
+scaffold, is in a notice of the job's author on the topic DEFAULTS.
+
+Rules kept here:
+- a copy of the current job leaves open what that did, unless it changes the value. Scripts and
+  `job.repeat` submit such copies;
+- the submitter's script changes the choice only before the run has trained;
+- if a member with an older release joins a run that got scaffold by default, the author submits it
+  again with dpsgd. First the run *gives way*: its notice says so, and each peer saves a checkpoint,
+  from which the new run goes on at the same round;
+- that waits while the job is paused, stopped or unapproved here, because a submission ends all of
+  these. A run with totals does not give way once it has begun, because those would be lost.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
+
+import trio
+
+from daemon.job.posting.authors import NotAnAuthor
+from daemon.job.posting.board import JobBoard, JobRejected, PostedJob
+from daemon.job.posting.notices import Notices
+from daemon.job.posting.older_peers import unknown_to
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.topics import DEFAULTS
+from daemon.job.training.checkpoint_folders import GAVE_WAY, SavedRun
+from daemon.storage.store import StoreFailed
+from gossipd.printable import printable
+from learner.job.defaults import (
+    CORRECTED,
+    NAME,
+    TOO_OLD,
+    WEIGHTING,
+    ScriptFacts,
+    choose,
+    open_keys,
+    without_correction,
+)
+from learner.job.settings import Job
+from learner.metadata.answer import has_totals
+
+POLL_S = 1.0  # the members' versions are not among the news of an added job
+# A guess at how long the other peers need to hear that a run gives way, and to save a small model.
+# One that is later takes its neighbours' model, as after a crash.
+SAVE_S = 2.0
+RETRY_S = 60.0
+MAX_REASON = 300  # characters
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """The `keys` of [algorithm] that gossipd has chosen for a run, the `reason` why it has not
+    scaffold, what the submitter's `script` has said, and whether the run `gives_way`."""
+
+    keys: tuple[str, ...] = ()
+    reason: str = ""
+    script: ScriptFacts = field(default_factory=ScriptFacts)
+    gives_way: bool = False
+
+
+Post = Callable[[Job, Choice], Awaitable[PostedJob]]
+
+
+class Defaults:
+    """The choices for one job of the network."""
+
+    def __init__(
+        self,
+        local: LocalPeer,
+        notices: Notices,
+        board: JobBoard,
+        protocols: Callable[[], Mapping[str, int]],
+    ) -> None:
+        """`protocols` returns the protocol versions of the network's live members, by id."""
+        self._local = local
+        self._notices = notices
+        self._board = board
+        self._protocols = protocols
+
+    def current(self) -> Choice | None:
+        """Return the choice for the current run; None if its author has told none."""
+        posted = self._board.posted
+        if posted is None or not posted.job.trains_script:
+            return None
+        for notice in self._notices.of_all(DEFAULTS, posted.run):
+            if posted.brief()["author"] in (None, notice.peer):
+                return _read(notice.text)
+        return None
+
+    def choose(
+        self, job: Job, runs: Sequence[SavedRun], script: ScriptFacts | None = None
+    ) -> tuple[Job, Choice]:
+        """Return a submitted job with its algorithm, and the choice. `runs` are the saved ones, the
+        newest first. `script` is given if the submitter's script submits the job."""
+        keys = open_keys(job)
+        facts = script or ScriptFacts()
+        posted = self._board.posted
+        last = self.current()
+        if job.algorithm_keys is None and job.trains_script and posted and last:
+            before = posted.job.algorithm
+            keys = tuple(k for k in last.keys if getattr(job.algorithm, k) == getattr(before, k))
+            facts = script or last.script
+            is_decided = facts == last.script or self._has_trained(posted, runs)
+            if script is not None and is_decided and keys == last.keys:
+                return job, last
+        if NAME not in keys:
+            return job, Choice()
+        job, reason = choose(
+            job,
+            keys,
+            script=facts,
+            earlier=self._last_trained(runs),
+            older_member=self._older_member(job, counts=lambda peer: True),
+        )
+        return job, Choice(keys, reason[:MAX_REASON], facts)
+
+    def announce(self, posted: PostedJob, choice: Choice) -> None:
+        """Tell all members the choice for a job that this peer has submitted."""
+        if posted.job.trains_script and choice != self.current():
+            self._notices.post(DEFAULTS, json.dumps(asdict(choice)), run=posted.run)
+
+    def _has_begun(self, posted: PostedJob) -> bool:
+        """Whether this peer or a neighbour has completed a round of the run."""
+        states = (self._local.train_state(), *self._local.view.states().values())
+        return any(state.run == posted.run and state.round for state in states)
+
+    def _has_trained(self, posted: PostedJob, runs: Sequence[SavedRun]) -> bool:
+        """The same, also while the learner has not loaded its checkpoint."""
+        is_saved = any(saved.run == posted.run for saved in _with_rounds(runs))
+        return is_saved or self._has_begun(posted)
+
+    def _last_trained(self, runs: Sequence[SavedRun]) -> Job | None:
+        """Return the job of the last run of scripts that has trained. Of a job that an earlier
+        release has posted, that is assumed."""
+        posted = self._board.posted
+        is_script = posted is not None and posted.job.trains_script
+        if posted and is_script and (self.current() is None or self._has_begun(posted)):
+            return posted.job
+        saved_jobs = (saved.job for saved in _with_rounds(runs))
+        return next((job for job in saved_jobs if job is not None and job.trains_script), None)
+
+    def _older_member(self, job: Job, *, counts: Callable[[str], bool]) -> str:
+        """Return the name of a member that `counts` and cannot read `job` with scaffold, or ''."""
+        corrected = replace(job, algorithm=replace(job.algorithm, name=CORRECTED))
+        protocols = self._protocols()
+        too_old = {version for version in set(protocols.values()) if unknown_to(version, corrected)}
+        for peer in sorted(protocols):
+            if protocols[peer] in too_old and counts(peer):
+                return self._local.name_of(peer)
+        return ""
+
+    # A member with an older release joins.
+
+    async def keep(self, save: Callable[[], Awaitable[None]], post: Post) -> None:
+        """Let a run give way to dpsgd when that is due, until cancelled. `save` saves a checkpoint,
+        and `post` submits a job."""
+        while True:
+            posted = self._board.posted
+            choice = self.current()
+            is_corrected = posted is not None and posted.job.algorithm.name == CORRECTED
+            if posted is None or choice is None or not (is_corrected and choice.keys):
+                await self._local.news()
+            elif posted.run == self._board.own_run:
+                if member := self._excluded_member(posted):
+                    await self._give_way(posted, choice, member, save, post)
+                await trio.sleep(POLL_S)
+            elif choice.gives_way:
+                self._local.remember({GAVE_WAY: posted.run})
+                await save()
+                while self._local.progress.run == posted.run and self.current() == choice:
+                    await self._local.news()
+            else:
+                await self._local.news()
+
+    def _excluded_member(self, posted: PostedJob) -> str:
+        """Return the name of a member for which the run has to give way now, or ''."""
+        local = self._local
+        if local.paused_for_all or local.stopped_for_all or self._board.unapproved:
+            return ""
+        if has_totals(posted.job) and self._has_begun(posted):
+            return ""
+
+        def would_train(peer: str) -> bool:
+            record = local.overlay.members.get(peer)
+            has_learner = record is None or record.learner  # an added job has only its own members
+            return has_learner and local.closed_group.admits(peer)
+
+        return self._older_member(posted.job, counts=would_train)
+
+    async def _give_way(
+        self,
+        posted: PostedJob,
+        choice: Choice,
+        member: str,
+        save: Callable[[], Awaitable[None]],
+        post: Post,
+    ) -> None:
+        self.announce(posted, replace(choice, gives_way=True))
+        self._local.remember({GAVE_WAY: posted.run})
+        if self._has_begun(posted):
+            await trio.sleep(SAVE_S)
+        await save()
+        if self._local.progress.run != posted.run:
+            return
+        if not self._excluded_member(posted):
+            self.announce(posted, replace(choice, gives_way=False))
+            return
+        reason = TOO_OLD.format(member)
+        job = without_correction(posted.job, choice.keys)
+        try:
+            await post(job, replace(choice, reason=reason, gives_way=False))
+        except (NotAnAuthor, JobRejected, StoreFailed) as error:
+            reason = f"{member} needs this job with dpsgd, which cannot be submitted: {error}"
+            self._local.report("job.ignored", {"reason": reason})
+            await trio.sleep(RETRY_S)
+
+
+def in_words(job: Job, choice: Choice | None) -> str:
+    """Say why a job that names no algorithm has not scaffold; '' if it has, or names one."""
+    if choice is None or not choice.reason:
+        return ""
+    return f"this job uses {job.algorithm.name}, not {CORRECTED}: {choice.reason}"
+
+
+def _with_rounds(runs: Sequence[SavedRun]) -> list[SavedRun]:
+    return [saved for saved in runs if saved.facts is not None and saved.facts.round]
+
+
+def _read(text: str) -> Choice | None:
+    """Parse the text of a notice; None if it is malformed."""
+    try:
+        table = json.loads(text)
+        script = table["script"]
+        choice = Choice(
+            tuple(key for key in (NAME, WEIGHTING) if key in table["keys"]),
+            printable(str(table["reason"])[:MAX_REASON]),
+            ScriptFacts(str(script["uncorrected"]), bool(script["has_samples"])),
+            bool(table["gives_way"]),
+        )
+    except (ValueError, KeyError, TypeError, RecursionError):
+        return None
+    return choice

@@ -1,0 +1,134 @@
+"""Which algorithm a job for scripts gets if it names none. No torch.
+
+Reading gives such a job dpsgd with equal weights, as in 0.4.0. The daemon that submits it then
+chooses (`daemon.job.posting.defaults`), and the first row that fits counts:
+
+| if | algorithm |
+|---|---|
+| the job's checks refuse scaffold | dpsgd |
+| it continues a run that has not scaffold | that run's |
+| a member's gossipd is too old for scaffold | dpsgd |
+| it continues a run that has scaffold | scaffold |
+| the submitter's script cannot correct its gradients | dpsgd |
+| otherwise | scaffold |
+
+With scaffold, peers are weighted by their records if the submitter's script passes `samples` and
+the job names no weighting. With dpsgd they are not: without the correction, that can lose accuracy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+
+from learner.job.algorithms import QUASI_GLOBAL
+from learner.job.reading import problems_of
+from learner.job.settings import Job
+
+CORRECTED = "scaffold"
+PLAIN = "dpsgd"
+# The keys of [algorithm] that gossipd may choose.
+NAME = "name"
+WEIGHTING = "weighting"
+TOO_OLD = "the gossipd of {} is too old for it"
+
+
+@dataclass(frozen=True, slots=True)
+class ScriptFacts:
+    """What the submitter's script has said: why it cannot correct its gradients ('' if it can), and
+    whether it passes `samples`."""
+
+    uncorrected: str = ""
+    has_samples: bool = False
+
+
+def open_keys(job: Job) -> tuple[str, ...]:
+    """Return the keys of [algorithm] that a job's file leaves to gossipd."""
+    written = job.algorithm_keys
+    if written is None or NAME in written or not job.trains:
+        return ()
+    return (NAME,) if WEIGHTING in written else (NAME, WEIGHTING)
+
+
+def choose(
+    job: Job,
+    keys: Collection[str],
+    *,
+    script: ScriptFacts,
+    earlier: Job | None = None,
+    older_member: str = "",
+) -> tuple[Job, str]:
+    """Return `job` with values for its open `keys`, and why it has not scaffold ('' if it has).
+
+    `earlier` is the job of the last run that has trained. `older_member` is the name of a member
+    that cannot read a job with scaffold."""
+    plain = without_correction(job, keys)
+    corrected = _with_algorithm(plain, name=CORRECTED)
+    continued = _continuing(plain, keys, earlier)
+    if problems := problems_of(corrected):
+        return continued or plain, f"{problems[0].key}: {problems[0].message}"
+    if continued is not None and continued.algorithm.name != CORRECTED:
+        return continued, "it continues a run that has it; to start anew, submit it with --fresh"
+    if older_member:
+        return plain, TOO_OLD.format(older_member)
+    if continued is not None:
+        return continued, ""
+    if script.uncorrected:
+        return plain, f"the submitter's script cannot correct its gradients ({script.uncorrected})"
+    weighted = _with_algorithm(corrected, weighting="samples")
+    if script.has_samples and WEIGHTING in keys and not problems_of(weighted):
+        return weighted, ""
+    return corrected, ""
+
+
+def without_correction(job: Job, keys: Collection[str]) -> Job:
+    """Return `job` with the values that reading gives its open `keys`."""
+    weighting = "equal" if WEIGHTING in keys else job.algorithm.weighting
+    return _with_algorithm(job, name=PLAIN, weighting=weighting)
+
+
+def possible_defaults(job: Job) -> tuple[str, ...]:
+    """Return the algorithms that this release or an earlier one gives a job that names none."""
+    if job.algorithm_keys == ():
+        return CORRECTED, PLAIN
+    return CORRECTED, PLAIN, QUASI_GLOBAL  # up to 0.4.0, for an [algorithm] without a name
+
+
+def as_chosen_for(job: Job, keys: Collection[str], earlier: Job) -> Job:
+    """Return `job` with the values of `earlier` for its open `keys`, if it may have got those."""
+    if earlier.algorithm.name not in possible_defaults(job):
+        return job
+    return _with_algorithm(job, **{key: getattr(earlier.algorithm, key) for key in keys})
+
+
+def is_fallback(job: Job, earlier: Job) -> bool:
+    """Whether `job` is `earlier` with dpsgd in place of scaffold. It sends less than that."""
+    return job in _fallbacks(earlier)
+
+
+def continues(job: Job, earlier: Job) -> bool:
+    """Whether `job` goes on with a run of `earlier` at that run's round."""
+    return any(map(job.is_same_training, (earlier, *_fallbacks(earlier))))
+
+
+def _fallbacks(job: Job) -> tuple[Job, ...]:
+    if not job.trains_script or job.algorithm.name != CORRECTED:
+        return ()
+    return without_correction(job, (NAME,)), without_correction(job, (NAME, WEIGHTING))
+
+
+def _continuing(job: Job, keys: Collection[str], earlier: Job | None) -> Job | None:
+    """Return `job` with the values with which it continues `earlier`; None if there are none."""
+    if earlier is None or job.training.start == "fresh":
+        return None
+    candidate = as_chosen_for(job, keys, earlier)
+    return candidate if candidate.is_same_training(earlier) else None
+
+
+def _with_algorithm(job: Job, *, name: str | None = None, weighting: str | None = None) -> Job:
+    algorithm = replace(
+        job.algorithm,
+        name=name or job.algorithm.name,
+        weighting=weighting or job.algorithm.weighting,
+    )
+    return replace(job, algorithm=algorithm)

@@ -1,0 +1,131 @@
+"""Daemons choose the algorithm of a job for scripts, and change it for an older member."""
+
+import json
+
+import pytest
+import torch
+import trio
+
+from tests.gossipd.conftest import Script
+
+SCRIPT = {"model": {"name": "script"}}
+
+
+async def shown(peer):
+    return json.loads(json.dumps(await peer.call("job.show")))
+
+
+async def algorithm_at(peer):
+    algorithm = (await shown(peer))["job"]["algorithm"]
+    return algorithm["name"], algorithm["weighting"]
+
+
+async def submit_copy(peer, *, rounds=None, **facts):
+    """Submit the current job again, as a script does."""
+    job = (await shown(peer))["job"]
+    job["training"]["rounds"] = rounds or job["training"]["rounds"]
+    return await peer.call("job.submit", job=job, **facts)
+
+
+def count_as_older(member, *, at):
+    """Let a peer take a member for one of 0.4.0. tests/releases has the real one."""
+    at.catalogue.versions.protocols = lambda: {member.id: 20}
+
+
+async def until_all_have_the_job(author, *others):
+    for peer in others:
+        await peer.until(
+            lambda peer=peer: peer.job.run == author.job.run and peer.job.defaults.current()
+        )
+
+
+async def test_the_submitters_script_decides_and_its_partners_learn_why(peers):
+    async with peers() as start:
+        ann = await start("ann", learner={"enabled": False})
+        bob = await start("bob", learner={"enabled": False})
+        first = await ann.call("job.submit", job=SCRIPT)
+        assert await algorithm_at(ann) == ("scaffold", "equal")
+        assert await submit_copy(ann, uncorrected="") == first
+        await submit_copy(ann, uncorrected="", has_samples=True)
+        assert await algorithm_at(ann) == ("scaffold", "samples")
+        await submit_copy(ann, uncorrected="no optimizer\x1b", has_samples=True)
+        await until_all_have_the_job(ann, bob)
+        assert await algorithm_at(bob) == ("dpsgd", "equal")
+        assert (await shown(bob))["fallback"] == (
+            "this job uses dpsgd, not scaffold: the submitter's script cannot correct its gradients"
+            " (no optimizer\\x1b)"
+        )
+        await submit_copy(ann, uncorrected="")  # the owner has mended the script
+        assert await algorithm_at(ann) == ("scaffold", "equal")
+
+
+@pytest.mark.parametrize(
+    ("named", "after"), [({}, "dpsgd"), ({"algorithm": "scaffold"}, "scaffold")]
+)
+async def test_only_a_default_gives_way_also_after_an_older_script_has_planned(peers, named, after):
+    async with peers() as start:
+        ann = await start("ann", learner={"enabled": False})
+        await ann.call("job.submit", job=SCRIPT)
+        await ann.call("job.submit", job=SCRIPT | named)
+        await submit_copy(ann, rounds=7)
+        await ann.call("job.pause")
+        bob = await start("bob", learner={"enabled": False})
+        await ann.until(lambda: bob.id in ann.overlay.links)
+        count_as_older(bob, at=ann)
+        await trio.sleep(5)
+        assert await algorithm_at(ann) == ("scaffold", "equal")  # a new run would end the pause
+        await ann.call("job.resume")
+        await trio.sleep(5)
+        assert await algorithm_at(ann) == (after, "equal")
+        assert (await shown(ann))["job"]["training"]["rounds"] == 7
+
+
+async def test_a_partner_approves_again_only_what_tells_more(peers):
+    async with peers() as start:
+        ann = await start("ann", learner={"enabled": False})
+        bob = await start("bob", learner={"enabled": False, "approve": "always"})
+        await ann.call("job.submit", job=SCRIPT)
+        await until_all_have_the_job(ann, bob)
+        await bob.call("job.approve", run=bob.job.run)
+        await submit_copy(ann, uncorrected="", has_samples=True)
+        await until_all_have_the_job(ann, bob)
+        assert bob.job.board.unapproved
+        assert (await shown(bob))["changed_keys"] == ["algorithm.weighting"]
+        await submit_copy(ann, uncorrected="no optimizer")
+        await until_all_have_the_job(ann, bob)
+        assert not bob.job.board.unapproved
+
+
+async def test_a_member_does_not_count_in_sums_because_the_run_gave_way_to_it(peers):
+    async with peers() as start:
+        members = [await start(name, learner={"enabled": False}) for name in "abc"]
+        ann, bob, _ = members
+        await ann.until(lambda: len(ann.overlay.links) == 2)
+        await ann.call("job.submit", job=SCRIPT | {"privacy": {"secure_aggregation": True}})
+        await until_all_have_the_job(ann, bob)
+        approved = {member.id for member in members}
+        await bob.job.spreader.approve_members(bob.job.posted, approved)
+        late = await start("late", learner={"enabled": False})
+        await ann.until(lambda: late.id in ann.overlay.links)
+        count_as_older(late, at=ann)
+        await bob.until(lambda: bob.job.posted.job.algorithm.name == "dpsgd")
+        assert ann.local.approvals.named == bob.local.approvals.named == approved
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("begins", [{}, {"start": "fresh"}])
+async def test_a_run_that_gives_way_goes_on_at_its_round(peers, begins):
+    async with peers() as start:
+        ann = await start("ann", work_s=1.0)
+        bob = await start("bob", work_s=1.0)
+        await ann.until(lambda: bob.id in ann.overlay.links)
+        training = {"rounds": 20, "local_steps": 2, "min_peers": 2, "checkpoint_every": 100}
+        await ann.call("job.submit", job=SCRIPT | {"training": training | begins})
+        for peer in (ann, bob):
+            Script(peer.config.data_dir, {"w": torch.zeros(2)})
+        await ann.until(lambda: ann.progress.position.round >= 5)
+        count_as_older(bob, at=ann)
+        await bob.until(lambda: bob.job.posted.job.algorithm.name == "dpsgd")
+        for peer in (ann, bob):
+            await peer.until(lambda peer=peer: peer.saw("train.continued"))
+            assert peer.saw("train.continued")[0]["round"] >= 5

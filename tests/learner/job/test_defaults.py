@@ -1,0 +1,129 @@
+"""The algorithm of a job for scripts that names none."""
+
+import json
+
+import pytest
+
+from learner.job.defaults import ScriptFacts, choose, continues, is_fallback, open_keys
+from learner.job.reading import job_from_json, job_from_table
+from learner.job.sizes import counted
+from learner.schema import as_table
+
+COUNTS = ScriptFacts(has_samples=True)
+
+
+def script_job(**sections):
+    return job_from_table({"model": {"name": "script"}, **sections}, source="test")
+
+
+def chosen(job, script=COUNTS, **circumstances):
+    job, reason = choose(job, open_keys(job), script=script, **circumstances)
+    return job.algorithm.name, job.algorithm.weighting, reason
+
+
+@pytest.mark.parametrize(
+    ("sections", "keys"),
+    [
+        ({}, ("name", "weighting")),
+        ({"algorithm": {"weighting": "equal"}}, ("name",)),
+        ({"algorithm": "scaffold"}, ()),
+        ({"algorithm": {"name": "dpsgd"}}, ()),
+    ],
+)
+def test_a_file_leaves_open_what_it_does_not_name(sections, keys):
+    assert open_keys(script_job(**sections)) == keys
+
+
+def test_posted_jobs_their_copies_and_built_in_jobs_leave_nothing_open():
+    job = script_job()
+    assert job.to_json() == script_job(algorithm="dpsgd").to_json()
+    assert not open_keys(job_from_json(job.to_json(), source="test"))
+    assert not open_keys(job_from_table(json.loads(json.dumps(as_table(job))), source="test"))
+    assert not open_keys(job_from_table({}, source="test"))
+
+
+@pytest.mark.parametrize(
+    ("sections", "script", "weighting"),
+    [
+        ({}, ScriptFacts(), "equal"),
+        ({}, COUNTS, "samples"),
+        ({"algorithm": {"weighting": "equal"}}, COUNTS, "equal"),
+        ({"algorithm": {"weighting": "samples"}}, ScriptFacts(), "samples"),
+        ({"gossip": {"mixing": "uniform"}}, COUNTS, "equal"),
+        ({"gossip": {"wire": "int8"}, "training": {"round_s": 5}}, COUNTS, "samples"),
+        ({"privacy": {"secure_aggregation": True}}, COUNTS, "samples"),
+    ],
+)
+def test_scaffold_is_the_default_and_follows_the_samples(sections, script, weighting):
+    assert chosen(script_job(**sections), script) == ("scaffold", weighting, "")
+
+
+@pytest.mark.parametrize(
+    ("sections", "word"),
+    [
+        ({"privacy": {"mechanism": "records"}}, "priva"),
+        ({"robust": {"liars": 1}}, "robust"),
+        ({"training": {"mode": "async"}}, "async"),
+        ({"training": {"delay": 2}}, "delay"),
+        ({"gossip": {"fragments": 2}}, "fragments"),
+        ({"gossip": {"wire": "topk"}}, "topk"),
+    ],
+)
+def test_a_job_whose_checks_refuse_scaffold_gets_dpsgd(sections, word):
+    name, weighting, reason = chosen(script_job(**sections))
+    assert (name, weighting) == ("dpsgd", "equal")
+    assert word in reason
+
+
+def test_so_does_one_with_a_script_or_a_member_that_cannot_correct():
+    *algorithm, reason = chosen(script_job(), ScriptFacts("no optimizer", has_samples=True))
+    assert algorithm == ["dpsgd", "equal"]
+    assert "no optimizer" in reason
+    *algorithm, reason = chosen(script_job(), older_member="ann")
+    assert algorithm == ["dpsgd", "equal"]
+    assert "ann" in reason
+
+
+@pytest.mark.parametrize(
+    ("sections", "before", "now"),
+    [
+        ({}, "dpsgd", "dpsgd"),
+        ({"training": {"rounds": 500}}, "dpsgd", "dpsgd"),
+        ({"training": {"start": "fresh"}}, "dpsgd", "scaffold"),
+        ({"training": {"local_steps": 5}}, "dpsgd", "scaffold"),
+        ({}, "qg-dsgdm", "scaffold"),
+        ({"algorithm": {"weighting": "equal"}}, "qg-dsgdm", "qg-dsgdm"),  # as 0.4.0 read that
+    ],
+)
+def test_a_job_that_continues_a_run_keeps_its_algorithm(sections, before, now):
+    assert chosen(script_job(**sections), earlier=script_job(algorithm=before))[0] == now
+
+
+def test_a_continued_run_keeps_its_weighting_whatever_the_script_says():
+    earlier = script_job(algorithm={"name": "scaffold", "weighting": "samples"})
+    script = ScriptFacts("no optimizer")
+    assert chosen(script_job(), script, earlier=earlier) == ("scaffold", "samples", "")
+
+
+def test_dpsgd_goes_on_from_scaffold_and_not_the_other_way():
+    corrected = script_job(algorithm={"name": "scaffold", "weighting": "samples"})
+    longer = script_job(training={"rounds": 500})
+    assert is_fallback(script_job(), corrected)
+    assert continues(longer, corrected)
+    assert not is_fallback(longer, corrected)
+    assert not continues(corrected, script_job())
+    weighted = script_job(algorithm={"name": "dpsgd", "weighting": "samples"})
+    assert not is_fallback(weighted, script_job(algorithm="scaffold"))  # it would tell more
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "claims", "counts"),
+    [
+        ("scaffold", [9000, 1, 300, 2000], [9000, 2000, 300, 2000]),
+        ("scaffold", [1, 1], [1, 1]),
+        ("dpsgd", [9000, 1], [9000, 1]),
+    ],
+)
+def test_with_scaffold_a_script_without_samples_counts_as_the_median(algorithm, claims, counts):
+    job = script_job(algorithm={"name": algorithm, "weighting": "samples"})
+    assert list(counted(job, dict(enumerate(claims))).values()) == counts
