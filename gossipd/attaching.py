@@ -22,7 +22,7 @@ from gossipd.script.correction import why_not_corrected
 from gossipd.script.evaluations import Figures
 from gossipd.script.momentum import has_nesterov_momentum
 from gossipd.script.optimizers import Optimizers
-from gossipd.script.plan import Planner
+from gossipd.script.plan import IS_FLOWER, Planner
 from gossipd.script.preemption import refuse_if_preempted
 from gossipd.script.protocol import VERSION, Line, LineClosed, Message, NotRunning, Refused
 from gossipd.script.ranks import Ranks, current_ranks
@@ -108,7 +108,6 @@ def attach(
     planner = Planner(
         target,
         steps=steps,
-        why_uncorrected=lambda: why_not_corrected(optimizers, _trainable(trained)),
         has_samples=records > 1,
         passes_samples=samples > 1,
     )
@@ -192,6 +191,7 @@ class _Script:
         """Describe the script as it is now: it may have unfrozen layers since the last time."""
         trained = self.trained
         model = trained.declared.model
+        uncorrected = why_not_corrected(self.optimizers, trained.exchanged_parameters())
         changing = trained.declared.shared() | trained.declared.personal()
         return {
             "version": VERSION,
@@ -212,12 +212,9 @@ class _Script:
             "frozen": marks_of(model, self.ranks, but=changing),
             "meaning": told_by(model, self.tokenizer),
             "by_clock": not self.whole_turns,
+            "uncorrected": IS_FLOWER if self.whole_turns else uncorrected,
             "nesterov": has_nesterov_momentum(self.optimizers),
         }
-
-
-def _trainable(trained: Trained) -> list[Any]:
-    return [weight for weight in trained.parameters().values() if weight.requires_grad]
 
 
 def _shows_steps(trained: Trained, optimizers: Optimizers | None) -> bool:
@@ -247,7 +244,7 @@ def _attach(target: Target, weights: Weights, hello: Message, planner: Planner) 
     last_reason = ""
     while True:
         refuse_if_preempted()
-        planner.plan()  # another job may arrive while the script waits
+        planner.plan(hello["uncorrected"])  # another job may arrive while the script waits
         path = _script_socket(target)
         with contextlib.suppress(OSError):
             line = Line(local_connections.connect(path))
@@ -278,7 +275,8 @@ def _attachment(line: Line, facts: Message, weights: Weights) -> Attachment:
         line.close()
         raise Refused(facts["reason"])
     shapes = [*weights.parameters, *(weights.buffers if facts["buffers"] else ())]
-    segments = Segments(line.segments, BYTES_PER_VALUE * dimension(shapes))
+    size_bytes = BYTES_PER_VALUE * dimension(shapes)
+    segments = Segments(line.segments, size_bytes, corrects=facts.get("corrects", False))
     return Attachment(facts, line, segments)
 
 

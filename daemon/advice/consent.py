@@ -15,9 +15,9 @@ from gossipd.bases.pin import megabytes
 from gossipd.inputs.columns import UNSEEN
 from gossipd.printable import printable
 from gossipd.quantities import counted
+from learner.job.algorithms import SCAFFOLD
 from learner.job.analysis import KINDS, without_complete_rows
 from learner.job.columns import group_column
-from learner.job.defaults import CORRECTED
 
 if TYPE_CHECKING:
     from gossipd.api.approval import (
@@ -208,7 +208,7 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
 
 def sends_gradients(job: dict[str, Any]) -> bool:
     """Whether the messages of a job's rounds have mean gradients besides the model."""
-    return job["algorithm"].get("name") == CORRECTED and not job.get("statistics", {}).get("only")
+    return job["algorithm"].get("name") == SCAFFOLD and not job.get("statistics", {}).get("only")
 
 
 def _start(answer: ShownJob) -> str | None:

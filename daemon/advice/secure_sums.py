@@ -12,7 +12,7 @@ from daemon.job.local_job import LocalJob
 from daemon.job.state.approved_members import APPROVED
 from gossipd.api.approval import SecureSums, SumGroup, SumMember
 from gossipd.messages import Message, Remedy
-from learner.job.defaults import CORRECTED
+from learner.job.algorithms import SCAFFOLD
 from learner.job.secure_sums import MOST_MEMBERS, MOST_RECORDS
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
@@ -102,7 +102,7 @@ def promises(
     if smallest < HIDE_WELL:
         sentences.append(FEW)
     sentences.append(REVEALS)
-    if job.algorithm.name == CORRECTED:
+    if job.algorithm.name == SCAFFOLD:
         sentences.append(GRADIENTS)
     if weighs_records(job):
         sentences += _heaviest(records, me, smallest)

@@ -12,16 +12,16 @@ Rules kept here:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 from gossipd.client import ControlError, Target, call
-from gossipd.script.correction import why_not_corrected
 from gossipd.script.speaking import say
 
 USUAL_ROUNDS = 100  # of a job that does not say training.rounds
 USUAL_STEPS = 10  # nor training.local_steps
+IS_FLOWER = "a client of Flower shows no optimizer"
 IGNORES_SAMPLES = "this job does not weigh peers by their `samples`"
 TO_WEIGH = (
     '. For that, its submitter writes algorithm = {{{}weighting = "samples"}} at the top of the'
@@ -49,7 +49,6 @@ class Planner:
         target: Target,
         *,
         steps: int,
-        why_uncorrected: Callable[[], str],
         has_samples: bool,
         passes_samples: bool,
     ) -> None:
@@ -57,15 +56,14 @@ class Planner:
         Trainer's callback has counted them, but then `passes_samples` is false."""
         self._target = target
         self._steps = steps
-        self._why_uncorrected = why_uncorrected
         self._has_samples = has_samples
         self._passes_samples = passes_samples
         self._planned_run = ""
         self._explained: set[str] = set()
 
-    def plan(self) -> None:
+    def plan(self, uncorrected: str) -> None:
         """Submit what the script decides, once for each run. Its steps count only for the job that
-        it finds at first."""
+        it finds at first. `uncorrected` says why its gradients cannot be corrected, or is ''."""
         steps = self._steps
         self._steps = 0
         job = _script_job(self._target)
@@ -81,7 +79,7 @@ class Planner:
             return
         params: dict[str, Any] = {"job": {**job.settings, "training": training | length}}
         if job.chosen_keys:
-            params |= {"uncorrected": self._why_uncorrected(), "has_samples": self._has_samples}
+            params |= {"uncorrected": uncorrected, "has_samples": self._has_samples}
         try:
             self._planned_run = call(self._target, "job.submit", params)["run"]
         except ControlError as error:
@@ -132,7 +130,7 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
     if not current.may_change:
         return
     job = current.settings
-    facts = {"uncorrected": why_not_corrected(None, ())} if current.chosen_keys else {}
+    facts = {"uncorrected": IS_FLOWER} if current.chosen_keys else {}
     training = dict(job["training"])
     if rounds and training["rounds"] == USUAL_ROUNDS:
         training["rounds"] = rounds

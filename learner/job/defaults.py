@@ -21,16 +21,17 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 
-from learner.job.algorithms import QUASI_GLOBAL
+from learner.job.algorithms import QUASI_GLOBAL, SCAFFOLD
 from learner.job.reading import problems_of
 from learner.job.settings import Job
+from learner.schema import as_table, flat, toml_value
 
-CORRECTED = "scaffold"
 PLAIN = "dpsgd"
 # The keys of [algorithm] that gossipd may choose.
 NAME = "name"
 WEIGHTING = "weighting"
-TOO_OLD = "the gossipd of {} is too old for it"
+CONTINUES = "it continues an earlier run; for scaffold, submit it with --fresh"
+TOO_OLD = "the gossipd of {} is too old for scaffold"
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,12 +64,12 @@ def choose(
     `earlier` is the job of the last run that has trained. `older_member` is the name of a member
     that cannot read a job with scaffold."""
     plain = without_correction(job, keys)
-    corrected = _with_algorithm(plain, name=CORRECTED)
+    corrected = _with_algorithm(plain, name=SCAFFOLD)
     continued = _continuing(plain, keys, earlier)
     if problems := problems_of(corrected):
-        return continued or plain, f"{problems[0].key}: {problems[0].message}"
-    if continued is not None and continued.algorithm.name != CORRECTED:
-        return continued, "it continues a run that has it; to start anew, submit it with --fresh"
+        return continued or plain, f"scaffold does not go with {_obstacle(job, problems[0].key)}"
+    if continued is not None and continued.algorithm.name != SCAFFOLD:
+        return continued, CONTINUES
     if older_member:
         return plain, TOO_OLD.format(older_member)
     if continued is not None:
@@ -90,8 +91,8 @@ def without_correction(job: Job, keys: Collection[str]) -> Job:
 def possible_defaults(job: Job) -> tuple[str, ...]:
     """Return the algorithms that this release or an earlier one gives a job that names none."""
     if job.algorithm_keys == ():
-        return CORRECTED, PLAIN
-    return CORRECTED, PLAIN, QUASI_GLOBAL  # up to 0.4.0, for an [algorithm] without a name
+        return SCAFFOLD, PLAIN
+    return SCAFFOLD, PLAIN, QUASI_GLOBAL  # up to 0.4.0, for an [algorithm] without a name
 
 
 def as_chosen_for(job: Job, keys: Collection[str], earlier: Job) -> Job:
@@ -111,8 +112,15 @@ def continues(job: Job, earlier: Job) -> bool:
     return any(map(job.is_same_training, (earlier, *_fallbacks(earlier))))
 
 
+def _obstacle(job: Job, key: str) -> str:
+    """Name the setting for which the job's checks refuse scaffold; they complain about `key`."""
+    if job.privacy.active:  # their complaint is about the algorithm's name
+        return "differential privacy"
+    return f"{key} = {toml_value(flat(as_table(job)).get(key, ''))}"
+
+
 def _fallbacks(job: Job) -> tuple[Job, ...]:
-    if not job.trains_script or job.algorithm.name != CORRECTED:
+    if not job.trains_script or job.algorithm.name != SCAFFOLD:
         return ()
     return without_correction(job, (NAME,)), without_correction(job, (NAME, WEIGHTING))
 

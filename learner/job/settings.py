@@ -85,7 +85,7 @@ class Algorithm:
         "the algorithm; `algorithm = NAME` at the top of the job is short for it. For training"
         " scripts, the default is scaffold, or dpsgd where that cannot serve",
         ALGORITHMS,
-        values_since={"exact-diffusion": 15},
+        values_since={"exact-diffusion": 15, "scaffold": 21},
     )
     mu: float = setting(
         0.1, "qg-dsgdm: the weight of a round's model change in the quasi-global momentum",

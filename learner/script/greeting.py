@@ -8,8 +8,7 @@ from __future__ import annotations
 from gossipd.messages import Message as OwnerMessage
 from gossipd.script.protocol import VERSION, Message
 from learner.errors import LearnerError
-from learner.job.algorithms import QUASI_GLOBAL
-from learner.job.defaults import CORRECTED
+from learner.job.algorithms import QUASI_GLOBAL, SCAFFOLD
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 
@@ -30,12 +29,20 @@ OLD_COUNT = (
 SAMPLES_ARE_TOLD = (
     "this job weighs peers by their records, so your partners learn this number: samples={}"
 )
+UNCORRECTED = "this script averages its model, but its gradients are not corrected (scaffold): {}"
 NO_DELAY = "a private script ignores training.delay: it takes no step before that is counted"
 
 
 def script_mu(job: Job) -> float:
     """Return μ of the quasi-global momentum that a script computes; 0 for other algorithms."""
     return job.algorithm.mu if job.algorithm.name == QUASI_GLOBAL else 0.0
+
+
+def why_uncorrected(job: Job, hello: Message) -> str:
+    """Say why a script takes part without the correction that its job has, or return ''."""
+    if job.algorithm.name != SCAFFOLD:
+        return ""
+    return str(hello.get("uncorrected", "its copy of gossipd is too old"))
 
 
 def check_hello(job: Job, hello: Message) -> None:
@@ -56,7 +63,7 @@ def check_hello(job: Job, hello: Message) -> None:
 def privacy_warnings(job: Job, hello: Message) -> list[str]:
     """What the owner of a script has to know about what it reveals, and about its part in a
     private job."""
-    if job.algorithm.name == CORRECTED and weighs_records(job) and hello["samples"] > 1:
+    if job.algorithm.name == SCAFFOLD and weighs_records(job) and hello["samples"] > 1:
         return [SAMPLES_ARE_TOLD.format(hello["samples"])]
     if not job.privacy.active:
         return []
@@ -70,7 +77,7 @@ def privacy_warnings(job: Job, hello: Message) -> list[str]:
     return warnings
 
 
-def welcome(job: Job, *, part: int, starts: bool) -> Message:
+def welcome(job: Job, hello: Message, *, part: int, starts: bool) -> Message:
     """Return the fields of the welcome. If the script `starts`, its weights are the first ones."""
     shared = job.partition
     return {
@@ -84,5 +91,6 @@ def welcome(job: Job, *, part: int, starts: bool) -> Message:
         "meanings": True,
         "folders": True,
         "guards": job.training.guard,
+        "corrects": job.algorithm.name == SCAFFOLD and not why_uncorrected(job, hello),
         "joint": job.privacy.secure_aggregation,
     }

@@ -119,7 +119,7 @@ def test_the_unchanged_file_of_a_stored_run_goes_on_with_it(network):
     assert "job.submitted" not in errors
     outcome, errors = outcome_of(network.run(TODAY, *network.write_job(5)))
     assert (outcome["weight"], outcome["rounds"]) == (10, [4, 4, 5, 5])
-    assert "this job uses dpsgd, not scaffold: it continues a run that has it" in errors
+    assert "this job uses dpsgd, not scaffold: it continues an earlier run" in errors
 
 
 def test_the_submitters_script_may_have_an_older_copy_of_gossipd(network):

@@ -32,8 +32,8 @@ from daemon.job.state.topics import DEFAULTS
 from daemon.job.training.checkpoint_folders import GAVE_WAY, SavedRun
 from daemon.storage.store import StoreFailed
 from gossipd.printable import printable
+from learner.job.algorithms import SCAFFOLD
 from learner.job.defaults import (
-    CORRECTED,
     NAME,
     TOO_OLD,
     WEIGHTING,
@@ -147,7 +147,7 @@ class Defaults:
 
     def _older_member(self, job: Job, *, counts: Callable[[str], bool]) -> str:
         """Return the name of a member that `counts` and cannot read `job` with scaffold, or ''."""
-        corrected = replace(job, algorithm=replace(job.algorithm, name=CORRECTED))
+        corrected = replace(job, algorithm=replace(job.algorithm, name=SCAFFOLD))
         protocols = self._protocols()
         too_old = {version for version in set(protocols.values()) if unknown_to(version, corrected)}
         for peer in sorted(protocols):
@@ -163,7 +163,7 @@ class Defaults:
         while True:
             posted = self._board.posted
             choice = self.current()
-            is_corrected = posted is not None and posted.job.algorithm.name == CORRECTED
+            is_corrected = posted is not None and posted.job.algorithm.name == SCAFFOLD
             if posted is None or choice is None or not (is_corrected and choice.keys):
                 await self._local.news()
             elif posted.run == self._board.own_run:
@@ -225,7 +225,7 @@ def in_words(job: Job, choice: Choice | None) -> str:
     """Say why a job that names no algorithm has not scaffold; '' if it has, or names one."""
     if choice is None or not choice.reason:
         return ""
-    return f"this job uses {job.algorithm.name}, not {CORRECTED}: {choice.reason}"
+    return f"this job uses {job.algorithm.name}, not {SCAFFOLD}: {choice.reason}"
 
 
 def _with_rounds(runs: Sequence[SavedRun]) -> list[SavedRun]:

@@ -16,7 +16,7 @@ import trio
 
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.local_peer import LocalPeer
-from learner.job.defaults import CORRECTED
+from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import Job
 from learner.protocol.messages import Attack, Attacked, Configured
 
@@ -33,7 +33,7 @@ class LeakMeter:
         self._local, self._learner, self._run = local, learner, run
         trains = not job.trains_script and job.algorithm.name != "consensus"
         self._is_possible = trains and ready.test_samples > 0
-        self._omits_gradients = job.algorithm.name == CORRECTED
+        self._omits_gradients = job.algorithm.name == SCAFFOLD
         self._cost_s, self._last_s = 0.0, trio.current_time()
 
     def is_due(self, number: int) -> bool:

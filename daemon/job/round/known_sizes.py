@@ -6,7 +6,7 @@ import trio
 
 from daemon.job.round.work import Work
 from daemon.job.state.local_peer import LocalPeer
-from learner.job.defaults import CORRECTED
+from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import Job
 from learner.job.sizes import are_told, weighs_records
 
@@ -35,7 +35,7 @@ class KnownSizes:
         local = self._local
         job = self._job
         if weighs_records(job) and job.trains_script and local.progress.data.samples <= 1:
-            has_median = job.algorithm.name == CORRECTED  # see `learner.job.sizes.counted`
+            has_median = job.algorithm.name == SCAFFOLD  # see `learner.job.sizes.counted`
             weight = "the median of the peers that do" if has_median else "one"
             await work.warn(UNCOUNTED, NO_SAMPLES.format(weight))
         began = trio.current_time()

@@ -48,7 +48,7 @@ from daemon.job.training.bootstrap import (
 )
 from daemon.job.training.failed_epsilon import mark_if_new
 from daemon.job.training.loop import Loop, Start
-from learner.job.defaults import CORRECTED
+from learner.job.algorithms import SCAFFOLD
 from learner.job.sizes import about
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import (
@@ -182,7 +182,7 @@ class Run:
 
     def has_gradients(self, stream: str) -> bool:
         """Whether the blobs of a stream carry this peer's mean gradient, if it has computed one."""
-        return self._job.algorithm.name == CORRECTED and stream.partition(" ")[0] in (STREAM, SHARE)
+        return self._job.algorithm.name == SCAFFOLD and stream.partition(" ")[0] in (STREAM, SHARE)
 
     # Requests to the learner from outside the run.
 

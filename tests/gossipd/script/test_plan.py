@@ -46,13 +46,12 @@ class Daemon:
         return plan.Planner(
             Target(None),
             steps=steps,
-            why_uncorrected=lambda: "no optimizer",
             has_samples=True,
             passes_samples=samples,
         )
 
     def planned(self, monkeypatch, steps):
-        self.planner(monkeypatch, steps=steps).plan()
+        self.planner(monkeypatch, steps=steps).plan("no optimizer")
         return self.submitted and (self.submitted["rounds"], self.submitted["local_steps"])
 
 
@@ -91,11 +90,11 @@ def test_a_refusal_is_told(monkeypatch, capsys):
 def test_a_script_describes_itself_once_for_each_run_that_names_no_algorithm(monkeypatch):
     daemon = Daemon()
     planner = daemon.planner(monkeypatch)
-    planner.plan()
+    planner.plan("no optimizer")
     assert not daemon.submissions
     for run in ("3-next", "3-next", "4-last"):
         daemon.answers["job.show"] |= {"run": run, "chosen_keys": ["name", "weighting"]}
-        planner.plan()
+        planner.plan("no optimizer")
     facts = [(params["uncorrected"], params["has_samples"]) for params in daemon.submissions]
     assert facts == [("no optimizer", True)] * 2
 
