@@ -8,6 +8,8 @@ import trio
 
 from tests.gossipd.conftest import Script
 
+pytestmark = pytest.mark.long
+
 SCRIPT = {"model": {"name": "script"}}
 
 
@@ -112,7 +114,6 @@ async def test_a_member_does_not_count_in_sums_because_the_run_gave_way_to_it(pe
         assert ann.local.approvals.named == bob.local.approvals.named == approved
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("begins", [{}, {"start": "fresh"}])
 async def test_a_run_that_gives_way_goes_on_at_its_round(peers, begins):
     async with peers() as start:
@@ -121,11 +122,13 @@ async def test_a_run_that_gives_way_goes_on_at_its_round(peers, begins):
         await ann.until(lambda: bob.id in ann.overlay.links)
         training = {"rounds": 20, "local_steps": 2, "min_peers": 2, "checkpoint_every": 100}
         await ann.call("job.submit", job=SCRIPT | {"training": training | begins})
-        for peer in (ann, bob):
-            Script(peer.config.data_dir, {"w": torch.zeros(2)})
+        scripts = [Script(peer.config.data_dir, {"w": torch.zeros(2)}) for peer in (ann, bob)]
         await ann.until(lambda: ann.progress.position.round >= 5)
         count_as_older(bob, at=ann)
         await bob.until(lambda: bob.job.posted.job.algorithm.name == "dpsgd")
         for peer in (ann, bob):
             await peer.until(lambda peer=peer: peer.saw("train.continued"))
             assert peer.saw("train.continued")[0]["round"] >= 5
+            await peer.until_state("finished")
+        for script in scripts:
+            assert script.ended().model["w"].tolist() == [-40, -40]
