@@ -21,7 +21,6 @@ from daemon.job.posting.attachments import STREAM as COLUMNS
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.authors import Authors
 from daemon.job.posting.board import JobBoard, JobRejected, PostedJob
-from daemon.job.posting.defaults import Choice, Defaults
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.left_out import LeftOut
 from daemon.job.posting.notices import Notices
@@ -36,6 +35,7 @@ from daemon.job.state.gate import ANY_JOB, AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training import features
 from daemon.job.training.checkpoint_folders import saved_runs, why_not_continued
+from daemon.job.training.defaults import Choice, Defaults
 from daemon.job.training.extension import Extension, MakeExtension
 from daemon.job.training.launcher import StartLearner
 from daemon.job.training.places import Places

@@ -1,7 +1,7 @@
 """Which algorithm a job for scripts gets if it names none. No torch.
 
 Reading gives such a job dpsgd with equal weights, as in 0.4.0. The daemon that submits it then
-chooses (`daemon.job.posting.defaults`), and the first row that fits counts:
+chooses (`daemon.job.training.defaults`), and the first row that fits counts:
 
 | if | algorithm |
 |---|---|

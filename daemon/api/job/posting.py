@@ -25,11 +25,11 @@ from daemon.job.bases.job_base import described
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobRejected, PostedJob
-from daemon.job.posting.defaults import MAX_REASON, in_words
 from daemon.job.posting.orders import GO_ON, PAUSE, STOP
 from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of, reach_to_read
 from daemon.job.training import freezing
+from daemon.job.training.defaults import MAX_REASON, in_words
 from daemon.job_commands import text_with_job
 from daemon.node import Node, meaning
 from daemon.results.stored_runs import StoredRuns

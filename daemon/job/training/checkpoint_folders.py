@@ -24,7 +24,7 @@ from learner.job.settings import Job
 from learner.metadata.checkpoint_facts import Facts, NoCheckpoint, checkpoint_files, read_facts
 from learner.schema import SchemaError
 
-# In the store: the last run that gave way to dpsgd (`daemon.job.posting.defaults`).
+# In the store: the last run that gave way to dpsgd (`daemon.job.training.defaults`).
 GAVE_WAY = "gave_way"
 OWN_MODEL = (
     "this job would continue run {run}, in which each member has trained its own model. With secure"

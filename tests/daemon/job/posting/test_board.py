@@ -11,7 +11,7 @@ from daemon.job.posting.board import JobBoard, JobRejected, digest_of
 from daemon.job.state.messages import MAX_VERSION, JobOffer, Proof
 from gossipd.messages import NO_MESSAGE
 from learner.job.settings import Algorithm, Data, Gossip, Job, Model, Robust
-from learner.schema import as_table
+from learner.schema import as_table, settable
 
 FOREIGN = Job(name="foreign", model=Model("zoo.models:build"))
 JOBS = [Job(name=f"job {i}", seed=i) for i in range(4)]
@@ -228,7 +228,7 @@ def test_the_use_of_every_free_text_field_is_known():
         f"{name}.{field.name}".removeprefix(".")
         for name, table in tables.items()
         if dataclasses.is_dataclass(table)
-        for field in dataclasses.fields(table)
+        for field in settable(table)
         if "str" in str(field.type)
         and (field.metadata.get("also") or not field.metadata.get("choices"))
     }

@@ -9,7 +9,7 @@ from daemon.job.posting.board import JobRejected
 from daemon.job.posting.older_peers import unknown_to
 from learner.job.reading import job_from_table
 from learner.job.settings import Data, Job
-from learner.schema import declared
+from learner.schema import declared, settable
 
 # The settings with their possible values, as protocol version 12 had them.
 VERSION_12 = json.loads((Path(__file__).parent / "settings_of_version_12.json").read_text())
@@ -17,7 +17,7 @@ VERSION_12 = json.loads((Path(__file__).parent / "settings_of_version_12.json").
 
 def settings(table, prefix=""):
     """Every setting of a job with its possible values."""
-    for field in dataclasses.fields(table):
+    for field in settable(type(table)):
         value = getattr(table, field.name)
         if dataclasses.is_dataclass(value):
             yield from settings(value, f"{field.name}.")
