@@ -13,7 +13,11 @@ from learner.imports import torchvision
 from tests.system.waiting import wait_until
 
 pytestmark = [pytest.mark.process, pytest.mark.long, pytest.mark.filterwarnings("ignore")]
-JOB = {"model": {"name": "script"}, "training": {"rounds": 3, "local_steps": 1}}
+JOB = {
+    "algorithm": "dpsgd",
+    "model": {"name": "script"},
+    "training": {"rounds": 3, "local_steps": 1},
+}
 WORDS = torch.tensor([[1, 5, 3]])
 
 

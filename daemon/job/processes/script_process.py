@@ -76,9 +76,11 @@ class ScriptProcess:
             while self._local.progress.state != NO_SCRIPT or self._problem:
                 await self._local.news()
             began, tries = trio.current_time(), self._tries
-            code, had_turn = await self._run_once()
-            if tries != self._tries:  # it ran for an earlier job, or its owner ended it
-                continue
+            code, last_turn = await self._run_once()
+            had_turn = last_turn is not None
+            has_crashed = code != 0 and last_turn == self._tries  # a script outlives a new job
+            if tries != self._tries and not has_crashed:
+                continue  # it ran for an earlier job, or its owner ended it
             if code == 0 or not had_turn:
                 self._problem = self._why_ended(code)
                 self._local.report(
@@ -112,21 +114,24 @@ class ScriptProcess:
             f"the training script failed before its first turn: {line}", f"see {self._log}", again
         )
 
-    async def _run_once(self) -> tuple[int, bool]:
-        """Run the script to its end. Returns its exit code, and whether it had a turn."""
-        code, had_turn = 0, False
+    async def _run_once(self) -> tuple[int, int | None]:
+        """Run the script to its end. Returns its exit code, and the number of calls of `retry` at
+        its last turn; None if it had no turn."""
+        code = 0
+        last_turn: int | None = None
 
         async def watch() -> None:
-            nonlocal had_turn
-            while self._local.progress.state not in HAVE_SCRIPT:
+            nonlocal last_turn
+            while True:
+                if self._local.progress.state in HAVE_SCRIPT:
+                    last_turn = self._tries
                 await self._local.news()
-            had_turn = True
 
         try:
             process, tree = await self._start()
         except (OSError, ValueError) as error:
             self._log.write_text(f"{self._config.learner.script}: {error}\n", encoding="utf-8")
-            return 127, False
+            return 127, None
         self._ended = trio.Event()
         try:
             async with trio.open_nursery() as nursery:
@@ -138,7 +143,7 @@ class ScriptProcess:
         finally:
             await _end(process, tree)
             self._ended.set()
-        return code, had_turn
+        return code, last_turn
 
     async def _start(self) -> tuple[trio.Process, ProcessTree]:
         config = self._config
