@@ -8,6 +8,7 @@ from learner.job.defaults import ScriptFacts, choose, continues, is_fallback, op
 from learner.job.reading import job_from_json, job_from_table
 from learner.job.sizes import counted
 from learner.schema import as_table
+from learner.script.greeting import privacy_warnings
 
 COUNTS = ScriptFacts(has_samples=True)
 
@@ -127,3 +128,12 @@ def test_dpsgd_goes_on_from_scaffold_and_not_the_other_way():
 def test_with_scaffold_a_script_without_samples_counts_as_the_median(algorithm, claims, counts):
     job = script_job(algorithm={"name": algorithm, "weighting": "samples"})
     assert list(counted(job, dict(enumerate(claims))).values()) == counts
+
+
+@pytest.mark.parametrize(
+    ("weighting", "samples", "lines"), [("samples", 450, 1), ("samples", 1, 0), ("equal", 450, 0)]
+)
+def test_a_script_is_told_if_its_partners_learn_its_samples(weighting, samples, lines):
+    job = script_job(algorithm={"name": "scaffold", "weighting": weighting})
+    warnings = privacy_warnings(job, {"samples": samples})
+    assert ["learn this number: samples=450" in line for line in warnings] == [True] * lines
