@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 from pathlib import Path
-from unittest import mock
+from typing import Any
 
 import numpy
 import torch
@@ -132,10 +132,11 @@ def simulate(run: Run, data: Path) -> float | None:
 
 def _lockstep(job: Job, scripts: list[Script], conditions: Conditions) -> rounds.Lockstep:
     """The laboratory's peers, with the scripts in the place of its built-in trainers."""
-    trainers = [ScriptTraining(script, job.training.local_steps) for script in scripts]
+    trainers: list[Any] = [ScriptTraining(script, job.training.local_steps) for script in scripts]
     parts = [torch.from_numpy(script.rows) for script in scripts]
     weights = Weights(job, len(scripts), seed=str(job.seed))
     empty = torch.empty(0)
     no_records = Dataset(empty, empty, empty, empty, classes=0)
-    with mock.patch.object(rounds, "many_peers", return_value=trainers):
-        return rounds.Lockstep(job, no_records, parts, weights=weights, conditions=conditions)
+    return rounds.Lockstep(
+        job, no_records, parts, weights=weights, conditions=conditions, trainers=trainers
+    )

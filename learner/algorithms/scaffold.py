@@ -11,12 +11,12 @@ An outer Nesterov momentum (Douillard et al., "DiLoCo", 2023) makes up for the s
 follows the change of the mixed model, so it has no owner's bias.
 
 Both can harm. Adam gives a weight that has no gradient at this owner a full step in the direction
-of c, in every step of a round. And momentum makes a model oscillate near its optimum. So each
-weight has its own share of both, which follows the evidence:
-- the `gain` of c rises while the weight still drifts away from the partners', and falls when c has
-  pushed it beyond them;
+of c, in every step of a round. And if the learning rate is too high, c is noise, and momentum makes
+the model oscillate. So each weight has its own share of both, which follows the evidence:
+- the `gain` of c rises while the weight still drifts away from the partners'. It falls when c has
+  pushed the weight beyond them, and when c changes its sign;
 - the momentum's factor `beta` rises while the mean gradient says that the loss still falls along
-  the momentum, and falls when it does not.
+  the momentum, and falls when it does not. The same evidence for the whole model sets its limit.
 With both at zero, this is D-PSGD.
 
 Rules kept here:
@@ -36,7 +36,7 @@ from torch import Tensor
 
 from learner.algorithms.base import Algorithm, Memory
 from learner.job import settings as job
-from learner.model.fragments import Ranges, put, take, take_to_cpu
+from learner.model.fragments import Ranges, put, take_to_cpu
 from learner.model.part import Part
 from learner.training.local_training import CorrectsGradients, LocalTraining
 
@@ -48,10 +48,13 @@ KEPT = 0.9
 FIRST_GAIN = 0.3
 GAIN_RISE = 0.4
 GAIN_FALL = 0.6
-# The momentum's factor needs five successive rounds of evidence to reach its limit.
+# The momentum's factor and its limit need some rounds of clear evidence to reach MAX_BETA. The
+# limit falls slowly, because a momentum that is just right makes the evidence slightly negative.
 BETA_RISE = 0.15
-BETA_KEPT = 0.5  # after a round without evidence
+LIMIT_RISE = 0.3
+LIMIT_FALL = 0.03
 MAX_BETA = 0.7
+BACK_OFF = 0.5  # what remains of a gain or a factor after a round with the wrong sign
 # A mean gradient so many times the last one is not sent. It may come from a bad record, which
 # Adam's steps hide at home, but which would spoil the second moments of all partners.
 MAX_JUMP = 10.0
@@ -125,14 +128,14 @@ class Scaffold(Algorithm):
             self.memory = _without(self.memory, "tracker", "has_tracker")
         else:
             self._extrapolate(self._split(message)[0])
-            self._add_tracker(message, take(gradient, self._weight_ranges).cpu())
+            self._add_tracker(message, self._weights_in(gradient))
         return message
 
     def mix(self, mixed: Tensor) -> None:
         mixed = mixed.cpu()
         memory = _without(self.memory, "start", "tracker", "has_tracker")
         if "tracker" in self.memory:
-            memory |= self._next_history(mixed).tensors()
+            memory |= self._next_history(mixed)
         self.trainer.put(self.models(mixed), self.exchanged_ranges)
         self.memory = memory
 
@@ -169,30 +172,50 @@ class Scaffold(Algorithm):
             "round": torch.full((len(message), 1), self._round),
         }
 
-    def _next_history(self, mixed: Tensor) -> History:
-        """Compute the history after this round, from W @ messages."""
+    def _next_history(self, mixed: Tensor) -> Memory:
+        """Compute the history after this round and the limit of `beta`, from W @ messages."""
         weights, share_with_tracker, trackers = self._split(mixed)
         own_tracker = self.memory["tracker"].cpu()
         has_tracker = self.memory["has_tracker"].cpu()
-        change = torch.addcmul(trackers, share_with_tracker, own_tracker, value=-1)
-        change *= has_tracker
-        has_partner = change.norm(dim=1, keepdim=True) > ALONE * trackers.norm(dim=1, keepdim=True)
-        own_weights = take_to_cpu(self.x, self._weight_ranges)
+        own_weights = self._weights_in(self.x)
+
+        def tracker_change(part: slice) -> Tensor:
+            return has_tracker * (trackers[:, part] - share_with_tracker * own_tracker[:, part])
+
+        changes = [tracker_change(part).norm(dim=1) for part in _pieces(weights)]
+        has_partner = torch.stack(changes).norm(dim=0) > ALONE * trackers.norm(dim=1)
 
         tensors = {name: torch.empty_like(own_tracker) for name in self._history.tensors()}
+        descent = torch.zeros(len(mixed), 1)
+        slopes = torch.zeros(len(mixed), 1)
         for part in _pieces(weights):
+            old = self._history.piece(part)
             start = self.memory["start"][:, part].cpu()
-            history = _updated(
-                self._history.piece(part),
+            mean_gradient = trackers[:, part] * has_partner[:, None]
+            new = _updated(
+                old,
                 own_step=own_weights[:, part] - start,
                 mixed_step=weights[:, part] - start,
                 own_tracker=own_tracker[:, part],
-                tracker_change=change[:, part],
-                mean_gradient=trackers[:, part] * has_partner,
+                tracker_change=tracker_change(part),
+                mean_gradient=mean_gradient,
             )
-            for name, tensor in history.tensors().items():
+            for name, tensor in new.tensors().items():
                 tensors[name][:, part] = tensor
-        return History(**tensors)
+            slope = mean_gradient * old.momentum
+            descent -= slope.sum(1, keepdim=True)
+            slopes += slope.abs().sum(1, keepdim=True)
+
+        evidence = descent / (slopes + TINY)  # 1 if the loss falls along every weight's momentum
+        limit = self.memory.get("limit", torch.zeros(1)).cpu()
+        limit = (limit + _step(evidence, LIMIT_RISE, LIMIT_FALL)).clamp(0, MAX_BETA)
+        tensors["beta"].clamp_(max=limit.to(STORED))
+        return tensors | {"limit": limit}
+
+    def _weights_in(self, vectors: Tensor) -> Tensor:
+        """Return the exchanged weights of [n, …] on the CPU, without a copy if possible."""
+        ranges = self._weight_ranges
+        return vectors[:, ranges[0]].cpu() if len(ranges) == 1 else take_to_cpu(vectors, ranges)
 
     def _split(self, messages: Tensor) -> tuple[Tensor, Tensor, Tensor]:
         """Return views of the weights [n, w], the flags [n, 1] and the trackers [n, w]."""
@@ -233,14 +256,21 @@ def _updated(
     # than the correction, and whole steps of the gain would keep the weight from settling.
     corrected = own_tracker + (old.gain - KEPT) * old.correction
     drift *= ((corrected.abs() + mean_gradient.abs()) / (old.correction.abs() + TINY)).clamp(max=1)
-    gain = old.gain + GAIN_RISE * drift.clamp(min=0) + GAIN_FALL * drift.clamp(max=0)
+    gain = (old.gain + _step(drift, GAIN_RISE, GAIN_FALL)).clamp(0, 1)
+    correction = KEPT * old.correction + tracker_change
+    has_turned = correction * old.correction < 0
     descends = mean_gradient * old.momentum < 0
     return History(
-        correction=KEPT * old.correction + tracker_change,
-        gain=gain.clamp(0, 1),
+        correction=correction,
+        gain=torch.where(has_turned, BACK_OFF * gain, gain),
         momentum=beta * old.momentum + joint_step,
-        beta=torch.where(descends, (beta + BETA_RISE).clamp(max=MAX_BETA), BETA_KEPT * beta),
+        beta=torch.where(descends, beta + BETA_RISE, BACK_OFF * beta),
     )
+
+
+def _step(evidence: Tensor, rise: float, fall: float) -> Tensor:
+    """Compute the change of a share, for evidence from −1 to 1."""
+    return torch.where(evidence > 0, rise * evidence, fall * evidence)
 
 
 def _pieces(values: Tensor) -> list[slice]:

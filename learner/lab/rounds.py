@@ -38,6 +38,7 @@ from learner.model.fragments import take
 from learner.training.assembly import many_peers
 from learner.training.device import CPU
 from learner.training.evaluation import Evaluation
+from learner.training.local_training import LocalTraining
 
 
 class Lockstep:
@@ -55,15 +56,17 @@ class Lockstep:
         alone: bool = False,
         singly: bool = False,
         device: torch.device = CPU,
+        trainers: Sequence[LocalTraining] = (),
     ) -> None:
         """`parts`: each peer's training samples, indices int64. `alone`: the peers do not know of
-        each other's records. `singly`: each peer has its own trainer, whatever the conditions."""
+        each other's records. `singly`: each peer has its own trainer, whatever the conditions.
+        `trainers`: one for each peer, in place of those that the job describes."""
         if liars.flip_labels:
             dataset, parts = with_flipped_labels(dataset, parts, liars.peers)
         self._job, self.dataset = job, dataset
         by_clock = bool(job.training.round_s and conditions.work)
         singly = singly or conditions.churns or (alone and are_told(job)) or by_clock
-        trainers = many_peers(job, dataset, parts, singly=singly, device=device)
+        trainers = trainers or many_peers(job, dataset, parts, singly=singly, device=device)
         self.groups = [algorithms.build(trainer, job) for trainer in trainers]
         self.paces = Paces(job, self.groups, conditions.work, alone=alone)
         self._rule, self._inboxes = rule_of(job), Inboxes(liars, len(parts))

@@ -20,6 +20,7 @@ def reference(gradients, w, x, lr):
     """The equations of docs/algorithms.md. Yields the models after each round."""
     c = m = beta = numpy.zeros_like(x)
     gain = numpy.full_like(x, 0.3)
+    limit = 0
     while True:
         y = x
         d = 0
@@ -33,10 +34,14 @@ def reference(gradients, w, x, lr):
         drift = numpy.sign(c) * (own - joint) / (abs(own) + abs(joint))
         drift *= numpy.minimum(1, (abs(d + gain * c) + abs(w @ t)) / (abs(c) + 1e-30))
         gain = numpy.clip(gain + numpy.where(drift > 0, 0.4, 0.6) * drift, 0, 1)
-        c = 0.9 * c + w @ t - t
-        descends = (w @ t) * m < 0
+        next_c = 0.9 * c + w @ t - t
+        gain = numpy.where(c * next_c < 0, gain / 2, gain)
+        c = next_c
+        slope = (w @ t) * m
+        evidence = -slope.sum(1, keepdims=True) / (abs(slope).sum(1, keepdims=True) + 1e-30)
+        limit = numpy.clip(limit + numpy.where(evidence > 0, 0.3, 0.03) * evidence, 0, 0.7)
         m = beta * m + joint
-        beta = numpy.where(descends, numpy.minimum(beta + 0.15, 0.7), beta / 2)
+        beta = numpy.minimum(numpy.where(slope < 0, beta + 0.15, beta / 2), limit)
         x = mixed
         yield x
 
