@@ -30,7 +30,7 @@ from learner.lab.conditions import Conditions
 from learner.lab.weights import Weights
 from learner.model.fragments import Ranges, put
 from learner.model.vector import Layout
-from learner.training.local_training import Progress
+from learner.training.local_training import Correction, Progress
 
 
 class ScriptTraining:
@@ -63,12 +63,16 @@ class ScriptTraining:
     def begin(self, round: int, *, rests: bool = False) -> None:
         self.steps_done = 0
 
-    def correct_by(self, correction: Tensor | None) -> None:
+    def correct_by(self, correction: Correction | None) -> None:
         if self._hook is None:  # as in a script, the other algorithms get none
             weights = self._script.weights
             optimizers = Optimizers(self._script.optimizer)
             self._hook = GradientCorrection(optimizers, lambda: weights, Ranks())
-        self._hook.begin_turn(None if correction is None else _memory_of(correction))
+        memory = None
+        if correction is not None:
+            both = torch.cat([correction.gradient, correction.lookahead], 1)
+            memory = _memory_of(both.view(torch.uint8))
+        self._hook.begin_turn(memory)
 
     def run(self, steps: int) -> None:
         for _ in range(steps):

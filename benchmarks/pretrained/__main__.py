@@ -125,7 +125,7 @@ def measure(
     data = _flattened(data, folder / "flat") if case.is_flat else data
     ending = ".csv" if case.data == TEXTS or case.is_flat else ""
     owners = [data / f"owner{number}{ending}" for number in range(count)]
-    (folder / "classes.txt").write_text("\n".join(sorted({*_classes(owners)})))
+    (folder / "classes.txt").write_text("\n".join(sorted({*class_names(owners)})))
     flags = ["--owners", str(count), "--classes", str(folder / "classes.txt")]
     if ending:
         flags += ["--predict", TOPIC]
@@ -182,7 +182,8 @@ def _flattened(data: Path, into: Path) -> Path:
     return into
 
 
-def _classes(owners: Sequence[Path]) -> Iterator[str]:
+def class_names(owners: Sequence[Path]) -> Iterator[str]:
+    """Yield the classes that the owners have, some of them many times."""
     for data in owners:
         if data.is_dir():
             yield from (one.name for one in data.iterdir() if one.is_dir())
@@ -207,7 +208,7 @@ def _in_one_place(job: Job, sites: Sequence[Dataset]) -> torch.nn.Module:
     return trained_on(job, together, [torch.arange(len(y))])
 
 
-def _unpacked(data: Path, name: str, into: Path) -> Path:
+def unpacked(data: Path, name: str, into: Path) -> Path:
     """The folder with the owners' data. Raises FileNotFoundError."""
     if (data / name).is_dir():
         return (data / name).resolve()
@@ -249,7 +250,7 @@ def main(arguments: list[str] | None = None) -> int:
         case = replace(CASES[name], base=given.base or CASES[name].base)
         with tempfile.TemporaryDirectory(prefix="pretrained-") as temporary:
             try:
-                data = _unpacked(given.data, case.data, Path(temporary))
+                data = unpacked(given.data, case.data, Path(temporary))
                 is_private = not given.no_privacy and case.base != NO_BASE
                 result = measure(
                     case,
@@ -269,7 +270,7 @@ def main(arguments: list[str] | None = None) -> int:
         print(f"{GROWTH} …", file=sys.stderr, flush=True)
         with tempfile.TemporaryDirectory(prefix="pretrained-") as temporary:
             try:
-                photos = _unpacked(given.data, PHOTOS, Path(temporary)) / "test"
+                photos = unpacked(given.data, PHOTOS, Path(temporary)) / "test"
                 grown = growth.measure(photos, given.counts, given.base or FAST, given.rounds)
                 shown += growth.lines(grown)
                 if not grown["holds"]:

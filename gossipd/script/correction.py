@@ -10,6 +10,8 @@ Rules kept here:
 - a closure computes the gradients within the step, so they are corrected when it returns;
 - a weight without a gradient at this owner gets the correction alone, as it would get the partners'
   gradients in pooled training. If there is none, or the weight is frozen, it stays without one;
+- the outer momentum's *lookahead* is added to the weights within a turn's first step. So code that
+  runs after each step, such as a clamp, sees it before any forward pass does;
 - sparse gradients are neither added up nor corrected, because that would make them dense;
 - each process keeps its part of the sum in float32, and of the correction in bfloat16.
 """
@@ -30,8 +32,8 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 # What the algorithm needs for each trained value, beyond what dpsgd needs (docs/measurements.md).
-SCRIPT_BYTES = 6
-LEARNER_BYTES = 40
+SCRIPT_BYTES = 8
+LEARNER_BYTES = 44
 # It may take so much of a machine's or a GPU's memory. A guess: training needs the rest.
 MAX_MEMORY_SHARE = 0.25
 
@@ -78,7 +80,9 @@ class _Slot:
     weight: Tensor
     total: Tensor
     local_total: Tensor
-    correction: Tensor | None = None  # this process's part; None if it is zero
+    # This process's parts; None if they are zero. The lookahead waits on the CPU.
+    correction: Tensor | None = None
+    lookahead: Tensor | None = None
     steps: int = 0
 
 
@@ -98,27 +102,36 @@ class GradientCorrection:
         self._skipped: dict[Any, Tensor] = {}  # steps of this turn, by fused optimizer
         listen_to_steps(self)
 
-    def begin_turn(self, correction: memoryview | None) -> None:
-        """Begin a new sum, and use this correction, float32; None is zero. Of several processes,
-        only the first has one."""
+    def begin_turn(self, shared: memoryview | None) -> None:
+        """Begin a new sum. `shared` has the correction and then the lookahead, in bfloat16; None is
+        zero. Of several processes, only the first has it."""
         import torch
 
-        parts = list(self._parts(correction))
-        are_used = self._ranks.share([part is not None and bool(part.any()) for _, part in parts])
+        weights = self._parameters()
+        parts = _parts(shared, torch.bfloat16, [*weights, *weights])
+        are_used = self._ranks.share([part is not None and bool(part.any()) for part in parts])
+
+        def own_part(number: int, weight: Tensor, device: Any = None) -> Tensor | None:
+            if not are_used[number]:
+                return None
+            values = local_part(self._ranks.spread(parts[number], weight))
+            return values.to(device or values.device, torch.bfloat16, copy=True)
+
         earlier = self._slots
         self._slots = {}
         self._skipped.clear()
-        for (weight, part), is_used in zip(parts, are_used, strict=True):
+        for number, weight in enumerate(weights):
             slot = earlier.pop(id(weight), None) or _new_slot(weight)
             slot.total.zero_()
             slot.steps = 0
-            slot.correction = None
-            if is_used:
-                slot.correction = local_part(self._ranks.spread(part, weight)).to(torch.bfloat16)
+            slot.correction = own_part(number, weight)
+            slot.lookahead = own_part(len(weights) + number, weight, "cpu")
             self._slots[id(weight)] = slot
 
     def write_mean(self, out: memoryview | None) -> bool:
         """Write the turn's mean gradient, float32. Returns False if it has had no step."""
+        import torch
+
         for optimizer, skipped in self._skipped.items():
             for slot, _ in self._trained_by(optimizer):
                 slot.steps -= int(skipped)
@@ -126,7 +139,8 @@ class GradientCorrection:
         has_steps = any(slot.steps > 0 for slot in self._slots.values())
         if self._ranks.all(not has_steps):
             return False
-        for weight, part in self._parts(out):
+        weights = self._parameters()
+        for weight, part in zip(weights, _parts(out, torch.float32, weights), strict=True):
             slot = self._slots.get(id(weight)) or _new_slot(weight)  # it was replaced in the turn
             mean = self._ranks.mean(slot.total, slot.steps)
             if part is not None:
@@ -186,6 +200,10 @@ class GradientCorrection:
         for slot, sign in trained:
             slot.steps += 1
             weight = slot.weight
+            if slot.lookahead is not None:
+                values = local_part(weight)
+                values.add_(slot.lookahead.to(values.device))
+                slot.lookahead = None
             if weight.grad is None and slot.correction is not None:
                 weight.grad = torch.zeros_like(weight)
             if weight.grad is None or weight.grad.layout != torch.strided:
@@ -214,16 +232,16 @@ class GradientCorrection:
                 if weight.requires_grad and (slot := self._slots.get(id(weight))) is not None:
                     yield slot, sign
 
-    def _parts(self, vector: memoryview | None) -> Iterator[tuple[Tensor, Tensor | None]]:
-        """Yield each parameter with its part of a shared vector."""
-        import torch
 
-        flat = None if vector is None else torch.frombuffer(vector, dtype=torch.float32)
-        start = 0
-        for weight in self._parameters():
-            stop = start + weight.numel()
-            yield weight, None if flat is None else flat[start:stop].view(weight.shape)
-            start = stop
+def _parts(vector: memoryview | None, dtype: Any, weights: Sequence[Tensor]) -> list[Tensor | None]:
+    """Cut the beginning of a shared vector into a part for each weight."""
+    import torch
+
+    if vector is None:
+        return [None] * len(weights)
+    sizes = [weight.numel() for weight in weights]
+    parts = torch.frombuffer(vector, dtype=dtype)[: sum(sizes)].split_with_sizes(sizes)
+    return [part.view(weight.shape) for part, weight in zip(parts, weights, strict=True)]
 
 
 def _new_slot(weight: Tensor) -> _Slot:

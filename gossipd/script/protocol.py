@@ -5,7 +5,8 @@ them in `handles` (`gossipd.system.channels`). The model is in shared memory tha
 creates: `model`, float32 [dimension]. Only one side writes to it at a time: the script when the
 learner asks for its weights, else the learner. With `training.delay`, a second segment `sent` has a
 copy of what the script wrote last. If the learner `corrects`, the second segment is `gradient`: the
-learner writes a correction to it before a turn, and the script its mean gradient after it.
+learner writes a correction and a lookahead to it before a turn, each in bfloat16, and the script
+its mean gradient after the turn, in float32.
 
 From the script:
 - hello: `version`, `parameters` and `buffers` [[name, shape], …], `grown` (whether these are more
@@ -52,7 +53,7 @@ From the learner:
   turn was undone, and the optimizer must not repeat it; with `seconds` > 0, train for that long
   instead, if possible with this `share` of the learning rate (`gossipd.script.by_clock`); with
   `judges`, guard the turn (`gossipd.script.outliers`): `norm` is that of the model's parameters; if
-  `corrected`, add the segment `gradient` to each gradient (`gossipd.script.correction`);
+  `corrected`, use what the segment `gradient` has (`gossipd.script.correction`);
 - write: write the weights to `model`, after `done` with at least one step; by the clock, first
   apply `carry` and `counts` (`gossipd.script.momentum`);
 - undo: in place of `write`, the turn is held back (`learner.script.outliers`);

@@ -8,7 +8,8 @@ all peers less the own one, as measured in the last round (Karimireddy et al., "
 model, and computes c ← λc + Σ_j W_ij (t_j − t_i). The partners' corrections add up to zero.
 
 An outer Nesterov momentum (Douillard et al., "DiLoCo", 2023) makes up for the smaller batches. It
-follows the change of the mixed model, so it has no owner's bias.
+follows the change of the mixed model, so it has no owner's bias. It moves the weights within a
+round's first step, so a mixed model is a plain average, and keeps the bounds that scripts clamp to.
 
 Both can harm. Adam gives a weight that has no gradient at this owner a full step in the direction
 of c, in every step of a round. And if the learning rate is too high, c is noise, and momentum makes
@@ -23,12 +24,15 @@ Rules kept here:
 - d comes from real gradients, and is divided by the steps that were really taken;
 - a peer without a tracker says so in its message. It neither changes its partners' corrections nor
   its own, and only averages its model;
+- a mean gradient far above the earlier ones, or above the partners', is not used. It may come from
+  a bad record, which Adam's steps hide at home, but which would spoil the partners' second moments;
 - an old correction is dropped. So it begins at zero after a join, a restart or an absence;
 - a peer that mixes with no other one trains as it would alone.
 """
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, fields
 
 import torch
@@ -38,7 +42,7 @@ from learner.algorithms.base import Algorithm, Memory
 from learner.job import settings as job
 from learner.model.fragments import Ranges, put, take_to_cpu
 from learner.model.part import Part
-from learner.training.local_training import CorrectsGradients, LocalTraining
+from learner.training.local_training import Correction, CorrectsGradients, LocalTraining
 
 # λ. When a peer leaves, the other corrections no longer add up to zero; this forgets that in about
 # ten rounds. A smaller λ carries gradients over fewer edges of the graph.
@@ -55,9 +59,11 @@ LIMIT_RISE = 0.3
 LIMIT_FALL = 0.03
 MAX_BETA = 0.7
 BACK_OFF = 0.5  # what remains of a gain or a factor after a round with the wrong sign
-# A mean gradient so many times the last one is not sent. It may come from a bad record, which
-# Adam's steps hide at home, but which would spoil the second moments of all partners.
+# A norm is far above another one if it is so many times as large. A guess: healthy ones vary less.
 MAX_JUMP = 10.0
+# The norm with which the next one is compared grows by at most this factor a round. So a new scale
+# gets through after some rounds, but a bad record in successive rounds does not.
+MAX_GROWTH = 2.0
 MAX_AGE = 2  # of a correction in rounds, so that it outlasts one round that is missed or held back
 # The partners have changed a tracker by less than this share of its norm: there were none.
 ALONE = 1e-4
@@ -94,10 +100,10 @@ class History:
 
 class Scaffold(Algorithm):
     """See the module. A message has the exchanged values of the model, 1 or 0 for whether there is
-    a tracker, and the tracker."""
+    a tracker, the logarithm of its norm or 0, and the tracker."""
 
     exchanged = ("model", "gradient")
-    scalars = ("has gradient",)
+    scalars = ("has gradient", "log norm")
     takes_over = True
     only_averages = True
 
@@ -107,7 +113,7 @@ class Scaffold(Algorithm):
         self._corrected: CorrectsGradients = trainer
 
     def part(self, round: int) -> Part:
-        return Part.with_tracker(self.fragments)
+        return Part.with_tracker(self.fragments, scalars=len(self.scalars))
 
     def models(self, messages: Tensor) -> Tensor:
         return messages[:, : self.fragments.values]
@@ -127,7 +133,6 @@ class Scaffold(Algorithm):
         if gradient is None:
             self.memory = _without(self.memory, "tracker", "has_tracker")
         else:
-            self._extrapolate(self._split(message)[0])
             self._add_tracker(message, self._weights_in(gradient))
         return message
 
@@ -139,63 +144,63 @@ class Scaffold(Algorithm):
         self.trainer.put(self.models(mixed), self.exchanged_ranges)
         self.memory = memory
 
-    def _correction(self) -> Tensor | None:
-        """Compute what the steps of this round add to their gradients, float32 [n, trained]."""
+    def _correction(self) -> Correction | None:
+        """Compute what the steps of this round add to their gradients and weights."""
         if "correction" not in self.memory:
             return None
         history = self._history
-        correction = torch.zeros(len(self.x), self.trainer.layout.trained)
-        put(correction, self._weight_ranges, (history.correction * history.gain).cpu())
-        return correction
-
-    def _extrapolate(self, weights: Tensor) -> None:
-        """Add the outer momentum to the weights after the steps, float32 [n, w], in place."""
-        for part in _pieces(weights):
-            history = self._history.piece(part)
-            change = weights[:, part] - self.memory["start"][:, part].cpu()
-            weights[:, part] += history.beta * (change + history.beta * history.momentum)
+        gradient, lookahead = torch.zeros(2, len(self.x), self.trainer.layout.trained, dtype=STORED)
+        put(gradient, self._weight_ranges, history.gain * history.correction)
+        put(lookahead, self._weight_ranges, history.beta * history.momentum)
+        return Correction(gradient, lookahead)
 
     def _add_tracker(self, message: Tensor, gradient: Tensor) -> None:
         """Write the tracker into the message. `gradient`, float32 [n, w], is used up."""
-        norm = torch.linalg.vector_norm(gradient, dim=1, keepdim=True)
-        last_norm = self.memory.get("norm", norm).cpu()
-        has_tracker = norm.isfinite() & (norm <= MAX_JUMP * last_norm)
+        norm = gradient.norm(dim=1, keepdim=True).nan_to_num(math.inf, math.inf)
+        usual = self.memory.get("norm", norm).cpu()
+        usual = torch.where(usual > 0, usual, norm)
+        has_tracker = norm.isfinite() & (norm <= MAX_JUMP * usual)
         gradient.add_(self._history.correction, alpha=KEPT).masked_fill_(~has_tracker, 0.0)
         tracker = gradient.to(STORED)
-        _, flag, sent = self._split(message)
+        _, flag, log_norm, sent = self._split(message)
         flag.copy_(has_tracker)
+        log_norm.copy_(has_tracker * (gradient.norm(dim=1, keepdim=True) + TINY).log())
         sent.copy_(tracker)
         self.memory = self.memory | {
             "tracker": tracker,
             "has_tracker": flag.clone(),
-            "norm": norm,
+            "norm": torch.minimum(norm, MAX_GROWTH * usual),
             "round": torch.full((len(message), 1), self._round),
         }
 
     def _next_history(self, mixed: Tensor) -> Memory:
         """Compute the history after this round and the limit of `beta`, from W @ messages."""
-        weights, share_with_tracker, trackers = self._split(mixed)
+        weights, share_with_tracker, log_norms, trackers = self._split(mixed)
         own_tracker = self.memory["tracker"].cpu()
-        has_tracker = self.memory["has_tracker"].cpu()
+        norm = trackers.norm(dim=1, keepdim=True)
+        # One tracker that is far above the others raises their mean, but hardly their geometric
+        # mean.
+        is_sound = norm <= MAX_JUMP * (log_norms / (share_with_tracker + TINY)).exp()
+        is_used = self.memory["has_tracker"].cpu() * is_sound
         own_weights = self._weights_in(self.x)
 
         def tracker_change(part: slice) -> Tensor:
-            return has_tracker * (trackers[:, part] - share_with_tracker * own_tracker[:, part])
+            return is_used * (trackers[:, part] - share_with_tracker * own_tracker[:, part])
 
         changes = [tracker_change(part).norm(dim=1) for part in _pieces(weights)]
-        has_partner = torch.stack(changes).norm(dim=0) > ALONE * trackers.norm(dim=1)
+        has_partner = torch.stack(changes).norm(dim=0) > ALONE * norm[:, 0]
 
         tensors = {name: torch.empty_like(own_tracker) for name in self._history.tensors()}
         descent = torch.zeros(len(mixed), 1)
         slopes = torch.zeros(len(mixed), 1)
         for part in _pieces(weights):
             old = self._history.piece(part)
-            start = self.memory["start"][:, part].cpu()
+            start = self.memory["start"][:, part].cpu() + old.beta * old.momentum
             mean_gradient = trackers[:, part] * has_partner[:, None]
             new = _updated(
                 old,
                 own_step=own_weights[:, part] - start,
-                mixed_step=weights[:, part] - start,
+                joint_step=weights[:, part] - start,
                 own_tracker=own_tracker[:, part],
                 tracker_change=tracker_change(part),
                 mean_gradient=mean_gradient,
@@ -217,10 +222,11 @@ class Scaffold(Algorithm):
         ranges = self._weight_ranges
         return vectors[:, ranges[0]].cpu() if len(ranges) == 1 else take_to_cpu(vectors, ranges)
 
-    def _split(self, messages: Tensor) -> tuple[Tensor, Tensor, Tensor]:
-        """Return views of the weights [n, w], the flags [n, 1] and the trackers [n, w]."""
+    def _split(self, messages: Tensor) -> tuple[Tensor, Tensor, Tensor, Tensor]:
+        """Return views of the weights [n, w], the two scalars [n, 1] and the trackers [n, w]."""
         count = self.part(1).coarse
-        return messages[:, :count], messages[:, -count - 1 : -count], messages[:, -count:]
+        flags, log_norms = messages[:, -count - 2 : -count].chunk(2, dim=1)
+        return messages[:, :count], flags, log_norms, messages[:, -count:]
 
     @property
     def _history(self) -> History:
@@ -239,15 +245,14 @@ def _updated(
     old: History,
     *,
     own_step: Tensor,
-    mixed_step: Tensor,
+    joint_step: Tensor,
     own_tracker: Tensor,
     tracker_change: Tensor,
     mean_gradient: Tensor,
 ) -> History:
     """Compute the history after a round, weight by weight. `own_step` is the change by the local
-    steps, and `mixed_step` the round's whole change, with the momentum."""
+    steps, and `joint_step` that of the mixed model; both without the lookahead."""
     beta = old.beta
-    joint_step = (mixed_step - beta * beta * old.momentum) / (1 + beta)
     # From 1, where the own gradients still move the weight away from the partners', to −1, where
     # the correction does.
     drift = (own_step - joint_step) / (own_step.abs() + joint_step.abs() + TINY)

@@ -73,13 +73,13 @@ class Part:
         return cls((slice(0, size),), size, scalars, length, _joined(momentary))
 
     @classmethod
-    def with_tracker(cls, fragments: Fragments) -> Part:
-        """A message that has only what travels: a fragment of the model, a scalar, and a coarse
+    def with_tracker(cls, fragments: Fragments, *, scalars: int) -> Part:
+        """A message that has only what travels: a fragment of the model, scalars, and a coarse
         value for each weight in the fragment."""
         weights = fragments.values - fragments.exact
-        size = fragments.values + 1 + weights
+        size = fragments.values + scalars + weights
         momentary = (slice(weights, size),)
-        return cls((slice(0, size),), size, fragments.exact + 1, weights, momentary, weights)
+        return cls((slice(0, size),), size, fragments.exact + scalars, weights, momentary, weights)
 
     @property
     def values(self) -> int:

@@ -42,7 +42,7 @@ class SharedModel:
         self.layout = layout
         self.x = torch.frombuffer(segments.model, dtype=torch.float32)[None]
         self.gradient: Tensor | None = None
-        """A turn's correction, and after the turn its mean gradient: float32 [1, trained]."""
+        """A turn's mean gradient, float32 [1, trained]. Before the turn it has the `Correction`."""
         if segments.gradient is not None:
             whole = torch.frombuffer(segments.gradient, dtype=torch.float32)
             self.gradient = whole[None, : layout.trained]

@@ -48,7 +48,7 @@ from learner.script.run_model import RunModel
 from learner.script.server import NO_SCRIPT, ScriptServer
 from learner.script.shared_model import NamedTensors
 from learner.training.evaluation import Evaluation
-from learner.training.local_training import Progress, State
+from learner.training.local_training import Correction, Progress, State
 
 RESTS = (
     "this peer only mixes now, because its privacy budget affords no more steps or the job's last"
@@ -366,13 +366,15 @@ class ScriptTrainer:
         if start is not None:
             self.put(start.lerp_(parameters, scaling.stretch), (slice(0, self.layout.trained),))
 
-    def correct_by(self, correction: Tensor | None) -> None:
+    def correct_by(self, correction: Correction | None) -> None:
         """See CorrectsGradients."""
         shared = self.model.memory.gradient
         self._has_correction = False
         self._has_gradient = False
         if shared is not None and correction is not None:
-            shared.copy_(correction)
+            torch.cat(
+                [correction.gradient, correction.lookahead], 1, out=shared.view(torch.bfloat16)
+            )
             self._has_correction = True
 
     def take_mean_gradient(self) -> Tensor | None:

@@ -70,12 +70,14 @@ class _Stretch:
 @dataclass(frozen=True, slots=True)
 class Words:
     """How a message becomes integers. Its `values` are weights with `bits` (16 or 32), `exact`
-    averaged buffers with 32 bits, and `coarse` gradients with 16."""
+    averaged buffers with 32 bits, and `coarse` gradients with 16. The last `scalars` exact values
+    describe the gradients."""
 
     values: int
     exact: int = 0
     bits: int = 32
     coarse: int = 0
+    scalars: int = 0
 
     @property
     def size_bytes(self) -> int:
@@ -188,9 +190,9 @@ class Update:
         if not self._words.coarse:
             return
         values = self._words.sections[GRADIENTS].values
-        if not _has_gradients(group):
-            with_flag = slice(values.start - 1, values.stop)
-            mixed[with_flag] = self._message[with_flag]
+        if not has_gradients(group):
+            with_scalars = slice(values.start - self._words.scalars, values.stop)
+            mixed[with_scalars] = self._message[with_scalars]
             return
         factor = self._factors(group)[GRADIENTS]
         for at in range(values.start, values.stop, PIECE):
@@ -203,7 +205,7 @@ class Update:
         weight = Fraction(group[self.place_in(group)].weight)
         share = float(weight / sum(Fraction(term.weight) for term in group))
         factors = [np.float32(share / unit) for unit in self._words.units(group)]
-        if self._words.coarse and not _has_gradients(group):
+        if self._words.coarse and not has_gradients(group):
             factors[GRADIENTS] = np.float32(0)
         return factors
 
@@ -241,7 +243,7 @@ class Update:
         return math.frexp(max(largest, 2.0 ** (sums.LEAST_EXPONENT - 1)))[1]
 
 
-def _has_gradients(group: Sequence[Term]) -> bool:
+def has_gradients(group: Sequence[Term]) -> bool:
     """Check whether exactly the members whose weights have changed have gradients."""
     return all(
         (term.exponents[WEIGHTS] > sums.LEAST_EXPONENT)

@@ -23,9 +23,9 @@ class JointValues:
         fragments, layout = algorithm.fragments, algorithm.trainer.layout
         bits = 16 if algorithm.settings.gossip.wire == "bf16" else 32
         message = algorithm.part(1)
-        self._further = message.values - fragments.values  # a flag and gradients, after the model
+        self._further = message.values - fragments.values  # scalars and gradients, after the model
         exact = fragments.exact + self._further - message.coarse
-        self.words = Words(message.values, exact, bits, message.coarse)
+        self.words = Words(message.values, exact, bits, message.coarse, len(algorithm.scalars))
         self._ranges = fragments.ranges(1)
         self._is_whole = fragments.values == layout.dimension
         self._variances = torch.empty(0, dtype=torch.long)  # their places in a message

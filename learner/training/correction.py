@@ -6,33 +6,38 @@ from __future__ import annotations
 import torch
 from torch import Tensor
 
-from learner.training.local_training import State
+from learner.training.local_training import Correction, State
 
 
 class GradientCorrection:
-    """The sum of a round's gradients, and their correction: float32 [n, trained] each."""
+    """The sum of a round's gradients, float32 [n, trained], and their correction."""
 
     def __init__(self) -> None:
         self._is_on = False
-        self._correction: Tensor | None = None
+        self._correction: Correction | None = None
         self._total: Tensor | None = None
         self._steps = 0
 
-    def use(self, correction: Tensor | None) -> None:
+    def use(self, correction: Correction | None, device: torch.device) -> None:
         """Add up the gradients from now on, and correct them; None is zero."""
         self._is_on = True
+        if correction is not None:  # the lookahead is used once, so it stays on the CPU
+            correction = Correction(correction.gradient.to(device), correction.lookahead)
         self._correction = correction
 
-    def apply(self, gradients: Tensor) -> None:
-        """Count a step's gradients, and correct them in place."""
+    def apply(self, gradients: Tensor, weights: Tensor) -> None:
+        """Count a step's gradients, and correct them and the weights in place."""
         if not self._is_on:
             return
         if self._total is None:
             self._total = torch.zeros_like(gradients)
         self._total += gradients
         self._steps += 1
-        if self._correction is not None:
-            gradients += self._correction
+        if self._correction is None:
+            return
+        gradients += self._correction.gradient
+        if self._steps == 1:
+            weights += self._correction.lookahead.to(weights.device)
 
     def take_mean(self) -> Tensor | None:
         """Return the mean gradient since the last call, None without a step, and stop."""

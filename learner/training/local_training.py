@@ -51,16 +51,25 @@ class RunsAhead(Protocol):
         made. Raises LearnerError."""
 
 
+@dataclass(frozen=True, slots=True)
+class Correction:
+    """What a round adds to the `gradient` of each step, and once to the weights, within its first
+    step (`lookahead`). Both are bfloat16 [n, layout.trained]."""
+
+    gradient: Tensor
+    lookahead: Tensor
+
+
 @runtime_checkable
 class CorrectsGradients(Protocol):
-    """A trainer for `learner.algorithms.scaffold`. Both tensors are float32 [n, layout.trained]."""
+    """A trainer for `learner.algorithms.scaffold`."""
 
-    def correct_by(self, correction: Tensor | None) -> None:
-        """Add this to the gradient of each step of this round; None is zero."""
+    def correct_by(self, correction: Correction | None) -> None:
+        """Correct the steps of this round; None is zero."""
 
     def take_mean_gradient(self) -> Tensor | None:
-        """After the round's steps, return the mean of their gradients without the correction. None
-        if there was no step, or its gradients are not known."""
+        """After the round's steps, return the mean of their gradients without the correction,
+        float32 [n, layout.trained]. None if there was no step, or its gradients are not known."""
 
 
 class LocalTraining(Protocol):

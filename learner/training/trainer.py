@@ -42,7 +42,7 @@ from learner.training.correction import GradientCorrection
 from learner.training.device import CPU
 from learner.training.evaluation import Evaluation
 from learner.training.gradients import Computation
-from learner.training.local_training import Progress, State
+from learner.training.local_training import Correction, Progress, State
 from learner.training.optimizers import Penalty, rate
 from learner.training.outliers import Batch, BatchGuard
 from learner.training.private_gradients import PrivateGradients
@@ -231,12 +231,13 @@ class Trainer:
         """Do `steps` optimizer steps. Raises LearnerError (model) if a loss is not finite."""
         for _ in range(0 if self._rests else steps):
             gradients = self._gradient()
-            self._correction.apply(gradients[:, : self.layout.trained])
+            trained = self.layout.trained
+            self._correction.apply(gradients[:, :trained], self.x[:, :trained])
             self.apply(gradients)
 
-    def correct_by(self, correction: Tensor | None) -> None:
+    def correct_by(self, correction: Correction | None) -> None:
         """See CorrectsGradients."""
-        self._correction.use(None if correction is None else correction.to(self.x.device))
+        self._correction.use(correction, self.x.device)
 
     def take_mean_gradient(self) -> Tensor | None:
         """See CorrectsGradients. It has the clipped gradients and the penalty."""

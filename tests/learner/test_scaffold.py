@@ -24,13 +24,13 @@ def reference(gradients, w, x, lr):
     while True:
         y = x
         d = 0
-        for _ in range(STEPS):
+        for step in range(STEPS):
             d = d + gradients(y) / STEPS
-            y = y - lr * (gradients(y) + gain * c)
+            y = y - lr * (gradients(y) + gain * c) + (beta * m if step == 0 else 0)
         t = d + 0.9 * c
-        own = y - x
-        mixed = w @ (y + beta * (own + beta * m))
-        joint = (mixed - x - beta**2 * m) / (1 + beta)
+        mixed = w @ y
+        own = y - x - beta * m
+        joint = mixed - x - beta * m
         drift = numpy.sign(c) * (own - joint) / (abs(own) + abs(joint))
         drift *= numpy.minimum(1, (abs(d + gain * c) + abs(w @ t)) / (abs(c) + 1e-30))
         gain = numpy.clip(gain + numpy.where(drift > 0, 0.4, 0.6) * drift, 0, 1)
@@ -121,17 +121,27 @@ def test_an_old_correction_is_dropped(missed, is_kept):
     assert ("correction" in algorithm.memory) == is_kept
 
 
-def test_a_mean_gradient_that_jumps_stays_at_home_for_one_round():
+@pytest.mark.parametrize("bad_rounds", [(1,), (4,), (3, 4)])
+@pytest.mark.parametrize("count", [2, 5])
+def test_the_gradient_of_a_bad_record_reaches_no_correction(bad_rounds, count):
+    problem = Quadratics.random(count)
+    peers = peers_of(problem, optimizer=dataclasses.replace(PLAIN, name="adam"))
+    for round in range(1, 7):
+        peers[0].trainer.compute.b = problem.b[:1] * (1e4 if round in bad_rounds else 1)
+        play_apart(peers, torch.full((count, count), 1 / count), [round])
+        assert corrections(peers).norm() < 30
+    assert corrections(peers).norm() > 1
+
+
+def test_a_new_scale_of_all_gradients_gets_through():
     problem = Quadratics.random(3)
     peers = peers_of(problem, optimizer=dataclasses.replace(PLAIN, name="adam"))
     w = torch.full((3, 3), 1 / 3)
     play_apart(peers, w, range(1, 4))
-    usual = corrections(peers).norm()
-    peers[0].trainer.compute.b = problem.b[:1] * 1000
-    play_apart(peers, w, [4])
-    assert corrections(peers).norm() < 2 * usual
-    play_apart(peers, w, [5])  # it is the new scale
-    assert corrections(peers).norm() > 100 * usual
+    for peer in peers:
+        peer.trainer.compute.b = peer.trainer.compute.b * 100
+    play_apart(peers, w, range(4, 11))
+    assert corrections(peers).norm() > 300
 
 
 def test_a_round_that_is_resumed_between_two_steps_has_the_same_bits():
@@ -147,7 +157,7 @@ def test_a_round_that_is_resumed_between_two_steps_has_the_same_bits():
 
 @pytest.mark.parametrize(("wire", "error"), [("fp32", 0), ("bf16", 0.02), ("int8", 0.04)])
 def test_gradients_travel_in_8_bits_with_scales_of_their_own(wire, error):
-    part = Part.with_tracker(Fragments(1, trained=70_001, buffers=3))
+    part = Part.with_tracker(Fragments(1, trained=70_001, buffers=3), scalars=1)
     generator = torch.Generator().manual_seed(0)
     messages = torch.randn(2, part.size, generator=generator)
     messages[:, -part.coarse :] *= 1e-6

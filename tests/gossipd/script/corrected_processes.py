@@ -14,7 +14,7 @@ def train(kind, ranks):
     torch.manual_seed(0)
     model = nn.Sequential(nn.Linear(4, 5), nn.Tanh(), nn.Linear(5, 1))
     inputs = torch.randn(3, 2, 4)  # steps, processes, features
-    correction = torch.randn(31)
+    correction = torch.randn(2, 31).bfloat16().view(torch.uint8)  # and the lookahead
     if kind == "fsdp":
         mesh = distributed.device_mesh.init_device_mesh("cpu", (2,))
         distributed.fsdp.fully_shard(model, mesh=mesh)

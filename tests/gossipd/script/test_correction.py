@@ -30,8 +30,9 @@ class Corrected:
         self.hook = GradientCorrection(self.optimizers, lambda: parameters, Ranks())
         self.begin()
 
-    def begin(self):
-        self.hook.begin_turn(self.correction.numpy().data)
+    def begin(self, lookahead=0.0):
+        both = torch.cat([self.correction, torch.full_like(self.correction, lookahead)])
+        self.hook.begin_turn(both.bfloat16().view(torch.uint8).numpy().data)
 
     def mean(self):
         mean = torch.empty_like(self.correction)
@@ -164,6 +165,20 @@ def test_a_weight_without_a_gradient_follows_the_partners_unless_it_is_frozen_or
     assert unused_here.item() == pytest.approx(1 - 0.05 * (1 - 2 / 8))
     assert frozen.item() == unused_by_all.item() == 1
     assert turn.mean().tolist() == [1, 0, 0, 0]
+
+
+def test_the_lookahead_comes_within_the_first_step_so_that_a_clamp_follows_it():
+    model = nn.ParameterList([torch.ones(1)])
+    optimizer = torch.optim.SGD(model.parameters(), lr=0.0)
+    turn = Corrected(model, optimizer)
+    turn.begin(lookahead=-2.0)
+    seen = []
+    for _ in range(3):
+        seen.append(model[0].item())
+        model[0].sum().backward()
+        optimizer.step()
+        model[0].data.clamp_(min=0.25).add_(1)
+    assert seen == [1, 1.25, 2.25]
 
 
 def test_sparse_gradients_stay_as_they_are():

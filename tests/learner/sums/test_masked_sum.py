@@ -148,7 +148,7 @@ def test_a_gradient_below_the_unit_is_not_cancelled():
 @pytest.mark.parametrize(("third", "are_summed"), [([0, 0, 0], True), ([1, 0, 0], False)])
 def test_gradients_are_summed_only_if_all_members_with_an_update_have_them(third, are_summed):
     messages = np.array([[1, 1, 3], [1, 1, 6], third], np.float32)
-    mean, mixed = sum_with_gradients(messages, Words(3, exact=1, coarse=1))
+    mean, mixed = sum_with_gradients(messages, Words(3, exact=1, coarse=1, scalars=1))
     assert mean[-1] == (3 if are_summed else 0)
     if not are_summed:
         np.testing.assert_array_equal(mixed[:, 1:], messages[:, 1:])
