@@ -14,6 +14,7 @@ import sys
 import tempfile
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from statistics import fmean
 
@@ -41,12 +42,15 @@ OTHER_CASES = {
 }
 
 Figures = dict[str, float]
-Train = Callable[[str, int], Figures]  # by algorithm and seed
+Change = Callable[[Job], Job]
+Train = Callable[[Change], Figures]
 
 
-def changed(job: Job, algorithm: str, seed: int) -> Job:
-    """Return the job with another algorithm and seed."""
-    return replace(job, algorithm=replace(job.algorithm, name=algorithm), seed=seed)
+def changed(job: Job, *, algorithm: str, seed: int, rounds: int) -> Job:
+    """Return the job with another algorithm and seed, and with so many `rounds` unless 0."""
+    training = replace(job.training, rounds=rounds or job.training.rounds)
+    named = replace(job.algorithm, name=algorithm)
+    return replace(job, algorithm=named, seed=seed, training=training)
 
 
 def table_case(table: Table, data: Path) -> Train:
@@ -58,9 +62,9 @@ def table_case(table: Table, data: Path) -> Train:
     founder = max(sites, key=lambda file: len(sites[file]))
     job = joint.drafted(table, founder, len(sites), 1, "" if classes else "number")
 
-    def train(algorithm: str, seed: int) -> Figures:
+    def train(change: Change) -> Figures:
         own = OwnTable(**table.own)
-        answers = joint.answers(changed(job, algorithm, seed), folder, own, classes)
+        answers = joint.answers(change(job), folder, own, classes)
         return baselines.figures(table, pandas.read_csv(folder / TEST), classes, answers)
 
     return train
@@ -82,8 +86,8 @@ def other_case(case: Case, data: Path, scratch: Path) -> Train:
     x = torch.cat([torch.as_tensor(test.x_train), torch.as_tensor(test.x_test)])
     y = torch.cat([test.y_train, test.y_test])
 
-    def train(algorithm: str, seed: int) -> Figures:
-        module = joint.trained(changed(plain, algorithm, seed), sites).eval()
+    def train(change: Change) -> Figures:
+        module = joint.trained(change(plain), sites).eval()
         with torch.no_grad():
             outputs = module(x)
         accuracy = float((outputs.argmax(1) == y).float().mean())
@@ -104,6 +108,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("cases", nargs="*", metavar="CASE", help=f"default: {', '.join(known)}")
     parser.add_argument("--data", type=Path, required=True, metavar="DIR")
     parser.add_argument("--seeds", type=int, default=2, help="number of seeds (default 2)")
+    parser.add_argument("--rounds", type=int, default=0, metavar="N", help="default: as drafted")
     given = parser.parse_args(arguments)
     if unknown := [name for name in given.cases if name not in known]:
         parser.error(f"there is no case {unknown[0]}; there are {', '.join(known)}")
@@ -115,8 +120,11 @@ def main(arguments: list[str] | None = None) -> int:
                 train = table_case(tables[name], given.data)
             else:
                 train = other_case(OTHER_CASES[name], given.data, Path(scratch))
-            seeds = range(1, given.seeds + 1)
-            results = [[train(algorithm, seed) for seed in seeds] for algorithm in ALGORITHMS]
+            results = []
+            for algorithm in ALGORITHMS:
+                change = partial(changed, algorithm=algorithm, rounds=given.rounds)
+                seeds = range(1, given.seeds + 1)
+                results.append([train(partial(change, seed=seed)) for seed in seeds])
         for figure in results[0][0]:
             means = (fmean(figures[figure] for figures in runs) for runs in results)
             row = "".join(f"{mean:10.3f}" for mean in means)

@@ -75,12 +75,14 @@ class Result:
 
 
 def drafted(data: Path, owners: int, seed: int) -> Job:
-    """What the first owner of the texts drafts, who is told the others' topics."""
+    """What the first owner of the texts drafts, who is told the others' topics. The algorithm is
+    that of most drafts, which sends only the model."""
     with (data / TEXTS / "test.csv").open(newline="", encoding="utf-8") as file:
         topics = sorted({row[TOPIC] for row in csv.DictReader(file)})
     source = f"csv:{data / TEXTS / 'owner0.csv'}"
     text = draft_job(source, [TOPIC], "", OwnTable(), owners, classes=topics)
-    return replace(job_from_toml(text, source="job.toml"), seed=seed)
+    job = job_from_toml(text, source="job.toml")
+    return replace(job, algorithm=replace(job.algorithm, name="qg-dsgdm"), seed=seed)
 
 
 def texts(data: Path, _mnist: Path, seed: int) -> Setting:

@@ -78,7 +78,8 @@ class GossipCallback(Callback):
         peer = self.peer = attach(pl_module, in_trainer=True, **usual | self._options)
         peer.step()  # from now on, exchanges wait for the losses
         if peer.is_in_job or peer.finished:
-            tell_plan(peer, planned=self._planned, resumed_at=resumed_at)
+            remedy = "set max_steps={} and max_epochs=-1"  # the first limit ends the training
+            tell_plan(peer, planned=self._planned, resumed_at=resumed_at, remedy=remedy)
         if peer.finished:
             _stop(trainer)
         for config in trainer.lr_scheduler_configs if peer.is_in_job else ():

@@ -22,9 +22,17 @@ from gossipd.script.handover import Handover
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.protocol import Refused
 from gossipd.script.ranks import Ranks
+from gossipd.script.speaking import say
 from gossipd.script.turns import Privately, Turns
 from gossipd.script.unfreezing import Trained
 
+# After so many skipped steps, GradScaler's scale has fallen by a factor of 10**30.
+SKIPPED_CALLS = 100
+ALL_SKIPPED = (
+    f"the loss is not finite, and the optimizer has taken no step in {SKIPPED_CALLS} calls of"
+    " peer.step: GradScaler skips them, so nothing is exchanged. End this script, and look for NaN"
+    " in its data, or lower its learning rate"
+)
 REPLACED = (
     "a later call of gossipd.attach in this process has replaced this peer. To train several"
     " models, attach them together: gossipd.attach([a, b])"
@@ -116,6 +124,8 @@ class Peer:
         if self._optimizers is not None:
             self._idle_calls += 1
             self._handover.check_idling(self._idle_calls)
+            if self._idle_calls == SKIPPED_CALLS and not self._turns.losses.is_finite():
+                say(ALL_SKIPPED)
         has_changed = self._turns.weights_version != self._seen
         self._seen = self._turns.weights_version
         return has_changed

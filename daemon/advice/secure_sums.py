@@ -36,8 +36,8 @@ REVEALS = (
     " such as a rare word's embedding."
 )
 GRADIENTS = (
-    "The sum has the members' mean gradients too. When a member leaves, its change shows about that"
-    " member's mean gradient."
+    "The sum has the members' mean gradients too. When a member joins or leaves, its change shows"
+    " about that member's mean gradient."
 )
 UNFILTERED = "No wrong model can be filtered out, and the slowest member sets the pace."
 FEW = "A sum of fewer than five members hides little."

@@ -10,6 +10,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Any
 
@@ -47,6 +48,10 @@ class Losses:
         if not count:
             return None
         return total if count == 1 else total / count
+
+    def is_finite(self) -> bool:
+        """Check the losses since `take`. Waits for the device."""
+        return math.isfinite(float(self._sums.get("", 0.0)))
 
     def first(self) -> float | None:
         """Return the first loss since `take`, None without any."""

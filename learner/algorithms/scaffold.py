@@ -111,6 +111,8 @@ class Scaffold(Algorithm):
         super().__init__(trainer, settings)
         assert isinstance(trainer, CorrectsGradients)
         self._corrected: CorrectsGradients = trainer
+        self.incomplete_rounds = 0
+        """In how many successive rounds the first peer has had a tracker, and a partner none."""
 
     def part(self, round: int) -> Part:
         return Part.with_tracker(self.fragments, scalars=len(self.scalars))
@@ -139,8 +141,12 @@ class Scaffold(Algorithm):
     def mix(self, mixed: Tensor) -> None:
         mixed = mixed.cpu()
         memory = _without(self.memory, "start", "tracker", "has_tracker")
+        is_incomplete = False
         if "tracker" in self.memory:
             memory |= self._next_history(mixed)
+            share_with_tracker = self._split(mixed)[1]
+            is_incomplete = bool(self.memory["has_tracker"][0] > share_with_tracker[0] + ALONE)
+        self.incomplete_rounds = self.incomplete_rounds + 1 if is_incomplete else 0
         self.trainer.put(self.models(mixed), self.exchanged_ranges)
         self.memory = memory
 

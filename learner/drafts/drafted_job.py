@@ -36,11 +36,13 @@ from learner.job.columns import OwnTable
 from learner.schema import toml_value
 
 START_COMMENT = "# Start the network: gossipd start --config gossipd.toml --job job.toml\n"
-ALGORITHM_SECTION = """\
-[algorithm]
-weighting = "samples"  # each record counts the same; for a private job: gossipd init --epsilon
-
-"""
+WEIGHTING_LINE = (
+    'weighting = "samples"  # each record counts the same; for a private job:'
+    " gossipd init --epsilon\n"
+)
+SCAFFOLD_LINE = (
+    'name = "scaffold"  # owners send mean gradients too, which gains on words; needs gossipd 0.5\n'
+)
 SECURE_AGGREGATION_LINE = (
     "secure_aggregation = true  # owners get only the sum of the updates (gossipd manual privacy)\n"
 )
@@ -217,7 +219,15 @@ def _training_sections(
     # Without classes, `class_counts` is [rows]. A folder of pictures has no columns.
     table_rows = sum(model.class_counts) if model.columns else 0
     length = length_lines(options.rows, table_rows, options.all_owners, exchange)
-    return f"{ALGORITHM_SECTION}[training]\n{min_peers}{length}\n{exchange.section}"
+    algorithm = _algorithm_section(model, options)
+    return f"{algorithm}[training]\n{min_peers}{length}\n{exchange.section}"
+
+
+def _algorithm_section(model: ModelDraft, options: DraftOptions) -> str:
+    """Name scaffold where `benchmarks.drafted_algorithms` shows a gain. A study keeps the default,
+    which its cross-validation can follow."""
+    name = SCAFFOLD_LINE if model.reads_words and not options.is_study else ""
+    return f"[algorithm]\n{name}{WEIGHTING_LINE}\n"
 
 
 def _data_section(model: ModelDraft) -> str:

@@ -87,6 +87,7 @@ def draft_from_table(options: DraftOptions, notify: Notify) -> ModelDraft:
         else [len(table)],
         account=inputs.account,
         columns=inputs.drafts,
+        reads_words=inputs.base is None and _has_only_texts(inputs),
         outcome_count=1 if task.has_events else len(outcomes),  # time and status count as one
         adjustment=adjustment,
         statistics_section=statistics,
@@ -173,3 +174,8 @@ def _design_effect(table: Table, columns: Mapping[str, Column], options: DraftOp
     if not has_patient_ids:
         return 1
     return design_effect(fit(table.copy(), columns, options.own), least=options.least)
+
+
+def _has_only_texts(inputs: TableInputs) -> bool:
+    kinds = {draft.column.kind for draft in inputs.drafts.values() if draft.is_input}
+    return kinds == {"text"}

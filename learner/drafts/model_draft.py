@@ -68,6 +68,9 @@ class ModelDraft:
 
     # Only a table has the following.
     columns: Mapping[str, Draft] = field(default_factory=dict)
+    reads_words: bool = False
+    """Whether all inputs are texts, and the network learns weights for their words, without a
+    base."""
     outcome_count: int = 1
     """The loss is the mean over so many columns, so each weighs less against the penalty."""
     adjustment: Adjustment = field(default_factory=Adjustment)

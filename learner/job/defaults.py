@@ -14,6 +14,7 @@ chooses (`daemon.job.training.defaults`), and the first row that fits counts:
 
 With scaffold, peers are weighted by their records if the submitter's script passes `samples` and
 the job names no weighting. With dpsgd they are not: without the correction, that can lose accuracy.
+Nor with secure aggregation, where a large owner's update would hardly be hidden in the sum.
 """
 
 from __future__ import annotations
@@ -77,7 +78,8 @@ def choose(
     if script.uncorrected:
         return plain, f"the submitter's script cannot correct its gradients ({script.uncorrected})"
     weighted = _with_algorithm(corrected, weighting="samples")
-    if script.has_samples and WEIGHTING in keys and not problems_of(weighted):
+    may_weigh = WEIGHTING in keys and not job.privacy.secure_aggregation
+    if script.has_samples and may_weigh and not problems_of(weighted):
         return weighted, ""
     return corrected, ""
 

@@ -106,7 +106,8 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
     if isinstance(model := table.get("model"), dict) and model.get("name") == "script":
         algorithm = table.get("algorithm", {})
         table = {**SCRIPT_DEFAULTS, **table}
-        if isinstance(algorithm, dict):
+        # `mu` belongs to qg-dsgdm, which 0.4.0 gave to every [algorithm] without a name.
+        if isinstance(algorithm, dict) and "mu" not in algorithm:
             table["algorithm"] = {**SCRIPT_DEFAULTS["algorithm"], **algorithm}
             algorithm_keys = None if _is_complete(algorithm) else tuple(algorithm)
     if isinstance(data := table.get("data"), dict) and data.get("columns"):

@@ -29,7 +29,10 @@ OLD_COUNT = (
 SAMPLES_ARE_TOLD = (
     "this job weighs peers by their records, so your partners learn this number: samples={}"
 )
-UNCORRECTED = "this script averages its model, but its gradients are not corrected (scaffold): {}"
+UNCORRECTED = (
+    "this script averages its model, but its gradients are not corrected (scaffold): {}. That can"
+    " cost the joint model most of its gain"
+)
 NO_DELAY = "a private script ignores training.delay: it takes no step before that is counted"
 
 

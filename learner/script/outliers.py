@@ -47,7 +47,7 @@ UPGRADE = "so that the guard can judge updates, upgrade gossipd in the script's 
 FINDINGS = {
     "moments": "had an extreme gradient. It was sent, and the optimizer's second moments were cut",
     "statistics": "had an extreme batch. It was sent without that batch's BatchNorm statistics",
-    "unknown": "was sent unchecked: it looked odd, but the script took too few steps after it",
+    "unknown": "was sent unchecked: it looked odd, but too few steps followed it",
 }
 
 

@@ -57,6 +57,11 @@ RESTS = (
 TOO_MANY_STEPS = "the private script has taken {} steps where {} were counted; they are not sent"
 GOES_ON = "this script's weights are replaced by the model that this peer has in the run"
 NO_FOLDER = "this model cannot be exported as a folder: the daemon cannot store its files ({})"
+NO_PARTNER_GRADIENT = (
+    "a partner sends a model but no gradients, so the joint model may lose most of what scaffold"
+    " gains. That partner's script says why"
+)
+INCOMPLETE_ROUNDS = 3  # a single round may lack a gradient after an accident
 NOT_FINITE = (
     "the script's weights are not finite: training diverged; lower its learning rate or clip its"
     " gradients"
@@ -188,7 +193,7 @@ class ScriptTrainer:
         starts = has_grown or not self.model.has_weights
         fields = welcome(self._job, hello, part=self._part, starts=starts)
         descriptors = memory.descriptors_for(corrects=fields["corrects"])
-        if has_grown:
+        if has_grown:  # the script attaches again, to the learner that begins with these layers
             return fields, descriptors
         self.samples, self._processes = (hello["samples"],), hello["processes"]
         self._evaluates, self._replaces = hello["evaluates"], True
@@ -380,6 +385,11 @@ class ScriptTrainer:
     def take_mean_gradient(self) -> Tensor | None:
         """See CorrectsGradients. The next `correct_by` overwrites it."""
         return self.model.memory.gradient if self._has_gradient else None
+
+    def note_incomplete_rounds(self, count: int) -> None:
+        """Tell the owner if a partner has sent no gradient in so many successive rounds."""
+        if count == INCOMPLETE_ROUNDS:
+            self._warnings.append(NO_PARTNER_GRADIENT)
 
     def _let_others_train(self) -> None:
         """An asynchronous peer waits for nobody. Without its own training, it would have done all

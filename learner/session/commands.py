@@ -22,6 +22,7 @@ from learner.algorithms.ahead import run_ahead
 from learner.algorithms.base import is_built_in
 from learner.algorithms.by_clock import RoundClock
 from learner.algorithms.finishing import Finishes, finish
+from learner.algorithms.scaffold import Scaffold
 from learner.attacks.live_attacker import Attacker, training_data
 from learner.data.held_out.records import Records
 from learner.errors import LearnerError, on_error
@@ -248,6 +249,8 @@ class Session:
         self._pauses.begin_work()
         done = self._exchange.complete(command, payload)
         self._influence.keep(command.judged, done.judged)
+        if self._script is not None and isinstance(self._algorithm, Scaffold):
+            self._script.note_incomplete_rounds(self._algorithm.incomplete_rounds)
         self._model.awaits_finish = isinstance(self._algorithm, Finishes)
         if command.counts:
             self._model.round = command.round

@@ -15,6 +15,7 @@ from gossipd.inputs.preparation import WHOLE
 from gossipd.messages import Message
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError, on_error
+from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import AS_RELEASED, BY_OUTPUTS, Job
 from learner.metadata.checkpoint_facts import FREEZING, Facts
 from learner.metadata.model_figures import BEST, LAST
@@ -131,6 +132,9 @@ class ModelFiles:
                 continue
             if whole:
                 self._restore(found)
+                algorithm = json.loads(found.facts.job).get("algorithm", {}).get("name")
+                if algorithm == SCAFFOLD != self._model.job.algorithm.name:  # it has given way
+                    self._model.algorithm.memory = {}
             else:
                 self._take_weights(found)
             return Path(folder).name

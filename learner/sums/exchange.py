@@ -56,11 +56,6 @@ OF_THE_ROUND = (
 NOT_HERE = (
     "{} does not go with privacy.secure_aggregation, where all members have the same joint model"
 )
-NO_GRADIENTS = (
-    "no gradient is corrected (scaffold) while some member sends none, because a masked sum has"
-    " those of all members or of none. That member's script says why"
-)
-PATIENCE = 3  # sums; a single one may lack gradients after an accident
 # A checkpoint of a joint model has this tensor: the ranges of its personal layers, int64 [k, 2].
 PERSONAL = "joint.personal"
 OF_OWN_STEPS = ("optimizer.", "clock.", "correction.")  # the tensors that it does not have
@@ -110,7 +105,6 @@ class SumExchange:
         self._round: _Round | None = None
         self._start: Tensor | None = None  # memory for each round's, because new pages are slow
         self._digest = ""  # of the joint model, once it is computed
-        self._sums_without_gradients = 0  # successive ones
 
     @property
     def message_bytes(self) -> int:
@@ -202,17 +196,7 @@ class SumExchange:
             if isinstance(self._algorithm, HasOwnMomentum):
                 self._algorithm.share_momentum(round.start, round.memory)
         self._round, self._digest = None, ""
-        self._note_gradients(round.group)
         return Completed(distance=0.0)  # all members have the same bits
-
-    def _note_gradients(self, group: Sequence[sums.Term]) -> None:
-        """Tell a script's owner if successive sums of scaffold have had no gradients."""
-        if not self._words.coarse or masked_sum.has_gradients(group):
-            self._sums_without_gradients = 0
-            return
-        self._sums_without_gradients += 1
-        if self._sums_without_gradients == PATIENCE and isinstance(self._trainer, ScriptTrainer):
-            self._trainer.tell("say", NO_GRADIENTS)
 
     def pair(self, command: messages.Meet, payload: Received) -> tuple[Tensor, Tensor] | None:
         """Raises LearnerError (job)."""

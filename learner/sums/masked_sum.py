@@ -71,7 +71,7 @@ class _Stretch:
 class Words:
     """How a message becomes integers. Its `values` are weights with `bits` (16 or 32), `exact`
     averaged buffers with 32 bits, and `coarse` gradients with 16. The last `scalars` exact values
-    describe the gradients."""
+    describe the gradients: the first says whether there are any."""
 
     values: int
     exact: int = 0
@@ -186,13 +186,13 @@ class Update:
     def keep_gradients(self, group: Sequence[Term], mixed: Values) -> None:
         """Add to the mean gradients in `mixed` what the own ones have lost by rounding, as a gossip
         exchange does. So a gradient below the unit is left uncorrected, and is not cancelled. If
-        the sum has no gradients, the result is that of a peer without partners."""
+        the sum has no gradients, the result is as if the partners' were equal to the own ones."""
         if not self._words.coarse:
             return
         values = self._words.sections[GRADIENTS].values
-        if not has_gradients(group):
-            with_scalars = slice(values.start - self._words.scalars, values.stop)
-            mixed[with_scalars] = self._message[with_scalars]
+        if not _has_gradients(group):
+            share_with_gradients = mixed[values.start - self._words.scalars]
+            mixed[values] = share_with_gradients * self._message[values]
             return
         factor = self._factors(group)[GRADIENTS]
         for at in range(values.start, values.stop, PIECE):
@@ -205,7 +205,7 @@ class Update:
         weight = Fraction(group[self.place_in(group)].weight)
         share = float(weight / sum(Fraction(term.weight) for term in group))
         factors = [np.float32(share / unit) for unit in self._words.units(group)]
-        if self._words.coarse and not has_gradients(group):
+        if self._words.coarse and not _has_gradients(group):
             factors[GRADIENTS] = np.float32(0)
         return factors
 
@@ -243,7 +243,7 @@ class Update:
         return math.frexp(max(largest, 2.0 ** (sums.LEAST_EXPONENT - 1)))[1]
 
 
-def has_gradients(group: Sequence[Term]) -> bool:
+def _has_gradients(group: Sequence[Term]) -> bool:
     """Check whether exactly the members whose weights have changed have gradients."""
     return all(
         (term.exponents[WEIGHTS] > sums.LEAST_EXPONENT)

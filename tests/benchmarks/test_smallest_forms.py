@@ -89,6 +89,11 @@ FORMS = [
         "kill_known_last_s #…silence_known_last_s #…busy_false_deaths #",
     ),
     Form(
+        "drafted_algorithms --data DIR words --seeds 1 --rounds 1",
+        "words accuracy # #…words log loss # #",
+        (write_questions,),
+    ),
+    Form(
         "drafts --data DIR texts mnist --seeds 1 --ways one,int8,500 --stop-after 1",
         "texts one,int8,500 # # # #…mnist one,int8,500 # # # #",
         (write_questions, write_mnist),

@@ -99,6 +99,7 @@ def test_the_corrections_add_up_to_zero_beside_a_peer_without_gradients(monkeypa
     others = corrections(peers[:2] + peers[3:])
     assert others.sum(0).norm() < 0.02 * others.norm()
     assert peers[2].memory == {}
+    assert [peer.incomplete_rounds for peer in peers] == [8, 8, 0, 8, 0]  # its partners
     assert (models[2] - models[0]).norm() < (
         models[2] - Quadratics.random(5).row(2).optimum()
     ).norm()

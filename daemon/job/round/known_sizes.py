@@ -17,7 +17,7 @@ TOLD_S, NEEDED_S = 3.0, 30.0
 UNCOUNTED = "samples"  # a kind of warning
 NO_SAMPLES = (
     "each record counts the same in this job, and the training script does not say how many it has,"
-    " so it counts as {}. Write gossipd.attach(model, samples=len(dataset))"
+    " so it counts as {}. Add samples=len(dataset) to gossipd.attach"
 )
 
 

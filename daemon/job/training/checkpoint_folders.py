@@ -129,7 +129,7 @@ def earlier_runs(
     """The `runs` that the new `run` of `job` may continue, in the form of messages.Configure.
     `gave_way` is the value of GAVE_WAY."""
     found = [
-        (str(saved.folder), saved.facts.layout, _is_same_training(job, saved.job))
+        (str(saved.folder), saved.facts.layout, _is_same_training(job, saved, gave_way))
         for saved in runs
         if saved.facts is not None and _may_start_from(saved, job, run, gave_way)
     ]
@@ -207,5 +207,8 @@ def _has_same_columns(job: Job, earlier: Job | None) -> bool:
     return len(digests) == 1 and columns[0] == columns[1]
 
 
-def _is_same_training(job: Job, earlier: Job | None) -> bool:
-    return earlier is not None and continues(job, earlier)
+def _is_same_training(job: Job, saved: SavedRun, gave_way: str) -> bool:
+    """Check whether `job` goes on at the round of a saved run."""
+    if saved.job is None:
+        return False
+    return job.is_same_training(saved.job) or (saved.run == gave_way and continues(job, saved.job))

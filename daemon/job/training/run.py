@@ -20,6 +20,7 @@ from typing import TypeVar
 import trio
 
 from daemon.job.exchange.downloads import Donation, ModelDownloads
+from daemon.job.exchange.edges import ASK
 from daemon.job.exchange.inbox import BYTES_PER_VALUE, STREAM
 from daemon.job.exchange.interface import Exchange, Setup
 from daemon.job.merging.exchange import STREAM as MERGE
@@ -182,7 +183,8 @@ class Run:
 
     def has_gradients(self, stream: str) -> bool:
         """Whether the blobs of a stream carry this peer's mean gradient, if it has computed one."""
-        return self._job.algorithm.name == SCAFFOLD and stream.partition(" ")[0] in (STREAM, SHARE)
+        has_messages = stream.partition(" ")[0] in (STREAM, SHARE, ASK)  # ANSWER begins with ASK
+        return self._job.algorithm.name == SCAFFOLD and has_messages
 
     # Requests to the learner from outside the run.
 

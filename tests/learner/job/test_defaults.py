@@ -52,7 +52,7 @@ def test_posted_jobs_their_copies_and_built_in_jobs_leave_nothing_open():
         ({"algorithm": {"weighting": "samples"}}, ScriptFacts(), "samples"),
         ({"gossip": {"mixing": "uniform"}}, COUNTS, "equal"),
         ({"gossip": {"wire": "int8"}, "training": {"round_s": 5}}, COUNTS, "samples"),
-        ({"privacy": {"secure_aggregation": True}}, COUNTS, "samples"),
+        ({"privacy": {"secure_aggregation": True}}, COUNTS, "equal"),
     ],
 )
 def test_scaffold_is_the_default_and_follows_the_samples(sections, script, weighting):
@@ -98,6 +98,11 @@ def test_so_does_one_with_a_script_or_a_member_that_cannot_correct():
 )
 def test_a_job_that_continues_a_run_keeps_its_algorithm(sections, before, now):
     assert chosen(script_job(**sections), earlier=script_job(algorithm=before))[0] == now
+
+
+def test_a_job_that_sets_mu_and_no_name_still_means_quasi_global_momentum():
+    job = script_job(algorithm={"mu": 0.3})
+    assert (job.algorithm.name, open_keys(job)) == ("qg-dsgdm", ())
 
 
 def test_a_continued_run_keeps_its_weighting_whatever_the_script_says():

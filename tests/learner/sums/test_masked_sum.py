@@ -151,4 +151,4 @@ def test_gradients_are_summed_only_if_all_members_with_an_update_have_them(third
     mean, mixed = sum_with_gradients(messages, Words(3, exact=1, coarse=1, scalars=1))
     assert mean[-1] == (3 if are_summed else 0)
     if not are_summed:
-        np.testing.assert_array_equal(mixed[:, 1:], messages[:, 1:])
+        np.testing.assert_allclose(mixed[:, -1], 2 / 3 * messages[:, -1], rtol=1e-6)
