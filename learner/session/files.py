@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import time
 from functools import partial
@@ -132,13 +133,19 @@ class ModelFiles:
                 continue
             if whole:
                 self._restore(found)
-                algorithm = json.loads(found.facts.job).get("algorithm", {}).get("name")
-                if algorithm == SCAFFOLD != self._model.job.algorithm.name:  # it has given way
-                    self._model.algorithm.memory = {}
+                self._drop_foreign_memory(found)
             else:
                 self._take_weights(found)
             return Path(folder).name
         return ""
+
+    def _drop_foreign_memory(self, found: checkpoint.Checkpoint) -> None:
+        """A run of scripts that has given way to dpsgd has left the memory of scaffold."""
+        job = self._model.job
+        if not job.trains_script or job.algorithm.name == SCAFFOLD:
+            return
+        if json.loads(found.facts.job)["algorithm"]["name"] == SCAFFOLD:
+            self._model.algorithm.memory = {}
 
     def _is_outdated(self, found: checkpoint.Checkpoint) -> bool:
         """Whether it has no trained model, and another body than the job's code makes now. Its

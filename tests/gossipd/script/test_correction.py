@@ -11,6 +11,8 @@ import torch
 from torch import nn
 from torch.nn.utils import parameters_to_vector
 
+import gossipd
+from gossipd.peer import SKIPPED_CALLS
 from gossipd.script import correction
 from gossipd.script.correction import GradientCorrection, why_not_corrected
 from gossipd.script.optimizers import Optimizers
@@ -249,3 +251,24 @@ def test_several_processes_correct_as_one():
     )
     assert done.returncode == 0, done.stderr[-3000:]
     assert {"ddp", "zero"} <= set(done.stdout.split())
+
+
+def test_a_script_is_told_if_the_scaler_skips_all_its_steps(learner, training, capsys):
+    def train():
+        model = linear()
+        optimizer = sgd(model.parameters())
+        scaler = torch.amp.GradScaler("cpu")
+        peer = gossipd.attach(model, optimizer)
+        for _ in range(SKIPPED_CALLS):
+            loss = loss_of(model, torch.nan)
+            scaler.scale(loss).backward()
+            scaler.step(optimizer)
+            scaler.update()
+            peer.step(loss=loss)
+        peer.close()
+
+    script = training(train)
+    learner.configure()
+    learner.round(1)
+    script.ended()
+    assert "GradScaler skips them" in capsys.readouterr().err
