@@ -191,7 +191,8 @@ class Scaffold(Algorithm):
         own_weights = self._weights_in(self.x)
 
         def tracker_change(part: slice) -> Tensor:
-            return is_used * (trackers[:, part] - share_with_tracker * own_tracker[:, part])
+            change: Tensor = trackers[:, part] - share_with_tracker * own_tracker[:, part]
+            return change.mul_(is_used)
 
         changes = [tracker_change(part).norm(dim=1) for part in _pieces(weights)]
         has_partner = torch.stack(changes).norm(dim=0) > ALONE * norm[:, 0]
