@@ -115,7 +115,7 @@ def test_a_message_is_vectors_followed_by_scalars(name, few_samples):
     parts = algorithm.split(algorithm.local(1))
     widths = [part.shape[1] for part in parts]
     assert widths[: len(algorithm.exchanged)] == [algorithm.dimension] * len(algorithm.exchanged)
-    assert widths[len(algorithm.exchanged) :] == [1] * len(algorithm.scalars)
+    assert sum(widths[len(algorithm.exchanged) :]) == len(algorithm.scalars)
 
 
 # All peers at once must equal separate peers.

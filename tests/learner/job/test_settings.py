@@ -224,9 +224,9 @@ def test_ad_psgd_needs_async_mode():
 
 
 @pytest.mark.parametrize("name", ALGORITHMS)
-def test_async_mode_needs_an_algorithm_without_keeps_sum(name):
+def test_async_mode_needs_an_algorithm_without_a_sum_over_the_peers(name):
     text = f'algorithm = "{name}"\n[training]\nmode = "async"'
-    if TRAITS[name].keeps_sum:
+    if TRAITS[name].keeps_sum or name == "scaffold":
         (problem,) = problems(text)
         assert "training.mode" in problem
     else:
