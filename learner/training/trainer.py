@@ -230,10 +230,12 @@ class Trainer:
     def run(self, steps: int) -> None:
         """Do `steps` optimizer steps. Raises LearnerError (model) if a loss is not finite."""
         for _ in range(0 if self._rests else steps):
-            gradients = self._gradient()
-            trained = self.layout.trained
-            self._correction.apply(gradients[:, :trained], self.x[:, :trained])
-            self.apply(gradients)
+            self.apply(self._corrected(self._gradient()))
+
+    def _corrected(self, gradients: Tensor) -> Tensor:
+        trained = self.layout.trained
+        self._correction.apply(gradients[:, :trained], self.x[:, :trained])
+        return gradients
 
     def correct_by(self, correction: Correction | None) -> None:
         """See CorrectsGradients."""
@@ -397,24 +399,32 @@ class Trainer:
         return Batch(clipped(gradients, self._settings.clip_norm), losses, len(drawn[0]))
 
     @contextmanager
+    def peeking(self) -> Iterator[None]:
+        """Give back the batches and random numbers that this block draws."""
+        sources: list[Computation | Batches | PoissonBatches] = [self.compute, *self._batches]
+        states = [deepcopy(source.state()) for source in sources]
+        try:
+            yield
+        finally:
+            for source, state in zip(sources, states, strict=True):
+                source.restore(state)
+
+    @contextmanager
     def rehearsing(self) -> Iterator[torch.optim.Optimizer]:
         """Undo the steps of this block, and give back the batches and random numbers that it draws.
         Yields the copy of the optimizer that takes them."""
-        sources: list[Computation | Batches | PoissonBatches] = [self.compute, *self._batches]
-        states = [deepcopy(source.state()) for source in sources]
         x = self.x.to(CPU, copy=True)
         steps = self._steps
         optimizer = self._optimizer
         self._optimizer = self._new_optimizer()
         self._optimizer.load_state_dict(deepcopy(optimizer.state_dict()))
         try:
-            yield self._optimizer
+            with self.peeking():
+                yield self._optimizer
         finally:
             self._optimizer = optimizer
             self._steps = steps
             self.x.copy_(x)
-            for source, state in zip(sources, states, strict=True):
-                source.restore(state)
 
     def _decayed(self, gradients: Tensor) -> Tensor:
         decay, trained = self._settings.weight_decay, self.layout.trained

@@ -62,7 +62,22 @@ def begin(configure, job, where, **changes):
     return learner, ready
 
 
-@pytest.mark.parametrize("algorithm", [name for name in ALGORITHMS if name != "consensus"])
+def test_scaffold_works_on_a_device(small_job, configure):
+    """Its messages are no plain float32 values, so it mixes with a second peer."""
+    job = dataclasses.replace(small_job, algorithm=Algorithm("scaffold"))
+    models = []
+    for where in (NAME, "cpu"):
+        learners = [begin(configure, job, where, part=part)[0] for part in (0, 1)]
+        for number in (1, 2, 3):
+            sent = [peer.answer(messages.RunLocal(number), bytearray())[1] for peer in learners]
+            for learner, theirs in zip(learners, map(bytearray, reversed(sent)), strict=True):
+                mixed, _ = learner.answer(messages.Mix(number, 0.5, (0.5,)), theirs)
+                assert isinstance(mixed, messages.Mixed), mixed
+        models.append(learners[0]._session._trainer.x.cpu())
+    torch.testing.assert_close(*models, rtol=0, atol=1e-2)
+
+
+@pytest.mark.parametrize("algorithm", sorted(set(ALGORITHMS) - {"consensus", "scaffold"}))
 def test_every_algorithm_works_on_a_device(small_job, configure, algorithm):
     training = dataclasses.replace(
         small_job.training, mode="async" if algorithm == "ad-psgd" else "sync"

@@ -9,7 +9,7 @@ Rules kept here:
   `job.repeat` submit such copies;
 - the submitter's script changes the choice only before the run has trained;
 - if a member with an older release joins a run that got scaffold by default, the author submits it
-  again with dpsgd. First the run *gives way*: its notice says so, and each peer saves a checkpoint,
+  again with dpsgd. First the run *gives way*: its notice says so, and each peer saves every round,
   from which the new run goes on at the same round;
 - that waits while the job is paused, stopped or unapproved here, because a submission ends all of
   these. A run with totals does not give way once it has begun, because those would be lost.
@@ -172,11 +172,22 @@ class Defaults:
                 await trio.sleep(POLL_S)
             elif choice.gives_way:
                 self._local.remember({GAVE_WAY: posted.run})
-                await save()
-                while self._local.progress.run == posted.run and self.current() == choice:
-                    await self._local.news()
+                await self._save_each_round(posted, choice, save)
             else:
                 await self._local.news()
+
+    async def _save_each_round(
+        self, posted: PostedJob, choice: Choice, save: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Training goes on until the new job arrives, and all have to continue from one round."""
+        local = self._local
+        saved_round = None
+        while local.progress.run == posted.run and self.current() == choice:
+            if saved_round == local.progress.position.round:
+                await local.changed()
+            else:
+                saved_round = local.progress.position.round
+                await save()
 
     def _excluded_member(self, posted: PostedJob) -> str:
         """Return the name of a member for which the run has to give way now, or ''."""

@@ -130,5 +130,7 @@ async def test_a_run_that_gives_way_goes_on_at_its_round(peers, begins):
             await peer.until(lambda peer=peer: peer.saw("train.continued"))
             assert peer.saw("train.continued")[0]["round"] >= 5
             await peer.until_state("finished")
+        # The new job may arrive at any point of a round, so that round's steps may count 0 to 2
+        # times.
         for script in scripts:
-            assert script.ended().model["w"].tolist() == [-40, -40]
+            assert script.ended().model["w"].tolist() == pytest.approx([-40, -40], abs=2)
