@@ -107,7 +107,7 @@ async def test_idle_peers_do_not_cost_a_peer_that_is_cut_off_its_training(peers,
     ],
 )
 async def test_unequal_models_are_not_called_the_same(peers, sections, merge, expected):
-    owners = owners_of("abcd", LINEAR | sections, rounds=3, merge=merge)
+    owners = owners_of("abcd", LINEAR | sections, rounds=3, merge=merge, min_peers=4)
     async with peers() as start:
         await begin(start, owners)
         await finish(owners)
