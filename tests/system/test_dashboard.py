@@ -75,6 +75,7 @@ def test_the_dashboard_shows_and_controls_the_training(peers, chromium):
     window.wait(f"document.querySelectorAll('#overlay [data-peer]').length === {len(peers)}")
     window.wait("document.querySelector('#sentence').textContent === 'Training goes well.'", 60)
     window.wait(CHARTS, 30)
+    window.wait("document.querySelector('#shared').textContent !== ''")
     assert "Your data stay here. Models went to" in window.text("#shared")
 
     # Charts grow, and their tables with them.
