@@ -130,6 +130,8 @@ async def test_a_run_that_gives_way_goes_on_at_its_round(peers, begins):
             await peer.until(lambda peer=peer: peer.saw("train.continued"))
             assert peer.saw("train.continued")[0]["round"] >= 5
             await peer.until_state("finished")
+        rounds = [peer.saw("train.continued")[0]["round"] for peer in (ann, bob)]
+        assert max(rounds) - min(rounds) <= 1
         # The new job may arrive at any point of a round, so that round's steps may count 0 to 2
         # times.
         for script in scripts:
