@@ -68,7 +68,7 @@ class SumOffered:
     """`key` is public, and for this update only. No value of the update reaches 2**exponent: the
     first of `exponents` is for the weights, the second for averaged buffers, and a third one for
     the gradients of scaffold. `digest` is that of the joint model. `counts`: the update comes from
-    steps on this peer's records; resting peers and ended scripts hide nobody. `repeats`: why
+    steps on this peer's records; resting peers and ended scripts hide no member. `repeats`: why
     training anew would give about the same update, for the owner; '' if it would not."""
 
     key: bytes
