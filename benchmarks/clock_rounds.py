@@ -36,7 +36,7 @@ ROUND_S = 0.53  # five steps of the slow site, which compute besides sleeping
 # Single ratios lie between 0.4 and 0.9, so the cheap form has more seeds.
 SEEDS = {"daemons": 5, "lab": 15}
 FORMS = tuple(SEEDS)
-MOST_RATIO = 0.6
+MAX_RATIO = 0.6
 SLOWED = Path(__file__).parents[1] / "examples" / "asynchronous"  # has slowed.py
 LIMIT_S = 600.0
 

@@ -52,7 +52,7 @@ PARTNERS: dict[str, dict[str, Any]] = {
 }
 PLAIN = "all,fp32,100"
 WAYS = ("all,int8,100", "one,int8,100", "one,int8,500")
-MOST_BEHIND, MOST_SENT = 0.5, 0.3
+MAX_BEHIND, MAX_SENT = 0.5, 0.3
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -184,7 +184,7 @@ def main(arguments: list[str] | None = None) -> int:
             mark = "  drafted" if way == chosen else ""
             print(f"{name:<10}{way:<14}{figures}{mark}", flush=True)
         plain, own = found[PLAIN], found[chosen]
-        if own.accuracy < plain.accuracy - MOST_BEHIND or own.sent > MOST_SENT * plain.sent:
+        if own.accuracy < plain.accuracy - MAX_BEHIND or own.sent > MAX_SENT * plain.sent:
             missed.append(name)
     for name in missed:
         print(f"MISSED: the draft for {name} is less accurate or sends more", file=sys.stderr)

@@ -36,7 +36,7 @@ from learner.protocol.messages import HARMS
 
 TASK = Classification()
 COLUMNS, ROWS, NEIGHBOURS, COMPARISONS = 8, 3, 3, 40
-MOST_NAMED, LEAST_COVERED = 0.02, 0.92
+MAX_NAMED, MIN_COVERED = 0.02, 0.92
 # The case, the held-out patients, and whether only the mean loss is known.
 CASES = (
     ("coin tosses", 6, False),
@@ -136,7 +136,7 @@ def measure(trials: int) -> tuple[str, bool]:
             for key in ("named", "found", "covered")
         )
         has_truth = "flipped" not in case and not is_mean
-        holds &= named <= MOST_NAMED and (covered >= LEAST_COVERED or not has_truth)
+        holds &= named <= MAX_NAMED and (covered >= MIN_COVERED or not has_truth)
         rows.append(
             (
                 case,

@@ -55,7 +55,7 @@ LIMIT_S = 600.0
 FEWER = 5  # with the default limit, small sites show nothing
 # What gossipd asks owners to write, by data set: a cholesterol of 0 was not measured.
 MISSING = {"heart": {"chol": [0]}}
-MOST_BELOW = 0.01  # of the daemons' main figure under the laboratory's, relative to it
+MAX_BELOW = 0.01  # of the daemons' main figure under the laboratory's, relative to it
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -100,7 +100,7 @@ def main(arguments: list[str] | None = None) -> int:
             for where, file in joint.items()
         }
     live, simulated = (metrics[main]["model"] for metrics in tested.values())
-    if (simulated - live) * (1 if is_larger_better(main) else -1) > MOST_BELOW * abs(simulated):
+    if (simulated - live) * (1 if is_larger_better(main) else -1) > MAX_BELOW * abs(simulated):
         problems.append(f"the daemons' {title_of(main)} is worse than the laboratory's")
     figures = [
         (title_of(name), *(f"{metrics[name]['model']:.3f}" for metrics in tested.values()))

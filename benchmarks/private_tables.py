@@ -45,7 +45,7 @@ REFERENCE = {
     "covid": {1.0: 0.57, 3.0: 0.61, 8.0: 0.62},
     "flights": {1.0: 0.64, 3.0: 0.64, 8.0: 0.64},
 }
-MOST_BELOW, MOST_BELOW_ON_AVERAGE, MOST_WORSE_THAN_CONSTANT = 0.03, 0.01, 1
+MAX_BELOW, MAX_BELOW_ON_AVERAGE, MAX_WORSE_THAN_CONSTANT = 0.03, 0.01, 1
 DEFAULT = (*REFERENCE, INJURIES.name, "stays")
 HEAD = ("TABLE", "ε", "FIGURE", "CONSTANT", "PRIVATE", "SEEDS", "WARNED")
 
@@ -106,11 +106,11 @@ def misses(results: Sequence[Result]) -> Iterator[str]:
             gaps.append(reference - found["AUROC"])
             if not found[LOG_LOSS] < one.constant[LOG_LOSS]:
                 worse.append(case)
-            if gaps[-1] > MOST_BELOW:
+            if gaps[-1] > MAX_BELOW:
                 yield f"{case}: AUROC {found['AUROC']:.3f} is far below {reference}"
-    if gaps and (gap := statistics.fmean(gaps)) > MOST_BELOW_ON_AVERAGE:
+    if gaps and (gap := statistics.fmean(gaps)) > MAX_BELOW_ON_AVERAGE:
         yield f"on average, the AUROC is {gap:.3f} below the reference"
-    if len(worse) > MOST_WORSE_THAN_CONSTANT:
+    if len(worse) > MAX_WORSE_THAN_CONSTANT:
         yield f"the log loss is not below the constant answer's: {', '.join(worse)}"
 
 

@@ -40,7 +40,7 @@ from learner.drafts.drafted_job import draft_job
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_table, job_from_toml
-from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
+from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 from learner.job.settings import Job
 from learner.job.wires import with_wire
 from learner.lab import build
@@ -53,7 +53,7 @@ from learner.session.files import meaning_of
 WIRES = {32: "fp32", 16: "bf16"}
 SEEDS = {"mlp": 5, "cnn": 5, "heart": 10}
 PARTS = (*SEEDS, "bytes", "daemons")
-MOST_POINTS, MOST_MODELS = 0.2, 2.0
+MAX_POINTS, MAX_MODELS = 0.2, 2.0
 PARAMETERS = 10**6
 DAEMONS, DAEMON_ROUNDS = (3, 8, 16), 10
 
@@ -81,8 +81,8 @@ def main(arguments: list[str] | None = None) -> int:
         parser.error(f"{min(unknown)} is no part; known: {', '.join(PARTS)}")
     if given.seeds is not None and given.seeds < 2:
         parser.error("--seeds must be 2 or more, for a standard error")
-    if not all(LEAST_MEMBERS <= count <= MOST_MEMBERS for count in given.members):
-        parser.error(f"--members go from {LEAST_MEMBERS} to {MOST_MEMBERS}")
+    if not all(MIN_MEMBERS <= count <= MAX_MEMBERS for count in given.members):
+        parser.error(f"--members go from {MIN_MEMBERS} to {MAX_MEMBERS}")
     for part in set(parts) & set(SEEDS):
         folder = "heart" if part == "heart" else "MNIST"
         if given.data is None or not (given.data / folder).is_dir():
@@ -105,14 +105,14 @@ def main(arguments: list[str] | None = None) -> int:
 def results(part: str, given: argparse.Namespace) -> Iterator[Result]:
     """Measure one part."""
     if part == "bytes":
-        for members in range(LEAST_MEMBERS, MOST_MEMBERS + 1):
+        for members in range(MIN_MEMBERS, MAX_MEMBERS + 1):
             sent = [in_the_laboratory(members, wire, given.parameters) for wire in WIRES.values()]
             line = f"{members:2} members send {sent[0]:.3f} with 32 bits, {sent[1]:.3f} with 16"
-            yield line, max(sent) < MOST_MODELS
+            yield line, max(sent) < MAX_MODELS
     elif part == "daemons":
         for members in given.members:
             models = over_the_links(members, given.rounds or DAEMON_ROUNDS, given.parameters)
-            yield f"{members:2} members send {models:.3f}", models < MOST_MODELS
+            yield f"{members:2} members send {models:.3f}", models < MAX_MODELS
     else:
         setting = on_heart if part == "heart" else partial(on_mnist, {"mlp": MLP, "cnn": CNN}[part])
         job, accuracy = setting(given.data)
@@ -136,7 +136,7 @@ def beside_unmasked(job: Job, accuracy: Callable[[Job], float], seeds: int) -> I
         gains = [one - other for one, other in zip(masked, unmasked, strict=True)]
         gain, error, most = fmean(gains), stdev(gains) / math.sqrt(seeds), max(map(abs, gains))
         line = f"{bits} bits {fmean(masked):.2f} %, difference {gain:+.2f} ± {error:.2f}"
-        yield f"{line}, of a seed at most {most:.2f}", abs(gain) <= MOST_POINTS
+        yield f"{line}, of a seed at most {most:.2f}", abs(gain) <= MAX_POINTS
 
 
 def on_mnist(model: dict[str, Any], data: Path) -> tuple[Job, Callable[[Job], float]]:

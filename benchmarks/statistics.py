@@ -38,7 +38,7 @@ from learner.statistics.regression import INFINITE, INTERCEPT
 
 NAMES = ("heart", "cancer", "counts", "large")
 LIMIT_S = 900.0
-MOST_APART, MOST_HEART_S, MOST_RATIO = 1e-5, 40.0, 2.0
+MAX_APART, MAX_HEART_S, MAX_RATIO = 1e-5, 40.0, 2.0
 
 Json = dict[str, Any]
 
@@ -80,9 +80,9 @@ def main(arguments: list[str] | None = None) -> int:
         wrong = {
             "the sites' answers differ": any(other != answer for other in others),
             "a count is not the pooled one": not _has_pooled_counts(answer, rows),
-            "fewer than five digits agree": not apart <= MOST_APART,
-            f"over {MOST_HEART_S:g} s a site": name == "heart" and max(seconds) > MOST_HEART_S,
-            f"{ratio:.1f} times the pooled fit's time": ratio > MOST_RATIO,
+            "fewer than five digits agree": not apart <= MAX_APART,
+            f"over {MAX_HEART_S:g} s a site": name == "heart" and max(seconds) > MAX_HEART_S,
+            f"{ratio:.1f} times the pooled fit's time": ratio > MAX_RATIO,
         }
         problems += [f"{name}: {text}" for text, is_so in wrong.items() if is_so]
         times = (

@@ -46,7 +46,7 @@ from learner.drafts.drafted_job import draft_job
 from learner.job.columns import OwnTable
 from learner.results.prediction import answered
 
-BOUNDS, MOST_MB = {"job": 2.5, "predict": 1.0, "photo": 0.33}, 500
+BOUNDS, MAX_MB = {"job": 2.5, "predict": 1.0, "photo": 0.33}, 500
 LIMIT_S = 3600.0
 READ = """
 import pickle, sys, time, pandas
@@ -101,8 +101,8 @@ def main(arguments: list[str] | None = None) -> int:
             holds.append(report("job", jobs, "AUROC {:.4f} beside {:.4f}"))
         if "predict" in given.only:
             found = [predict(folder) for _ in runs]
-            holds.append(report("predict", found, f"{{:.0f}} MB (bound {MOST_MB})"))
-            holds.append(median(run[2] for run in found) <= MOST_MB)
+            holds.append(report("predict", found, f"{{:.0f}} MB (bound {MAX_MB})"))
+            holds.append(median(run[2] for run in found) <= MAX_MB)
         if "photo" in given.only:
             write_photo(file := folder / "photo.jpg")
             times = [(photo(file, NEWEST), photo(file, WHOLE)) for _ in runs]

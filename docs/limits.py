@@ -10,7 +10,7 @@ from daemon.averaging.partners import MAX_USERS
 from daemon.config.settings import ControlSettings
 from daemon.control import bodies, jsonrpc, listener, responses, transfers
 from daemon.job.posting import notice_table, notice_transfer, notices
-from daemon.job.record.statements import MOST_SITES
+from daemon.job.record.statements import MAX_SIGNED_SITES
 from daemon.job.state import local_peer, sites
 from daemon.page.steps import uploads
 from daemon.results import run_record
@@ -23,9 +23,9 @@ from learner import schema
 from learner.data.disk import array_headers, zip_files
 from learner.data.tables.files import json_lines, sizes, statistics, text_form, workbooks
 from learner.job import brought_code, edges, reading, toml_files
-from learner.job.analysis import MOST_TERMS
+from learner.job.analysis import MAX_TERMS
 from learner.job.sections.study import MAX_SITE_NAME, MAX_SITES, MAX_TEXTS
-from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
+from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 from learner.lab import experiment, weights
 from learner.metadata import checkpoint_facts
 from learner.statistics import categories, kaplan_meier
@@ -60,7 +60,7 @@ These depend on the other sites' records, so they show only in the study's answe
 |---|---|---|
 | a category's values that the job does not list | {categories.MAX_PROPOSED} from each site | \
 the rarer ones are counted together |
-| terms of a regression; a category has one for each value but its reference | {MOST_TERMS} | \
+| terms of a regression; a category has one for each value but its reference | {MAX_TERMS} | \
 the answer has no regression, and says why. If the job itself lists more, gossipd warns beforehand |
 | time steps × Kaplan-Meier curves | {kaplan_meier.MAX_CELLS:,} | the step is made longer |
 | cross-validation: a site's records × inputs | {plan.MAX_INPUTS:,}, and about two CPU minutes | \
@@ -110,12 +110,12 @@ The daemon refuses such a call of [`average`](../average.md) before it reads the
 | the tensors' names and shapes | {amount(layout.MAX_HEADER_BYTES)} | `too_large` |
 | `key` | {average.MAX_KEY_LENGTH} characters | `invalid` |
 | `timeout`, `grace` | {average.WEEK_S:,} s | `invalid` |
-| `min_peers` | {MOST_MEMBERS} | `invalid` |
-| members of a masked mean | {LEAST_MEMBERS} to {MOST_MEMBERS} | `invalid` |
+| `min_peers` | {MAX_MEMBERS} | `invalid` |
+| members of a masked mean | {MIN_MEMBERS} to {MAX_MEMBERS} | `invalid` |
 | open calls at a daemon | {averages.MAX_CALLS}, and one for each key | `busy` |
 | members that use `average` within an hour | {MAX_USERS} | `busy` |
 
-One mean has at most {MOST_MEMBERS} members. If more call, the further calls fail; use several keys.
+One mean has at most {MAX_MEMBERS} members. If more call, the further calls fail; use several keys.
 
 ## The size of a network
 
@@ -125,15 +125,15 @@ A *notice* is a member's signed message to all others, such as its number of rec
 
 | feature | largest size | beyond it |
 |---|---|---|
-| secure aggregation | {MOST_MEMBERS} members | a job for more is refused. If more join later, \
-only {MOST_MEMBERS} add updates; a job that needs all members in each sum waits |
-| signed statements in a model's provenance | {MOST_SITES} sites | it says that it omits sites |
+| secure aggregation | {MAX_MEMBERS} members | a job for more is refused. If more join later, \
+only {MAX_MEMBERS} add updates; a job that needs all members in each sum waits |
+| signed statements in a model's provenance | {MAX_SIGNED_SITES} sites | it notes the omission |
 | `training.min_peers` counts only ready members | {notices.MAX_PROGRAMS} members | \
 a member that is no neighbour counts unless it reports a reason not to train |
 | the members' versions | {notices.MAX_PROGRAMS} members | a peer learns only its neighbours' |
 | comparing the final models | {notices.MAX_PROGRAMS} members | \
 a peer compares with its neighbours, and `status` may name others as not confirmed |
-| members named in a run's results | {run_record.MOST_MEMBERS:,} | further ones are not named |
+| members named in a run's results | {run_record.MAX_MEMBERS:,} | further ones are not named |
 | sites remembered while they are away | {sites.MAX_KNOWN:,} | the first ones are forgotten |
 | notices passed on at once | {notices.MAX_FLOODED} members; {notices.MAX_PROGRAMS} for orders \
 and for the steps of rounds by the clock | neighbours first ask for what they lack, \
@@ -215,7 +215,7 @@ def _data() -> dict[str, dict[str, str]]:
             "one of the first lines": amount(text_form.MAX_LINE_BYTES),
             "a later row": (
                 f"{amount(text_form.BLOCK_BYTES)}, or {text_form.LINES_IN_BLOCK} times the longest"
-                f" first line, up to {amount(text_form.MOST_BLOCK_BYTES)}"
+                f" first line, up to {amount(text_form.MAX_BLOCK_BYTES)}"
             ),
         },
         "JSON": {

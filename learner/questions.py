@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Generic, TypeVar
 
 from gossipd.inputs.proposal import Proposal
 from gossipd.messages import Message
-from gossipd.tasks.withholding import LEAST_RECORDS
+from gossipd.tasks.withholding import MIN_RECORDS
 
 Answer = TypeVar("Answer")
 Table = dict[str, Any]
@@ -88,7 +88,7 @@ class DraftJob(Question[Drafted]):
     owners: int
     base: str
     own: Table = field(default_factory=dict)
-    least: int = LEAST_RECORDS
+    least: int = MIN_RECORDS
     rows: int = 0
     time: str = ""
     events: list[str] = field(default_factory=list)

@@ -27,7 +27,7 @@ KINDS: dict[str, Kind] = {
     "member.suspect": "suspect",
     "member.dead": "dead",
 }
-MOST_EVENTS = 5000  # more than a daemon stores of all these kinds
+MAX_EVENTS = 5000  # more than a daemon stores of all these kinds
 
 
 class Daemons:
@@ -73,7 +73,7 @@ class Daemons:
         times = [news.at for news in self.news(0.0) if news.kind == "alive"]
         for peer in self._peers.values():
             wanted = peer.call("node.status")["wanted"]
-            links = peer.events("link.up", limit=MOST_EVENTS)
+            links = peer.events("link.up", limit=MAX_EVENTS)
             times += [event["at"] for event in links if event["data"]["peer"] in wanted]
         return max(times)
 
@@ -102,7 +102,7 @@ class Daemons:
             News(event["at"], name, event["data"]["name"], KINDS[event["kind"]])
             for name, peer in self._peers.items()
             if name not in self._mute
-            for event in peer.events("member.", limit=MOST_EVENTS)
+            for event in peer.events("member.", limit=MAX_EVENTS)
             if event["at"] >= since and event["kind"] in KINDS
         ]
 

@@ -17,7 +17,7 @@ from torch.nn import functional
 FOLDER = Path(__file__).parents[2] / "examples" / "language_model"
 PARTS = 5
 STRIDE = 32  # bytes between the beginnings of two samples
-MOST_TEST_SAMPLES = 100  # of each part
+MAX_TEST_SAMPLES = 100  # of each part
 
 
 class Losses(nn.Module):
@@ -47,7 +47,7 @@ def texts(context: int) -> tuple[Tensor, Tensor, Tensor, Tensor]:
     train.append(torch.cat([text[: len(text) // 4] for text in train]))
     held_out = [sources.held_out_text(part, context + 1) for part in range(4)]
     x = torch.cat([text.unfold(0, context + 1, STRIDE) for text in train]).float()
-    x_test = torch.cat([some[:MOST_TEST_SAMPLES] for some in held_out]).float()
+    x_test = torch.cat([some[:MAX_TEST_SAMPLES] for some in held_out]).float()
     return x, torch.zeros(len(x), context), x_test, torch.zeros(len(x_test), context)
 
 

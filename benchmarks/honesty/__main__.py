@@ -36,8 +36,8 @@ from benchmarks.honesty.scenarios import SCENARIOS, TRUE_GAIN, Scenario
 from benchmarks.honesty.trials import FIGURES, MODELS, Trial, trial
 from cli.tables import percent, table
 
-MOST_DIFFERENCE, LEAST_COVERED, MOST_PAID_WITHOUT_GAIN, MOST_NAMED = 0.01, 0.92, 0.05, 0.02
-LEAST_FOUND = 0.7
+MAX_DIFFERENCE, MIN_COVERED, MAX_PAID_WITHOUT_GAIN, MAX_NAMED = 0.01, 0.92, 0.05, 0.02
+MIN_FOUND = 0.7
 WITHOUT, WITH, NEAR_GAIN = (-math.inf, 0.0), (0.0, math.inf), (0.08, 0.12)  # true gains
 NEIGHBOURS = "neighbours"
 
@@ -86,15 +86,15 @@ class Summary:
     def misses(self) -> Iterator[str]:
         """The bounds that do not hold."""
         for name, found in self.differences.items():
-            if found and abs(statistics.fmean(found)) > MOST_DIFFERENCE:
+            if found and abs(statistics.fmean(found)) > MAX_DIFFERENCE:
                 yield f"shown and true figures of the model '{name}' differ by more than a point"
         for name, covered in self.covered.items():
-            if statistics.fmean(covered) < LEAST_COVERED:
+            if statistics.fmean(covered) < MIN_COVERED:
                 yield f"the intervals of the {name} cover too seldom"
         without, near = self.paid(*WITHOUT), self.paid(*NEAR_GAIN)
-        if sum(without) > MOST_PAID_WITHOUT_GAIN * len(without):
+        if sum(without) > MAX_PAID_WITHOUT_GAIN * len(without):
             yield "joining has paid too often without a gain"
-        if self.scenario is TRUE_GAIN and sum(near) < LEAST_FOUND * max(1, len(near)):
+        if self.scenario is TRUE_GAIN and sum(near) < MIN_FOUND * max(1, len(near)):
             yield "a gain of 0.1 is found too seldom"
 
 
@@ -135,7 +135,7 @@ def neighbours(trials: int) -> tuple[str, list[str]]:
         for text, (case, is_mean) in cases.items()
     }
     rows = [(text, f"{count} of {trials}") for text, count in named.items()]
-    misses = [f"{text}: named too often" for text, n in named.items() if n > MOST_NAMED * trials]
+    misses = [f"{text}: named too often" for text, n in named.items() if n > MAX_NAMED * trials]
     return table(("NEIGHBOUR WITHOUT EFFECT", "NAMED"), rows), misses
 
 

@@ -28,7 +28,7 @@ from gossipd.tasks.scoring import Predictions, Scoring
 from learner.metadata.constant_answer import LEAD
 
 SCORING = Scoring.of(task_named("survival"))
-NOISES, FRESH, LEAST_COVERED = (0.5, 1.5), 200_000, 0.92
+NOISES, FRESH, MIN_COVERED = (0.5, 1.5), 200_000, 0.92
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +101,7 @@ def main(arguments: list[str] | None = None) -> int:
     found = {one.name: measured(one, given.trials, given.fresh) for one in SCENARIOS}
     head = "SCENARIO", "SHOWN", "C-INDEX", "GAIN", "LOSS", "AHEAD"
     print(table(head, [(name, *map(percent, shares)) for name, shares in found.items()]))
-    return int(any(min(shares[1:4]) < LEAST_COVERED for shares in found.values()))
+    return int(any(min(shares[1:4]) < MIN_COVERED for shares in found.values()))
 
 
 if __name__ == "__main__":

@@ -55,7 +55,7 @@ from learner.results.new_records import portions
 PHOTOS, TEXTS, TOPIC = "waste-photos", "banking-questions", "category"
 OWNERS = 4
 GROWTH = "growth"
-MOST_BELOW = 0.02  # the pooled model
+MAX_BELOW = 0.02  # the pooled model
 PRIVACY = '\n[privacy]\nmechanism = "records"\nepsilon = 3.0\n'
 HEAD = ("CASE", "BASE", "ALONE", "POOLED", "JOINT", "ε = 3", "CPU S", "MESSAGE")
 
@@ -110,7 +110,7 @@ class Result:
             yield "init could not get a base"
         if self.joint < case.accuracy:
             yield f"{self.joint:.1%} is below {case.accuracy:.0%}"
-        if case.accuracy and round(self.pooled - self.joint, 6) > MOST_BELOW:
+        if case.accuracy and round(self.pooled - self.joint, 6) > MAX_BELOW:
             yield f"{self.joint:.1%} is more than 2 points below the pooled {self.pooled:.1%}"
         if self.joint <= max(self.alone):
             yield f"{self.joint:.1%} is no better than an owner's {max(self.alone):.1%} alone"

@@ -36,7 +36,7 @@ kind = "none"
 """
 COUNTS = (300, 3000)
 CPU_PER_PICTURES, MEMORY = 1.1, 1.2
-MOST_CUT = 0.1  # of a photo, at each side
+MAX_CUT = 0.1  # of a photo, at each side
 LIMIT_S = 3600.0
 
 
@@ -81,7 +81,7 @@ def cut_pictures(photos: Path, folder: Path, count: int) -> None:
     for number in range(count):
         file = files[number % len(files)]
         with Image.open(file) as photo:
-            left, top, right, bottom = (draw.uniform(0, MOST_CUT) for _ in range(4))
+            left, top, right, bottom = (draw.uniform(0, MAX_CUT) for _ in range(4))
             width, height = photo.size
             box = (left * width, top * height, (1 - right) * width, (1 - bottom) * height)
             part = photo.convert("RGB").resize(photo.size, Image.Resampling.BILINEAR, box)

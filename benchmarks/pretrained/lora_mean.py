@@ -32,7 +32,7 @@ from gossipd.bases import libraries
 
 BASE = "sentence-transformers/all-MiniLM-L6-v2"
 OWNERS, RANK, SCALE = 3, 8, 2.0
-BATCH, MOST_TOKENS = 16, 32
+BATCH, MAX_TOKENS = 16, 32
 HEAD_RATE = 0.1  # the pooler's outputs are small
 BOUND_POINTS = 1.0
 
@@ -168,7 +168,7 @@ def load(folder: Path, base: str) -> tuple[Any, list[list[Question]], list[Quest
     topics = sorted({row["category"] for table in tables for row in table})
 
     def encoded(rows: list[dict[str, str]]) -> list[Question]:
-        tokens = tokenizer([row["text"] for row in rows], truncation=True, max_length=MOST_TOKENS)
+        tokens = tokenizer([row["text"] for row in rows], truncation=True, max_length=MAX_TOKENS)
         ids, states = tokens["input_ids"], dict[int, Tensor]()
         for length in {len(one) for one in ids}:
             places = [place for place, one in enumerate(ids) if len(one) == length]

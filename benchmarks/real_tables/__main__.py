@@ -41,7 +41,7 @@ from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 
 WRITTEN = Path(__file__).parents[2] / "build/real-tables"
-MOST_BELOW, MOST_LOSS = 0.01, 1.03  # against the regression on pooled rows
+MAX_BELOW, MAX_LOSS = 0.01, 1.03  # against the regression on pooled rows
 FOUNDER_ROWS = 100
 HEAD = ("TABLE", "SITES", "ROWS", "FIGURE", "ALONE", "REGRESSION", "BOOSTING", "JOINT", "SEEDS")
 
@@ -71,11 +71,11 @@ class Result:
     def misses(self) -> Iterator[str]:
         """The bounds that do not hold."""
         found, main = mean_of(self.seeds), next(iter(self.regression))
-        for name, least in ((main, self.regression[main] - MOST_BELOW), *self.table.least):
+        for name, least in ((main, self.regression[main] - MAX_BELOW), *self.table.least):
             if not found[name] >= least:
                 yield f"{self.table.name}: {name} {found[name]:.3f} is below {least:.3f}"
         if LOG_LOSS in found and not found[LOG_LOSS] <= (
-            most := MOST_LOSS * self.regression[LOG_LOSS]
+            most := MAX_LOSS * self.regression[LOG_LOSS]
         ):
             yield f"{self.table.name}: {LOG_LOSS} {found[LOG_LOSS]:.3f} is above {most:.3f}"
 

@@ -23,7 +23,7 @@ from sklearn.preprocessing import OneHotEncoder, StandardScaler
 
 from benchmarks.real_tables.tables import PATIENT, SITE, Frame, Table
 
-LEAST_ROWS = 5
+MIN_ROWS = 5
 LOG_LOSS = "log loss"
 Figures = dict[str, float]  # the main one first
 
@@ -44,11 +44,11 @@ def answers(table: Table, rows: Frame, test: Frame, classes: Sequence[str], *, b
         for one in (rows, test)
     )
     scaled = make_pipeline(SimpleImputer(add_indicator=True), StandardScaler())
-    one_hot = OneHotEncoder(handle_unknown="ignore", min_frequency=LEAST_ROWS)
+    one_hot = OneHotEncoder(handle_unknown="ignore", min_frequency=MIN_ROWS)
     steps = [
         ("numbers", "passthrough" if boosts else scaled, numbers),
         ("categories", one_hot, [name for name in words if name not in table.texts]),
-        *((name, CountVectorizer(binary=True, min_df=LEAST_ROWS), name) for name in table.texts),
+        *((name, CountVectorizer(binary=True, min_df=MIN_ROWS), name) for name in table.texts),
     ]
     encoder, y = (
         ColumnTransformer(steps, sparse_threshold=0.0 if boosts else 0.3),

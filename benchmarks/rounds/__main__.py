@@ -199,7 +199,7 @@ def beside_gloo(
     if as_json:
         print(json.dumps({"machine": machine(), "rounds": rows}))
     ratios = [row["tls_ratio"] for row in rows if row["parameters"] >= gloo.BOUNDED_FROM]
-    return 0 if all(ratio <= gloo.MOST_TLS_RATIO for ratio in ratios) else 1
+    return 0 if all(ratio <= gloo.MAX_TLS_RATIO for ratio in ratios) else 1
 
 
 def by_the_clock(form: str, seeds: int, rounds: int, *, as_json: bool) -> int:
@@ -215,7 +215,7 @@ def by_the_clock(form: str, seeds: int, rounds: int, *, as_json: bool) -> int:
             print(f"median ratio to {steps} equal steps ({form}): level {ratio}, peak {peak}")
         if control := found["control"]:
             print(f"control, truly 0.5: level {control['level']}, peak {control['peak']}")
-    return 0 if max(found["ratios"].values()) <= clock_rounds.MOST_RATIO else 1
+    return 0 if max(found["ratios"].values()) <= clock_rounds.MAX_RATIO else 1
 
 
 if __name__ == "__main__":

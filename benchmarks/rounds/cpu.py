@@ -25,7 +25,7 @@ RIVALS: dict[str, Rival] = {
     "flower": partial(open_flower, mode=start_server),
     "tls": open_bare_tls,
 }
-LEAST_POLL_S = 0.05  # each question costs the daemon CPU time, which is counted
+MIN_POLL_S = 0.05  # each question costs the daemon CPU time, which is counted
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,13 +112,13 @@ def take_turn(network: Network, rounds: int) -> Turn:
         return seen, time.monotonic(), network.cpu_s()
 
     # The first round after a pause is no ordinary one. The second tells how long a round takes.
-    warm, warm_at, _ = after(network.round(), LEAST_POLL_S)
-    first, began, before = after(warm, LEAST_POLL_S)
+    warm, warm_at, _ = after(network.round(), MIN_POLL_S)
+    first, began, before = after(warm, MIN_POLL_S)
     last, round_s = first, (began - warm_at) / (first - warm)
     while (left := first + rounds - last) > 1:
         time.sleep((left - 1) * round_s)
         last = network.round()
-    last, ended, cpu_s = after(last, max(LEAST_POLL_S, round_s / 20))
+    last, ended, cpu_s = after(last, max(MIN_POLL_S, round_s / 20))
     measured = range(first + 1, last + 1)
     daemons_ms, learners_ms, wall_ms = (
         1000 * (end - start) / len(measured)

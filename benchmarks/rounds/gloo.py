@@ -31,7 +31,7 @@ from benchmarks.helpers.link_peer import credentials
 from benchmarks.rounds.network import LIMIT_S, PEERS, Network, job_of, open_network
 from cli.local.daemons import wait_until
 
-MOST_TLS_RATIO, BOUNDED_FROM = 3.0, 10**7
+MAX_TLS_RATIO, BOUNDED_FROM = 3.0, 10**7
 VALUE_BYTES = {"fp32": 4, "bf16": 2, "int8": 1}
 COLUMNS = ("parameters", "wire", "step", "exchange", "mix", "gloo", "tls", "ratio", "tls_ratio")
 LOOK_S = 1.0

@@ -23,7 +23,7 @@ from cli.tables import table
 PLAIN = {"algorithm": "dpsgd", "optimizer": {"lr": 0.01, "momentum": 0.0, "clip_norm": 0.0}}
 SECURE = PLAIN | {"privacy": {"secure_aggregation": True}}
 FLOWER_PARAMETERS, FLOWER_ROUNDS = 10**6, 2  # a round takes half a minute
-MOST_OF_ORDINARY, MOST_OF_FLOWER = 1.5, 0.01
+MAX_OF_ORDINARY, MAX_OF_FLOWER = 1.5, 0.01
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,9 +107,9 @@ def rows_of(comparisons: Sequence[Comparison]) -> list[Row]:
     rows = []
     for one in comparisons:
         size = f"{one.parameters:,} parameters in {one.wire}"
-        rows.append(Row(f"time beside an ordinary round, {size}", one.ratio, MOST_OF_ORDINARY))
+        rows.append(Row(f"time beside an ordinary round, {size}", one.ratio, MAX_OF_ORDINARY))
         if one.flower is not None:
-            most = MOST_OF_FLOWER if one.parameters == FLOWER_PARAMETERS else None
+            most = MAX_OF_FLOWER if one.parameters == FLOWER_PARAMETERS else None
             ratio = one.secure.wall_ms / one.flower.wall_ms
             rows.append(Row(f"time beside SecAgg+, {size}", ratio, most))
         rows.append(Row(f"skipped of {one.exchanges:,} exchanges, {size}", one.skipped, 0))

@@ -10,9 +10,9 @@ from benchmarks.rounds.cpu import Cost
 from benchmarks.rounds.trips import Wait
 from cli.tables import table
 
-MOST_TRIPS = {"4kB": 0.75, "400kB": 2.0}
-MOST_RATIOS = {("flower", 1000): 1.5, ("flower", 100_000): 2.0, ("tls", 10**7): 1.25}
-MOST_GROWTH = 1.1  # of a peer's memory
+MAX_TRIPS = {"4kB": 0.75, "400kB": 2.0}
+MAX_RATIOS = {("flower", 1000): 1.5, ("flower", 100_000): 2.0, ("tls", 10**7): 1.25}
+MAX_GROWTH = 1.1  # of a peer's memory
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,11 +33,11 @@ def rows_of(waits: Sequence[Wait], costs: Sequence[Cost], earlier: Mapping[str, 
     """All results. `earlier` is the JSON of another run, or empty. Memory has a bound only where
     that run has the same size. No larger share of the exchanges may be skipped than there, and
     none without it."""
-    rows = [Row(f"round trips, {one.case}", one.trips, MOST_TRIPS[one.case]) for one in waits]
+    rows = [Row(f"round trips, {one.case}", one.trips, MAX_TRIPS[one.case]) for one in waits]
     for cost in costs:
         for rival, ratio in cost.ratios.items():
             what = f"CPU time beside {rival}, {cost.parameters:,} parameters"
-            rows.append(Row(what, ratio, MOST_RATIOS.get((rival, cost.parameters))))
+            rows.append(Row(what, ratio, MAX_RATIOS.get((rival, cost.parameters))))
 
     by_case = {one["case"]: one for one in earlier.get("trips", ())}
     by_size = {one["parameters"]: one for one in earlier.get("cpu", ())}
@@ -50,7 +50,7 @@ def rows_of(waits: Sequence[Wait], costs: Sequence[Cost], earlier: Mapping[str, 
         rows.append(Row(f"skipped of {now.exchanges:,} exchanges, {name}", now.skipped, allowed))
     for cost in costs:
         then = by_size.get(cost.parameters)
-        most = MOST_GROWTH * then["peak_mb"] if then else None
+        most = MAX_GROWTH * then["peak_mb"] if then else None
         rows.append(Row(f"a peer's MB, {cost.parameters:,} parameters", cost.peak_mb, most))
     return rows
 

@@ -25,7 +25,7 @@ BACK_S, MODEL_MB = 30.0, 19.5
 RESTARTED_S = 120.0
 # Memory may grow by this much after the first minutes of a daemon.
 GROWTH_MB, WARM_S = 20.0, 600.0
-LEAST_SAMPLES = 2 * SMOOTHED
+MIN_SAMPLES = 2 * SMOOTHED
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +161,7 @@ def growth_mb(record: Record) -> float | None:
     for _, group in groupby(record.memory, key=lambda sample: sample[1]):
         samples = list(group)
         steady = [mb for at, _, mb in samples if at - samples[0][0] >= WARM_S]
-        if len(steady) >= LEAST_SAMPLES:
+        if len(steady) >= MIN_SAMPLES:
             first, last = steady[:SMOOTHED], steady[-SMOOTHED:]
             grown.append(statistics.median(last) - statistics.median(first))
     return max(grown, default=None)

@@ -15,7 +15,7 @@ from cli.peer.init_flags import add_flags, settle
 from cli.peer.plan_flags import plan_of
 from gossipd.printable import printable
 from gossipd.system.shell import quote
-from gossipd.tasks.withholding import LEAST_RECORDS
+from gossipd.tasks.withholding import MIN_RECORDS
 from learner.job.choices import Choices
 from learner.questions import Drafted, DraftJob
 
@@ -142,7 +142,7 @@ def _own_settings(question: DraftJob) -> str:
         if isinstance(table, dict):
             lines.append(f"[data.{key}]")
             lines += [f"{toml_value(name)} = {toml_value(value)}" for name, value in table.items()]
-    if question.least != LEAST_RECORDS:
+    if question.least != MIN_RECORDS:
         lines += ["[share]", f"least_records = {question.least}"]
     if question.secure_aggregation:
         lines += ["[privacy]", "secure_aggregation = true  # this peer trains no other job"]

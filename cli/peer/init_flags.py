@@ -12,10 +12,10 @@ from typing import Any
 from cli.peer.data import add_codebook, add_notation
 from cli.peer.plan_flags import add_plan, check_plan
 from gossipd.bases.pin import is_folder
-from gossipd.tasks.withholding import LEAST_RECORDS
-from learner.job.choices import CHOSEN_KINDS, LEAST_EPSILON, MOST_EPSILON, sites_needed
+from gossipd.tasks.withholding import MIN_RECORDS
+from learner.job.choices import CHOSEN_KINDS, MAX_EPSILON, MIN_EPSILON, sites_needed
 
-MOST_RECORDS = 10**12  # as training.rows
+MAX_RECORDS = 10**12  # as training.rows
 
 
 def add_flags(init: argparse.ArgumentParser) -> None:
@@ -171,10 +171,10 @@ def _add_privacy(init: argparse.ArgumentParser) -> None:
     init.add_argument(
         "--least-records",
         type=_count,
-        default=LEAST_RECORDS,
+        default=MIN_RECORDS,
         metavar="N",
         help="no figure in the job, or that others get later, rests on fewer records"
-        f" (share.least_records; default: {LEAST_RECORDS})",
+        f" (share.least_records; default: {MIN_RECORDS})",
     )
 
 
@@ -186,7 +186,7 @@ class _Owners(argparse.Action):
 
 
 def _count(text: str) -> int:
-    if not text.isdecimal() or int(text) > MOST_RECORDS:
+    if not text.isdecimal() or int(text) > MAX_RECORDS:
         raise argparse.ArgumentTypeError(f"{text} is not a number of records")
     return int(text)
 
@@ -203,9 +203,9 @@ def _epsilon(text: str) -> float:
         epsilon = float(text)
     except ValueError:
         epsilon = math.nan
-    if not LEAST_EPSILON <= epsilon <= MOST_EPSILON:
+    if not MIN_EPSILON <= epsilon <= MAX_EPSILON:
         raise argparse.ArgumentTypeError(
-            f"{text} is not a number from {LEAST_EPSILON:g} to {MOST_EPSILON:g}; 1 to 8 are usual"
+            f"{text} is not a number from {MIN_EPSILON:g} to {MAX_EPSILON:g}; 1 to 8 are usual"
         )
     return epsilon
 
@@ -256,14 +256,14 @@ def _check_flags(arguments: argparse.Namespace) -> None:
             sys.exit("gossipd: --rows needs --data; or set training.rows in job.toml afterwards")
         if arguments.base or arguments.classes:
             sys.exit("gossipd: --base and --classes need --data; or set them in job.toml")
-        if arguments.least_records != LEAST_RECORDS:
+        if arguments.least_records != MIN_RECORDS:
             sys.exit("gossipd: --least-records needs --data; or set it in gossipd.toml afterwards")
 
 
 def _settle_sites(arguments: argparse.Namespace) -> None:
     """The roster, and how many of its sites keep training going. Exits if they do not fit."""
     from learner.job.sections.study import site_name, why_no_sites
-    from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
+    from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 
     arguments.sites = [*map(site_name, arguments.sites)]
     count, is_secure = len(arguments.sites), arguments.secure_aggregation
@@ -271,9 +271,9 @@ def _settle_sites(arguments: argparse.Namespace) -> None:
         sys.exit(f"gossipd: --sites: {wrong}")
     if count < 2:
         sys.exit("gossipd: --sites needs at least two names, as in --sites Cleveland,Zurich")
-    if is_secure and not LEAST_MEMBERS <= count <= MOST_MEMBERS:
+    if is_secure and not MIN_MEMBERS <= count <= MAX_MEMBERS:
         sys.exit(
-            f"gossipd: --secure-aggregation is for {LEAST_MEMBERS} to {MOST_MEMBERS} sites, not"
+            f"gossipd: --secure-aggregation is for {MIN_MEMBERS} to {MAX_MEMBERS} sites, not"
             f" {count}; change --sites, or leave it out"
         )
     if not arguments.has_owners:
@@ -284,12 +284,12 @@ def _settle_sites(arguments: argparse.Namespace) -> None:
 
 def _settle_owners(arguments: argparse.Namespace) -> None:
     """The owners of a job with secure aggregation. Exits if they are too few or too many."""
-    from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
+    from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 
     if not arguments.has_owners:
-        arguments.owners = LEAST_MEMBERS
-    elif not LEAST_MEMBERS <= arguments.owners <= MOST_MEMBERS:
+        arguments.owners = MIN_MEMBERS
+    elif not MIN_MEMBERS <= arguments.owners <= MAX_MEMBERS:
         sys.exit(
-            f"gossipd: --secure-aggregation is for {LEAST_MEMBERS} to {MOST_MEMBERS} owners, not"
+            f"gossipd: --secure-aggregation is for {MIN_MEMBERS} to {MAX_MEMBERS} owners, not"
             f" {arguments.owners}; change --owners, or leave it out"
         )

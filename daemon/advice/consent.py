@@ -56,7 +56,7 @@ OLD_LIMITS = (
     "The running daemon is of an earlier version, which does not keep it from changing your"
     " files or reaching your other programs; restart the daemon before you approve."
 )
-MOST_CHANGES, MOST_COLUMNS = 12, 30
+MAX_CHANGES, MAX_COLUMNS = 12, 30
 BASE_RATE = (
     "your site's base rate (how frequent or high the outcome is) to all"
     " who get the model, because each site has its own intercept"
@@ -173,7 +173,7 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
     unlimited = OPEN if on_page else f"{OPEN} (gossipd manual privacy)"
     if sums or has_no_model:
         unlimited = SUM_ONLY
-    most_columns = sys.maxsize if on_page else MOST_COLUMNS
+    most_columns = sys.maxsize if on_page else MAX_COLUMNS
     totals = enumerate(answer.get("totals", ()))
     return {
         "Who asks, and why": [
@@ -272,8 +272,8 @@ def _changed(changes: list[str] | None) -> str | None:
     """What is new since the owner approved a job of this network, None if that was never."""
     if changes is None:
         return None
-    more = len(changes) - MOST_CHANGES
-    shown = changes[:MOST_CHANGES]
+    more = len(changes) - MAX_CHANGES
+    shown = changes[:MAX_CHANGES]
     if more > 0:
         shown.append(f"and {more} more settings")
     return "since the last job that you approved: " + ("; ".join(shown) or "nothing")

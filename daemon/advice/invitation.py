@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from gossipd.api.network import NewTicket
 
 
-MOST_NAMES = 12
+MAX_NAMES = 12
 CPU_BUILDS = "https://download.pytorch.org/whl/cpu"
 AS_SITE = " The others see you as {}."
 LED_BY = "Led by: "
@@ -112,8 +112,8 @@ def _wanted(data: dict[str, Any]) -> tuple[str, str]:
     """What stands for the receiver's data in the commands, and what they have to be."""
     if columns := data.get("columns"):
         names = [name for name, column in columns.items() if column.get("kind") != "left out"]
-        shown = ", ".join(names[:MOST_NAMES])
-        if len(names) > MOST_NAMES:
+        shown = ", ".join(names[:MAX_NAMES])
+        if len(names) > MAX_NAMES:
             shown += " and more"
         return "FILE", f"a table with the columns {shown}; yours may have other names and units"
     if classes := data.get("classes"):

@@ -13,7 +13,7 @@ from daemon.job.state.approved_members import APPROVED
 from gossipd.api.approval import SecureSums, SumGroup, SumMember
 from gossipd.messages import Message, Remedy
 from learner.job.algorithms import SCAFFOLD
-from learner.job.secure_sums import MOST_MEMBERS, MOST_RECORDS
+from learner.job.secure_sums import MAX_MEMBERS, MAX_RECORDS
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 from overlay.identity.ids import short
@@ -110,7 +110,7 @@ def promises(
         sentences += _may_repeat(job)
     elif repeats_among:
         sentences += [REPEATS, f"So {HALTS}"]
-        if smallest < repeats_among <= MOST_MEMBERS:
+        if smallest < repeats_among <= MAX_MEMBERS:
             sentences.append(NEED_ALL.format(members=repeats_among))
     if job.trains_script:
         sentences.append(FIRST_WEIGHTS)
@@ -125,9 +125,9 @@ def _may_repeat(job: Job) -> list[str]:
     training = job.training
     if job.privacy.active or job.trains_script or training.round_s:
         return []
-    if training.local_epochs or training.passes >= MOST_RECORDS * training.rounds:
+    if training.local_epochs or training.passes >= MAX_RECORDS * training.rounds:
         return [REPEATS, f"So {HALTS}"]
-    records = int(training.local_steps * training.batch_size / MOST_RECORDS)
+    records = int(training.local_steps * training.batch_size / MAX_RECORDS)
     return [MAY_REPEAT.format(records=records), f"Then {HALTS}"]
 
 
@@ -279,7 +279,7 @@ def obstacles(job: LocalJob) -> Iterator[tuple[bool, Message]]:
     elif uncounted := job.approval_keeper.uncounted():
         found = f"these members came later, and do not count: {_names(job, uncounted)}"
         yield False, Message(found, APPROVE)
-    if (count := len(local.able_to_sum())) > MOST_MEMBERS:
-        found = f"{count} members train the job, and only {MOST_MEMBERS} of them add updates"
+    if (count := len(local.able_to_sum())) > MAX_MEMBERS:
+        found = f"{count} members train the job, and only {MAX_MEMBERS} of them add updates"
         remedy = Remedy("some can leave it: gossipctl job leave NAME", page="some can leave it")
         yield False, Message(found, remedy)

@@ -29,7 +29,7 @@ from daemon.control.transfers import REFUSED
 from daemon.member_names import NameRefused
 from daemon.node import Node
 from gossipd.averaging import GRACE_S, TIMEOUT_S
-from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
+from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 from learner.protocol.shared_memory import Payload
 from overlay.transport.websocket import open_unwrapping_nursery
 
@@ -42,7 +42,7 @@ class Parameters(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     key: Annotated[str, msgspec.Meta(min_length=1, max_length=MAX_KEY_LENGTH)]
     weight: Annotated[float, msgspec.Meta(ge=0, le=1e18)] = 1.0
-    min_peers: Annotated[int, msgspec.Meta(ge=1, le=MOST_MEMBERS)] = 2
+    min_peers: Annotated[int, msgspec.Meta(ge=1, le=MAX_MEMBERS)] = 2
     timeout: Annotated[float, msgspec.Meta(gt=0, le=WEEK_S)] = TIMEOUT_S
     grace: Annotated[float, msgspec.Meta(ge=0, le=WEEK_S)] = GRACE_S
     peers: list[str] | None = None
@@ -153,8 +153,8 @@ async def _request(node: Node, parameters: Parameters) -> Request:
     if parameters.peers is not None:
         peers = await _ids(node, parameters.peers, within_s=min(parameters.timeout, LINKING_S))
     if parameters.masked:
-        if peers is None or not LEAST_MEMBERS <= len(peers) <= MOST_MEMBERS:
-            text = f"a masked average needs {LEAST_MEMBERS} to {MOST_MEMBERS} named members"
+        if peers is None or not MIN_MEMBERS <= len(peers) <= MAX_MEMBERS:
+            text = f"a masked average needs {MIN_MEMBERS} to {MAX_MEMBERS} named members"
             raise AverageFailed("invalid", text, "name them with peers=; this peer counts too")
         if not parameters.weight:
             text = "a member with the weight 0 hides no other member in a masked average"

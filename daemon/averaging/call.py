@@ -25,7 +25,7 @@ from daemon.job.state.sum_notes import Joint, Ready
 from daemon.job.sums import events
 from daemon.job.sums.events import Mask
 from daemon.job.sums.transfers import RETRY_S, SHARE, SLICE, Incoming, Served, all_reduce
-from learner.job.secure_sums import MOST_MEMBERS
+from learner.job.secure_sums import MAX_MEMBERS
 from learner.protocol import means
 from learner.protocol.channel import Buffer
 from learner.protocol.shared_memory import Payload
@@ -269,8 +269,8 @@ class Call:
         if peers & self.callers.ever_called:
             text = f"{self._names(peers)} made the mean {self.request.key!r} without this peer"
             remedy = "its sum had begun, or the members differ in min_peers, peers= or their blocks"
-        if len(self.callers.ever_called) >= MOST_MEMBERS:
-            remedy = f"a mean has at most {MOST_MEMBERS} members; use several keys"
+        if len(self.callers.ever_called) >= MAX_MEMBERS:
+            remedy = f"a mean has at most {MAX_MEMBERS} members; use several keys"
         return AverageFailed("late", text, remedy, peers)
 
     def _timed_out(self) -> AverageFailed:

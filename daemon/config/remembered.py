@@ -36,7 +36,7 @@ from daemon.config.settings import (
     default_config_file,
 )
 from gossipd.system.files import remove
-from gossipd.tasks.withholding import LEAST_RECORDS
+from gossipd.tasks.withholding import MIN_RECORDS
 from learner.job.data_sources import PATHS, SOURCES, missing_path, source_of, upload_with
 from learner.job.references import is_code_reference
 from learner.schema import Problem, toml_value
@@ -58,7 +58,7 @@ LIMITS: dict[str, Callable[[Any], bool]] = {
     "learner.approve": lambda value: value == "always",
     "learner.code": lambda value: value == "refuse",
     "learner.jobs_from": lambda value: value == "founder",
-    "share.least_records": lambda value: isinstance(value, int) and value > LEAST_RECORDS,
+    "share.least_records": lambda value: isinstance(value, int) and value > MIN_RECORDS,
 }
 FORGET = "gossipd start --forget"
 UPLOAD_STAYS = "the data that were chosen on the page replace {}; to go back, choose that there"

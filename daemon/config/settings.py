@@ -14,7 +14,7 @@ from typing import Any
 
 from gossipd.cores import usable_cores
 from gossipd.system import folders
-from gossipd.tasks.withholding import LEAST_RECORDS
+from gossipd.tasks.withholding import MIN_RECORDS
 from learner.schema import found, section, setting
 
 DEFAULT_PORT = 7400
@@ -280,7 +280,7 @@ class ShareSettings:
 
     metrics: bool = setting(False, "this peer's accuracy and loss, for their dashboards")
     least_records: int = setting(
-        LEAST_RECORDS,
+        MIN_RECORDS,
         "no figure that others get rests on fewer records or groups"
         " (gossipd manual privacy); 0: no limit",
         minimum=0,

@@ -39,14 +39,14 @@ from overlay.wire.revocation import Revocation
 
 MAX_TTL_S = 30 * 86400.0
 MAX_USES = 10_000
-MOST_ASKED = 4  # addresses of issuers, for one ticket
+MAX_ASKED = 4  # addresses of issuers, for one ticket
 UNKNOWN = (
     "no member that answers knows the ticket: it was altered, or made long ago, or its maker is"
     " away; ask for a new one"
 )
 USED = "the ticket was used already: ask for a new one"
 SHOWN = 8  # digits of a ticket's id
-MOST_PREVIEWS = 4  # jobs that are put together at once; overflow rule: the holder is told to repeat
+MAX_PREVIEWS = 4  # jobs that are put together at once; overflow rule: the holder is told to repeat
 # The holder of a ticket gets its answer before its handshake times out.
 ASKING_S = 1.75 * PASS_ON_S
 
@@ -86,7 +86,7 @@ class Registrar:
         self._store = store
         self._overlay, self._exclude = overlay, exclude
         self._report, self._preview, self._sites = report, preview, sites
-        self._previews = trio.CapacityLimiter(MOST_PREVIEWS)
+        self._previews = trio.CapacityLimiter(MAX_PREVIEWS)
         self._asking = trio.Lock()  # strangers can cause it
 
     @property
@@ -194,7 +194,7 @@ class Registrar:
             return await self._preview(asked.job, invitation.hash[:SHOWN])
 
     async def _job_of_issuers(self, asked: Ask, accept: Accept) -> Preview:
-        ways = issuers(self._overlay, "member")[:MOST_ASKED]
+        ways = issuers(self._overlay, "member")[:MAX_ASKED]
         silent = {issuer for issuer, _ in ways}
         denied = None
         with trio.move_on_after(ASKING_S) as limit:
@@ -224,7 +224,7 @@ class Registrar:
 
     async def ask_issuers(self, application: Apply) -> Chain:
         """What the maker of a ticket answers, if it is another member. Raises Denied."""
-        ways = issuers(self._overlay, "member")[:MOST_ASKED]
+        ways = issuers(self._overlay, "member")[:MAX_ASKED]
         silent = {issuer for issuer, _ in ways}
         async with self._asking:
             for issuer, address in ways:

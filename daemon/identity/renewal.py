@@ -43,7 +43,7 @@ log = logging.getLogger("gossipd")
 
 LOOK_S = 60.0  # clocks are set, machines sleep, issuers are revoked: look at least so often
 RETRY_SHARE = 1 / 50  # of a certificate's life, between two tries
-LEAST_S = 1.0
+MIN_RETRY_S = 1.0
 
 
 class Renewing(Protocol):
@@ -106,7 +106,7 @@ async def keep_certificate(node: Renewing) -> None:
                 told = reason
                 node.report("certificate.not_renewed", {"reason": told})
         # Also when it was renewed: with clocks far apart the new one is due at once.
-        await trio.sleep(max(LEAST_S, min(LOOK_S, _life(certified) * RETRY_SHARE)))
+        await trio.sleep(max(MIN_RETRY_S, min(LOOK_S, _life(certified) * RETRY_SHARE)))
 
 
 async def renew(node: Renewing) -> None:

@@ -32,7 +32,7 @@ from overlay.wire.messages import PROTOCOL_VERSION
 
 LOOK_S = 5.0
 KEPT = 200
-MOST_MEMBERS = 1000  # overflow rule: further ones are not named
+MAX_MEMBERS = 1000  # overflow rule: further ones are not named
 # Events that a reader of the results should know. Rounds are in the metrics.
 TOLD = (
     "member.joined", "member.left", "member.dead", "member.returned", "member.revoked",
@@ -143,7 +143,7 @@ def _note_members(record: RunHistory, job: LocalJob) -> None:
     run, left_out = local.progress.run, job.left_out.members()
     states = {peer: state for peer, state in local.view.states().items() if state.run == run}
     for peer in (states | left_out).keys() - {job.local.overlay.my_id}:
-        if peer not in members and len(members) >= MOST_MEMBERS:
+        if peer not in members and len(members) >= MAX_MEMBERS:
             continue
         known = members.setdefault(peer, {"name": "", "records": 0, "left_out": ""})
         known["name"] = local.name_of(peer)

@@ -31,7 +31,7 @@ from gossipd.tasks.metrics import title_of
 from gossipd.tasks.withholding import SETTING, why_withheld
 
 COMPARED, SHOWN_BEFORE = "compared", "shown_before"  # in the store
-MOST_REMEMBERED = 100  # states of the data; overflow rule: the oldest is forgotten
+MAX_REMEMBERED = 100  # states of the data; overflow rule: the oldest is forgotten
 
 NOTHING_YET = "there are no figures of this job to show: gossipctl compare finds them"
 PRIVATE = (
@@ -206,7 +206,7 @@ def post(job: LocalJob, *, shown: bool) -> None:
         before = _shown_before(job)
         entry = [_split(job), kept.fingerprint, kept.groups]
         if kept.fingerprint and entry not in before:
-            job.local.remember({SHOWN_BEFORE: json.dumps([*before, entry][-MOST_REMEMBERED:])})
+            job.local.remember({SHOWN_BEFORE: json.dumps([*before, entry][-MAX_REMEMBERED:])})
     elif shown:
         job.local.report("share.withheld", {"what": RESULTS, "reason": why_not_shown(job)})
     last = job.notices.own(RESULTS)

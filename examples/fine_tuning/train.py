@@ -26,7 +26,7 @@ from transformers import (
 from gossipd.transformers import GossipCallback  # added
 
 BASE = "sentence-transformers/all-MiniLM-L6-v2"
-STEPS, BATCH, MOST_TOKENS = 400, 16, 32
+STEPS, BATCH, MAX_TOKENS = 400, 16, 32
 RATE, HEAD_RATE = 0.003, 0.1  # MiniLM's outputs are small, so the new head needs large weights
 
 
@@ -65,7 +65,7 @@ def main(arguments: list[str] | None = None) -> None:
     def examples(table: Path) -> list[dict[str, Any]]:
         return [
             {
-                **tokenizer(row["text"], truncation=True, max_length=MOST_TOKENS),
+                **tokenizer(row["text"], truncation=True, max_length=MAX_TOKENS),
                 "labels": topics.index(row["category"]),
             }
             for row in rows_of(table)

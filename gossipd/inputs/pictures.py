@@ -36,14 +36,14 @@ Pixels = numpy.ndarray[tuple[int, ...], numpy.dtype[numpy.uint8]]
 MODES = {"rgb": "RGB", "grey": "L"}
 ORIENTATION = 0x0112  # the EXIF tag
 LARGE_PIXELS = 1 << 24
-LEAST_SIDE = 256  # of a reduced JPEG; part of version 5
+MIN_SIDE = 256  # of a reduced JPEG; part of version 5
 # What Pillow and its plugins raise for damaged files.
 DAMAGE = (OSError, ValueError, SyntaxError, EOFError, RuntimeError, TypeError, IndexError, KeyError)
 
 
 def least_side(preparation: int, needed: int = 0) -> int:
     """The `side` for `seen`, for a model that takes so many pixels a side."""
-    return max(LEAST_SIDE, needed) if preparation >= REDUCED else 0
+    return max(MIN_SIDE, needed) if preparation >= REDUCED else 0
 
 
 def seen(

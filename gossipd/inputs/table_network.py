@@ -20,13 +20,13 @@ SPAN = 3.75  # the spreads around the typical number that have bends
 RAMPS, HATS = 5, 24
 NUMBER_SCALE, RAMP_SCALE, HAT_SCALE = 1.3, 0.7, 0.5
 # Of all numbers together. A table with very many does without hats, and then without ramps.
-MOST_BENDS = 4096
+MAX_BENDS = 4096
 
 
 def bends_of(numbers: int) -> tuple[int, int]:
     """How many ramps and hats each of so many numbers gets."""
-    ramps = RAMPS if numbers * RAMPS <= MOST_BENDS else 0
-    hats = HATS if numbers * (RAMPS + HATS) <= MOST_BENDS else 0
+    ramps = RAMPS if numbers * RAMPS <= MAX_BENDS else 0
+    hats = HATS if numbers * (RAMPS + HATS) <= MAX_BENDS else 0
     return ramps, hats
 
 

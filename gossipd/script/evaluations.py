@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 Figures = Mapping[str, Any]
 ARRAYS = ("outputs", "probabilities", "targets", "groups")
 # Of more outputs, those of a fixed sample of the records are sent: 11 MB on the line.
-MOST_OUTPUTS = 1 << 21
+MAX_OUTPUTS = 1 << 21
 SMALLEST = 1e-7  # a probability of 0 or 1 has no logit
 
 
@@ -86,7 +86,7 @@ def packed(arrays: Mapping[str, Any]) -> dict[str, Any]:
     if len(set(lengths.values())) != 1 or not (count := lengths["targets"]):
         raise ValueError(f"each array needs a row for each record, not {lengths}")
     first = rows[kinds[0]][0]
-    most = max(1, MOST_OUTPUTS // max(1, len(first) if isinstance(first, list) else 1))
+    most = max(1, MAX_OUTPUTS // max(1, len(first) if isinstance(first, list) else 1))
     if count > most:
         kept = sorted(random.Random(0).sample(range(count), most))
         rows = {name: [found[number] for number in kept] for name, found in rows.items()}

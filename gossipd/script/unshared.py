@@ -28,7 +28,7 @@ from gossipd.script.unfreezing import Trained
 if TYPE_CHECKING:
     from torch import Tensor
 
-MOST_NAMED = 4
+MAX_NAMED = 4
 # An integer tensor of at most so many values is taken for a counter, or for a seed as Keras has it.
 COUNTER_VALUES = 2
 OUTSIDE = (
@@ -180,5 +180,5 @@ def _is_metric(layer: object) -> bool:
 
 
 def _some(words: list[str]) -> str:
-    more = len(words) - MOST_NAMED
-    return ", ".join(words[:MOST_NAMED]) + (f" and {more} more" if more > 0 else "")
+    more = len(words) - MAX_NAMED
+    return ", ".join(words[:MAX_NAMED]) + (f" and {more} more" if more > 0 else "")

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from torch import Tensor
 
-MOST_TIMES = 4  # the latest are kept
-FEWEST = 5  # events for a risk, also if the owner would let fewer out
+MAX_TIMES = 4  # the latest are kept
+MIN_EVENTS = 5  # events for a risk, also if the owner would let fewer out
 USUAL_TIMES = {
     "days": (7, 30, 90, 180, 365, 730, 1095, 1825, 3650, 7300),
     "weeks": (1, 4, 12, 26, 52, 104, 156, 260, 520),
@@ -49,7 +49,7 @@ class Baseline:
         if len(set(groups.tolist())) < least or not score.isfinite().all():
             return None
         typical = round(float(score.mean()), 2)
-        times = [*_times(y, groups, unit, max(least, FEWEST))][-MOST_TIMES:]
+        times = [*_times(y, groups, unit, max(least, MIN_EVENTS))][-MAX_TIMES:]
         hazards = log_cumulative_hazard(score - typical, y[:, 0], y[:, 1], y.new_tensor(times))
         rounded = (float(f"{hazard:.2g}") for hazard in hazards.exp().tolist())
         return cls(typical, tuple(zip(times, rounded, strict=True)), unit)
@@ -59,7 +59,7 @@ class Baseline:
         """From what a model's file says. Raises ValueError."""
         try:
             hazards = tuple((float(time), float(hazard)) for time, hazard in given["hazards"])
-            found = cls(float(given["typical"]), hazards[:MOST_TIMES], str(given["unit"])[:80])
+            found = cls(float(given["typical"]), hazards[:MAX_TIMES], str(given["unit"])[:80])
             if math.isfinite(found.typical) and all(0 <= v < math.inf for h in hazards for v in h):
                 return found
         except (KeyError, TypeError, ValueError, OverflowError):

@@ -36,15 +36,15 @@ ANY: Bounds = (-math.inf, math.inf)
 
 Z = 1.959964  # the 97.5 % quantile of the normal distribution
 # Below these, the variance itself is too uncertain: intervals of losses cover less than 92 %.
-LEAST_GROUPS, LEAST_OF_CLASS = 10, 5
+MIN_GROUPS, MIN_OF_CLASS = 10, 5
 # The loss of a model that is nearly always right comes from mistakes that few records do not show.
-LEAST_MISTAKES = 2
+MIN_MISTAKES = 2
 # With b blocks, an interval's width is uncertain by 1 / sqrt(2 b): 10 % and 13 %.
 BLOCKS, BLOCKS_OF_MANY = 50, 30
 MANY_OUTPUTS = 1 << 16  # numbers
-LEAST_IN_BLOCK = 10  # groups of each class, for a block to have a figure of its own
+MIN_IN_BLOCK = 10  # groups of each class, for a block to have a figure of its own
 # The mean of two shares, of which one has no variance, has 4 times the other's effective records.
-MOST_EFFECTIVE = 4
+MAX_EFFECTIVE = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,14 +125,14 @@ class Blocks:
         has_two = outputs.shape[1:] == (2,) and not self._y.is_floating_point()
         rarest = min(self._groups_of.get(number, 0) for number in (0, 1)) if has_two else math.inf
         needs = list(self._needs(measure, outputs))
-        has_mistakes = (1 - whole.get("accuracy", -1.0)) * self._y.numel() > LEAST_MISTAKES - 0.5
+        has_mistakes = (1 - whole.get("accuracy", -1.0)) * self._y.numel() > MIN_MISTAKES - 0.5
         found = {}
         for name, value in whole.items():
             needed = (sizes for sizes, without in needs if name not in without)
             groups, records = min(needed, default=(self.groups, len(self._y)))
             of_class = groups if name == "accuracy" else min(groups, rarest)
             is_whole = all(map(math.isfinite, shifts[name]))
-            is_enough = is_whole and self.groups >= LEAST_GROUPS and of_class >= LEAST_OF_CLASS
+            is_enough = is_whole and self.groups >= MIN_GROUPS and of_class >= MIN_OF_CLASS
             known = tuple(shift if math.isfinite(shift) else 0.0 for shift in shifts[name])
             is_exact = is_constant and name != "accuracy" and not any(known)
             found[name] = Spread(value, known, groups, records, is_enough, is_exact, has_mistakes)
@@ -146,7 +146,7 @@ class Blocks:
         count = min(self.groups, BLOCKS_OF_MANY if is_many else BLOCKS)
         if count < 2:
             return {name: [math.nan] for name in whole}
-        each_alone = is_many and min(self._groups_of.values()) >= LEAST_IN_BLOCK * count
+        each_alone = is_many and min(self._groups_of.values()) >= MIN_IN_BLOCK * count
         block, seen = self._place % count, []
         for number in range(count):
             chosen = (block == number if each_alone else block != number).nonzero().flatten()
@@ -222,7 +222,7 @@ def _of_share(share: float, moments: Moments, groups: int, rows: int) -> Bounds:
     variance, records = moments.error**2, float(groups)
     if variance > 1e-18 and 0 < share < 1:
         freedom = min(groups, moments.count) - 1
-        records = min(share * (1 - share) / variance, MOST_EFFECTIVE * rows)
+        records = min(share * (1 - share) / variance, MAX_EFFECTIVE * rows)
         records *= (Z / student(freedom)) ** 2
     middle = (share * records + Z**2 / 2) / (records + Z**2)
     half = Z * math.sqrt(middle * (1 - middle) / (records + Z**2))

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from gossipd.tasks.scoring import Predictions
 
 RATIO, RELATIVE = "hazard ratio", "relative hazard"
-MOST_SCORE = 80.0  # its exponential is a finite float32
+MAX_SCORE = 80.0  # its exponential is a finite float32
 
 
 class Survival(Task):
@@ -111,7 +111,7 @@ class Survival(Task):
         import torch
 
         known = self._baseline or Baseline(0.0)
-        ratio = (outputs.double() - known.typical).clamp(-MOST_SCORE, MOST_SCORE).exp()
+        ratio = (outputs.double() - known.typical).clamp(-MAX_SCORE, MAX_SCORE).exp()
         hazards = ratio * ratio.new_tensor([hazard for _, hazard in known.hazards])
         return torch.cat([ratio, -(-hazards).expm1()], 1)
 

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 
-LEAST_RECORDS = 10  # the default
+MIN_RECORDS = 10  # the default
 SETTING = "share.least_records"
 TRAINING_LOSS = "training loss"
 MEANS_OVER_ALL = frozenset({"accuracy", "loss", "log_loss", "brier"})

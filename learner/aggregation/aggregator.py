@@ -15,7 +15,7 @@ from learner.job.byzantine.aggregators import (
     check_whole,
 )
 
-LEAST = {"s": 1}  # a bucket has a vector; all other whole numbers may be 0
+MIN_VALUES = {"s": 1}  # a bucket has a vector; all other whole numbers may be 0
 
 
 class TooFew(LearnerError):
@@ -44,7 +44,7 @@ class Aggregator:
         for parameter, kind in (AGGREGATORS | PRE_AGGREGATORS)[name].items():
             value = getattr(self, parameter)
             if kind is int:
-                check_whole(name, parameter, value, least=LEAST.get(parameter, 0))
+                check_whole(name, parameter, value, least=MIN_VALUES.get(parameter, 0))
             elif kind is float:
                 check_number(name, parameter, value)
 

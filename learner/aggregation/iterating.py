@@ -25,7 +25,7 @@ from learner.aggregation.distances import (
 from learner.errors import LearnerError
 
 # The smallest distance to divide by; it matters only with nu = 0.
-LEAST_DISTANCE = 1e-150
+MIN_DISTANCE = 1e-150
 # ByzFL divides by the largest τ of all vectors, also of those whose weight is already 0. One very
 # distant vector then keeps the other weights from falling, and the loop never ends. After this many
 # steps the maximum is taken over vectors with a weight above 0: each step then sets one weight to
@@ -52,7 +52,7 @@ class GeometricMedian(Aggregator):
         found = gram(vectors, point=torch.zeros(1).expand(vectors.shape[1]))
         squares, products = found.squares[:-1, -1], found.products[:-1, :-1]
         for _ in range(self.T):
-            weights = 1 / squares.sqrt().clamp(min=max(self.nu, LEAST_DISTANCE))
+            weights = 1 / squares.sqrt().clamp(min=max(self.nu, MIN_DISTANCE))
             weights /= weights.sum()
             squares = squares_from(products, weights)
         return combine(weights, vectors)

@@ -28,8 +28,8 @@ from learner.aggregation.distances import gram, mean_of, norms
 from learner.errors import LearnerError
 
 # The search branches on f − 1 and at most f − 2: about 2,200 sets for f = 16, a few dozen times.
-MOST_LEFT_OUT = 16
-MOST_SUBSETS = 200_000  # the eigenvalues of one take 15 µs
+MAX_LEFT_OUT = 16
+MAX_SUBSETS = 200_000  # the eigenvalues of one take 15 µs
 BATCH = 4096
 EQUAL = 1e-12  # eigenvalues with a smaller relative difference count as equal
 
@@ -97,11 +97,11 @@ class MDA(Aggregator):
     needs_majority = True
 
     def of(self, vectors: Tensor, round: int) -> Tensor:
-        if self.f > MOST_LEFT_OUT:
+        if self.f > MAX_LEFT_OUT:
             raise LearnerError(
                 "job",
                 Message(
-                    f"MDA: f = {self.f} takes too long", f"use f ≤ {MOST_LEFT_OUT}, or MultiKrum"
+                    f"MDA: f = {self.f} takes too long", f"use f ≤ {MAX_LEFT_OUT}, or MultiKrum"
                 ),
             )
         return mean_of(least_diameter(gram(vectors).squares, self.f), vectors)
@@ -122,12 +122,12 @@ class SMEA(Aggregator):
 
     def of(self, vectors: Tensor, round: int) -> Tensor:
         subsets = math.comb(len(vectors), self.f)
-        if subsets > MOST_SUBSETS:
+        if subsets > MAX_SUBSETS:
             raise LearnerError(
                 "job",
                 Message(
                     f"SMEA: {len(vectors)} vectors have {subsets} subsets without f = {self.f} of"
-                    f" them, and at most {MOST_SUBSETS} are tried",
+                    f" them, and at most {MAX_SUBSETS} are tried",
                     "lower f, or use MDA or MultiKrum",
                 ),
             )

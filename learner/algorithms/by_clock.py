@@ -56,7 +56,7 @@ class RoundClock:
             self._seconds, done = earlier_s + self._worked_s(), trainer.steps_done
             is_late = self._seconds * (done + 1) / done > limit_s
             # Without a start, the round was saved after its last step, and only needs a loss.
-            if is_late or self._start is None or done >= pace.MOST_STEPS:
+            if is_late or self._start is None or done >= pace.MAX_STEPS:
                 return
 
     def normalise(self, momentum: Tensor | None = None) -> None:

@@ -18,7 +18,7 @@ import numpy
 from gossipd.inputs.columns import one_line
 from gossipd.messages import Message, Remedy
 from gossipd.system import shell
-from gossipd.tasks.withholding import LEAST_RECORDS
+from gossipd.tasks.withholding import MIN_RECORDS
 from learner.data.disk.left_out import FOR_SCRIPTS
 from learner.data.held_out.digests import Digests
 from learner.data.messages import AS_MISSING, chained
@@ -46,7 +46,7 @@ def draft(
     predict: Sequence[str],
     kind: str = "",
     *,
-    least: int = LEAST_RECORDS,
+    least: int = MIN_RECORDS,
     classes: Sequence[str] = (),
     chosen: Mapping[str, str] | None = None,
 ) -> dict[str, Draft]:

@@ -69,7 +69,9 @@ MIN_UNIX_S = 6.3e8
 MAX_UNIX_S = 2e9
 
 MAX_ROWS = 2000  # that are looked at; enough for shares
-MOST = 0.8  # of the values; one random number in ten is a digit shorter, and some cells have notes
+MAJORITY = (
+    0.8  # of the values; one random number in ten is a digit shorter, and some cells have notes
+)
 MIN_VALUES = 10  # fewer different values show no pattern
 MIN_DIGITS_IF_NAMED = 5  # sites, visits and years have fewer
 MIN_DIGITS = 6  # under any heading; postcodes and most measurements have fewer
@@ -96,13 +98,13 @@ def looks_like_identifier(heading: str, cells: Cells) -> bool:
     if "concept" in words or "item" in words:
         return False
     if NUMBER_OF_RECORD.search(words):
-        seldom_repeat = len(texts) >= max(MIN_VALUES, MOST * counts.total())
+        seldom_repeat = len(texts) >= max(MIN_VALUES, MAJORITY * counts.total())
         if is_long or (seldom_repeat and _most(map(_digit_count, texts))):
             return True
     if not is_long or is_amount or meanings.is_name_of_codes(heading):
         return False
     plain_numbers = [text for text in texts if text.isdecimal() and not text.startswith("0")]
-    if len(plain_numbers) >= MOST * len(texts):
+    if len(plain_numbers) >= MAJORITY * len(texts):
         return _are_arbitrary(plain_numbers)
     min_digits = MIN_DIGITS if len(texts) >= MIN_VALUES else MIN_DIGITS_OF_LONG
     return _most(_digit_count(text) >= min_digits and not _is_range(text) for text in texts)
@@ -137,7 +139,7 @@ def _sampled_counts(cells: Cells) -> Counter[str]:
     if cells.are_codes:
         return _sampled_counts(cells.written)
     values, counts = numpy.unique(numbers, return_counts=True)
-    if (values < 0).sum() > (1 - MOST) * len(values):  # a few are codes for missing values
+    if (values < 0).sum() > (1 - MAJORITY) * len(values):  # a few are codes for missing values
         return Counter()
     return Counter({f"{value:.0f}": int(n) for value, n in zip(values, counts, strict=True)})
 
@@ -149,7 +151,7 @@ def _words_of(heading: str) -> str:
 
 
 def _most(findings: Iterable[object]) -> bool:
-    return bool(numpy.mean([bool(finding) for finding in findings]) >= MOST)
+    return bool(numpy.mean([bool(finding) for finding in findings]) >= MAJORITY)
 
 
 def _digit_count(text: str) -> int:
@@ -191,9 +193,11 @@ def _are_arbitrary(texts: Sequence[str]) -> bool:
         return False
     if length >= MIN_DIGITS_OF_LONG:  # phone numbers differ by a digit
         lengths = Counter(len(text) for text in texts)
-        return lengths[length] + max(lengths[length - 1], lengths[length + 1]) >= MOST * len(texts)
+        return lengths[length] + max(lengths[length - 1], lengths[length + 1]) >= MAJORITY * len(
+            texts
+        )
     values = numpy.sort([float(text) for text in texts if len(text) == length])
-    if len(values) < MOST * len(texts):
+    if len(values) < MAJORITY * len(texts):
         return False
     ratio = values[-1] / values[0]
     if length == MIN_DIGITS:  # as counts of platelets, so more evidence is needed

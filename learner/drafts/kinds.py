@@ -27,7 +27,7 @@ from gossipd.inputs.missing_words import is_missing_word
 from gossipd.inputs.units import unit_in
 from gossipd.inputs.words import words
 from gossipd.messages import Message, Remedy
-from gossipd.tasks.withholding import LEAST_RECORDS
+from gossipd.tasks.withholding import MIN_RECORDS
 from learner.data.tables import suspicions
 from learner.data.tables.files.cells import Cells, number_text
 from learner.data.tables.files.notation import Unclear
@@ -238,8 +238,8 @@ def _are_diagnoses(cells: Cells) -> bool:
     values = suspicions.known_sample(read_numbers(cells, Column("number")))
     if not has_fractions(values) or not 100 <= values.max() < 1000:
         return False
-    # On average, each number is in LEAST_RECORDS rows or more.
-    values_repeat = LEAST_RECORDS * len(numpy.unique(values)) <= len(values)
+    # On average, each number is in MIN_RECORDS rows or more.
+    values_repeat = MIN_RECORDS * len(numpy.unique(values)) <= len(values)
     # This test comes last, because it reads the file again.
     return values_repeat and meanings.need_exact_spelling(as_codes(cells).counts)
 

@@ -6,13 +6,13 @@ import math
 from dataclasses import replace
 
 from learner.drafts.exchange import Exchange
-from learner.job.round_length import MOST_STEPS, USUAL_BATCH, round_length
+from learner.job.round_length import MAX_STEPS, USUAL_BATCH, round_length
 from learner.job.settings import Data, Training
 
 # One rule for all tables, found on real ones of 150 to 75,000 rows (docs/measurements.md).
 PASSES = 30  # epochs
 # The most rows that a site goes through in a round. More cost time, and hardly improve the model.
-MAX_ROWS_PER_ROUND = MOST_STEPS * USUAL_BATCH
+MAX_ROWS_PER_ROUND = MAX_STEPS * USUAL_BATCH
 
 
 def length_lines(rows: int, own_rows: int, owners: int, exchange: Exchange) -> str:

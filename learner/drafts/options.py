@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from gossipd.messages import Message
-from gossipd.tasks.withholding import LEAST_RECORDS
+from gossipd.tasks.withholding import MIN_RECORDS
 from learner.job.choices import Choices, Plan
 from learner.job.columns import OwnTable
 
@@ -36,7 +36,7 @@ class DraftOptions:
     """How the founder's table is written, such as its codes for missing values."""
     owners: int
     """The minimum of owners that must be online for training (`training.min_peers`)."""
-    least: int = LEAST_RECORDS
+    least: int = MIN_RECORDS
     """For privacy, the minimum of records behind a figure in the job (`share.least_records`)."""
     rows: int = 0
     """The records of all owners together; 0 if that is not known."""

@@ -31,7 +31,7 @@ from gossipd.messages import Message, Remedy
 from learner.data.messages import terminal_only
 from learner.job.columns import group_column
 from learner.job.settings import Data, Privacy
-from learner.privacy.budget import MOST_NOISE, noise_of_one_step, not_installed
+from learner.privacy.budget import MAX_NOISE, noise_of_one_step, not_installed
 
 MAX_ROUNDS = 200
 MOMENTUM = 0.5  # more momentum overshoots the bias of a rare outcome
@@ -252,9 +252,9 @@ class PrivateDraft:
 
     @property
     def _rounds(self) -> int:
-        """The rounds of the job. A small ε gets fewer, to keep a step's noise below MOST_NOISE."""
-        # Solve √rounds * multiplier <= MOST_NOISE, with a margin of 10 %.
-        affordable = int((0.9 * MOST_NOISE / self._noise_multiplier) ** 2)
+        """The rounds of the job. A small ε gets fewer, to keep a step's noise below MAX_NOISE."""
+        # Solve √rounds * multiplier <= MAX_NOISE, with a margin of 10 %.
+        affordable = int((0.9 * MAX_NOISE / self._noise_multiplier) ** 2)
         return max(1, min(MAX_ROUNDS, affordable))
 
     @property

@@ -78,7 +78,7 @@ def figures(fitted: Fit, *, least: int = 0) -> dict[str, tuple[float, float]]:
     if fitted.group is not None:
         _, ids, has_id = fitted.group
         groups = (ids, has_id)
-    threshold = Threshold(max(least, scales.LEAST_ROWS), groups)
+    threshold = Threshold(max(least, scales.MIN_ROWS), groups)
     scale_by_name = {}
     for name, column in fitted.columns.items():
         if column.kind not in ("number", "date") or name not in fitted.values:

@@ -33,7 +33,7 @@ from learner.drafts.column_draft import Draft, job_columns
 from learner.drafts.headings import with_exact_headings
 from learner.drafts.meanings import words_of
 from learner.drafts.options import DraftOptions
-from learner.job.analysis import MOST_TERMS, Analysis
+from learner.job.analysis import MAX_TERMS, Analysis
 from learner.job.choices import NO_COLUMN
 from learner.job.sections.statistics import Statistics
 from learner.schema import toml_value
@@ -128,7 +128,7 @@ class StatisticsDraft:
             if self._plan.columns:
                 raise Unclear(question)
             self.questions.append(question)
-            return [f'# regression = "{kind}"', f"# terms = []  # choose 1 to {MOST_TERMS} columns"]
+            return [f'# regression = "{kind}"', f"# terms = []  # choose 1 to {MAX_TERMS} columns"]
         self._check_rare_values(terms)
         kept = int(self._rows_with(terms).sum())
         self.notes.append(
@@ -269,23 +269,23 @@ class StatisticsDraft:
     def _why_no_regression(self, terms: list[str]) -> Message:
         """Ask for terms, or say why those that the founder has named do not fit into a job."""
         if not terms or not self._plan.adjust:
-            return Message(f"a regression needs 1 to {MOST_TERMS} terms: which?", CHOOSE_TERMS)
+            return Message(f"a regression needs 1 to {MAX_TERMS} terms: which?", CHOOSE_TERMS)
         count = self._coefficients(terms)
-        if count <= MOST_TERMS:
+        if count <= MAX_TERMS:
             problem = f"their names have over {MAX_TERMS_LENGTH:,} characters together"
         elif count > len(terms):
             problem = (
                 f"they give {count:,} terms (a category has one for each value but one), and the"
-                f" limit is {MOST_TERMS}"
+                f" limit is {MAX_TERMS}"
             )
         else:
-            problem = f"the limit is {MOST_TERMS}"
+            problem = f"the limit is {MAX_TERMS}"
         columns = counted(len(terms), "column")
         return Message(f"you have named {columns} for the regression, but {problem}", FEWER_TERMS)
 
     def _fit_into_job(self, terms: list[str]) -> bool:
         is_short = len(toml_value(terms)) <= MAX_TERMS_LENGTH
-        return is_short and self._coefficients(terms) <= MOST_TERMS
+        return is_short and self._coefficients(terms) <= MAX_TERMS
 
     def _have_enough_events(self, terms: list[str]) -> bool:
         """Judge that for all sites. Without --rows, each is taken to be like the founder's."""

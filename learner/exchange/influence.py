@@ -40,14 +40,14 @@ from learner.training.objective import Objective
 
 SAMPLES = 512  # held-out samples that are compared
 KEPT_ROUNDS = 20  # of each neighbour
-LEAST_ROUNDS = 3  # before a gain is shown
+MIN_ROUNDS = 3  # before a gain is shown
 TEST_EVERY = 5  # comparisons of a neighbour; each test uses up some of the run's error rate
-LEAST_SAMPLES = 4  # of a class
+MIN_SAMPLES = 4  # of a class
 # That of the shown 95 % interval. It is enough for help, also in a class: an error blames no peer.
 TAIL = 0.025
 # A script that gives only its mean loss does not show how much of a difference is the chance of its
 # held-out records. A relative difference below this one is put down to it.
-LEAST_OF_MEAN_LOSS = 0.05
+MIN_OF_MEAN_LOSS = 0.05
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +98,7 @@ class Verdicts:
         gains = _gains(before, after, records.task)
         mean = Mean.of(gains, records.groups)
         error = mean.bound(TAIL)
-        if len(pairs) < LEAST_ROUNDS or not math.isfinite(mean.value + error):
+        if len(pairs) < MIN_ROUNDS or not math.isfinite(mean.value + error):
             known.verdict = UNSURE
             return Judged(peer, rounds=len(pairs))
         if known.comparisons % TEST_EVERY == 0:
@@ -192,7 +192,7 @@ def _gains(without: Tensor, with_it: Tensor, task: Task | None) -> Tensor:
 
 
 def _verdict(gains: Tensor, mean: Mean, records: Losses, tail: float) -> str:
-    least = LEAST_OF_MEAN_LOSS if records.groups is None else 0.0
+    least = MIN_OF_MEAN_LOSS if records.groups is None else 0.0
     if mean.value > least + mean.bound(TAIL):
         return HELPS
     if -mean.value <= least + mean.bound(tail):
@@ -206,6 +206,6 @@ def _improved(gains: Tensor, records: Losses) -> Iterator[bool]:
     if task is None or y is None or groups is None or not task.has_classes:
         return
     for number in torch.unique(y):
-        if (is_of_class := y == number).sum() >= LEAST_SAMPLES:
+        if (is_of_class := y == number).sum() >= MIN_SAMPLES:
             mean = Mean.of(gains[:, is_of_class], groups[is_of_class])
             yield mean.value > mean.bound(TAIL)

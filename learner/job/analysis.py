@@ -14,7 +14,7 @@ from learner.job.settings import Job
 from learner.schema import Problem, SchemaError, suggestion
 
 KINDS = ("number", "date", "yes/no", "category")
-MOST_TERMS = 200  # each step of a regression sends and stores the square of this
+MAX_TERMS = 200  # each step of a regression sends and stores the square of this
 # At least so many steps in a spread of the times, so that the days of a long study stay apart.
 TIME_STEPS = 500
 
@@ -146,9 +146,9 @@ def why_too_many_terms(job: Job) -> Message:
         return NO_MESSAGE
     analysis = Analysis.of(job)
     count = analysis.count_coefficients(analysis.terms)
-    if count <= MOST_TERMS:
+    if count <= MAX_TERMS:
         return NO_MESSAGE
-    text = f"expect no regression: it has {count:,} terms, and the limit is {MOST_TERMS}"
+    text = f"expect no regression: it has {count:,} terms, and the limit is {MAX_TERMS}"
     if count > len(analysis.terms):
         text += " (a category has a term for each value but one)"
     remedy = Remedy(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-LEAST_EPSILON, MOST_EPSILON = 0.1, 100.0  # a smaller ε affords only a few steps
+MIN_EPSILON, MAX_EPSILON = 0.1, 100.0  # a smaller ε affords only a few steps
 CODES = "codes"  # a category with `exact`
 CHECKBOX = "checkbox"  # a yes/no in which an empty cell is no
 KINDS = ("number", "date", "category", CODES, "text", "left out")  # as steps.state lists them

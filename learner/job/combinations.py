@@ -55,7 +55,7 @@ WHOLE = {
 ONE_MODEL = ("consensus", "dgd", "dgd-classic", "dpsgd", "qg-dsgdm", "gossip-nesterov")
 # Rules that work value by value, or ignore the neighbours' weights.
 WITHOUT_WEIGHTS = ("median", "trimmed-mean", "byzfl")
-LEAST_ROUND_S = 0.1  # in shorter rounds, sites would tell their paces too often
+MIN_ROUND_S = 0.1  # in shorter rounds, sites would tell their paces too often
 # The only rule that was measured to find liars among models with noise.
 PRIVATE_RULE = "nna"
 ONE_WAY = ("exponential", "one-peer-exponential")
@@ -190,8 +190,8 @@ def check_clock(job: Job, source: str) -> list[Problem]:
     if not training.round_s:
         return []
     without, other = "leave it out", f'take "dpsgd" or "{QUASI_GLOBAL}", or leave it out'
-    if training.round_s < LEAST_ROUND_S:
-        found.append((f"must be at least {LEAST_ROUND_S} seconds", "0 is off"))
+    if training.round_s < MIN_ROUND_S:
+        found.append((f"must be at least {MIN_ROUND_S} seconds", "0 is off"))
     if job.privacy.active:
         reason = "a private job keeps fixed steps, because its noise is planned for their number"
         found.append((reason, f"{without}, and set training.local_steps"))
@@ -213,7 +213,7 @@ def check_clock(job: Job, source: str) -> list[Problem]:
 
 def allows_clock(job: Job) -> bool:
     """Check whether a job could have `training.round_s` without any other change."""
-    training = replace(job.training, round_s=LEAST_ROUND_S)
+    training = replace(job.training, round_s=MIN_ROUND_S)
     return not check_clock(replace(job, training=training), "job")
 
 

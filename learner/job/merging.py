@@ -27,7 +27,7 @@ from learner.job.settings import Algorithm, Job
 
 # The merge repeats the exactly averaging graph at most so many times: if all exchanges succeed, the
 # models are equal after the first time, and have the same bits after one or two more.
-MOST_PASSES = 8
+MAX_PASSES = 8
 # Models count as equal up to this distance, relative to their length, by their wire format.
 EQUAL = {"fp32": 1e-5, "int8": 0.03}
 

@@ -16,19 +16,19 @@ from collections.abc import Sequence
 from pathlib import PurePath
 
 GROUP = "{group}"
-MOST_PATTERNS, MOST_STARS, MOST_CHARACTERS = 10, 2, 100
+MAX_PATTERNS, MAX_STARS, MAX_CHARACTERS = 10, 2, 100
 EXAMPLE = '"{group}/*" for a sub-folder of each patient, or "{group}_*" for P017_left.png'
 
 
 def wrong_with(patterns: Sequence[str]) -> str:
     """Why these cannot be used, or ''."""
-    if len(patterns) > MOST_PATTERNS:
-        return f"has more than {MOST_PATTERNS} patterns"
+    if len(patterns) > MAX_PATTERNS:
+        return f"has more than {MAX_PATTERNS} patterns"
     for pattern in patterns:
-        if pattern.count(GROUP) != 1 or pattern.count("*") > MOST_STARS:
-            return f"a pattern has {GROUP} once, and * at most {MOST_STARS} times"
-        if len(pattern) > MOST_CHARACTERS or not pattern.isprintable():
-            return f"a pattern has at most {MOST_CHARACTERS} printable characters"
+        if pattern.count(GROUP) != 1 or pattern.count("*") > MAX_STARS:
+            return f"a pattern has {GROUP} once, and * at most {MAX_STARS} times"
+        if len(pattern) > MAX_CHARACTERS or not pattern.isprintable():
+            return f"a pattern has at most {MAX_CHARACTERS} printable characters"
         if any(pair in pattern for pair in ("**", f"*{GROUP}", f"{GROUP}*")):
             return (
                 f"a pattern needs a character between * and {GROUP}, which says where the id ends"

@@ -12,7 +12,7 @@ Rules kept here:
 - the number is the harmonic mean of the paces, so the sites' scales are 1 on average. FedNova's
   arithmetic mean would stretch the joint change beyond what any site has tried;
 - it is so small that the slowest site stretches its change by at most PLANNED_SCALE. A site that is
-  slower than it told stretches by at most MOST_SCALE, whatever the others claim, and counts less;
+  slower than it told stretches by at most MAX_SCALE, whatever the others claim, and counts less;
 - a pace names the round from which it counts, so a site that hears it early does not use it early;
 - a pace that is not repeated expires, so a site that has left or pauses does not slow the others.
 """
@@ -29,11 +29,11 @@ from statistics import median_high, median_low
 
 # A step that would reach a minimum stays stable with up to twice the rate, and so does a change
 # stretched to twice its length: together 4. The plan leaves room for varying steps.
-PLANNED_SCALE, MOST_SCALE = 3.0, 4.0
-LEAST_SHARE = 0.1  # of the learning rate, so that small steps are not lost to rounding
-MOST_STEPS = 10**8  # of a round; a larger claim is not believed
+PLANNED_SCALE, MAX_SCALE = 3.0, 4.0
+MIN_SHARE = 0.1  # of the learning rate, so that small steps are not lost to rounding
+MAX_STEPS = 10**8  # of a round; a larger claim is not believed
 # With a robust rule, no site counts as slower than the median site by more than this factor.
-MOST_SLOWER = 4
+MAX_SLOWDOWN = 4
 # A site tells the median of its RECENT rounds when that has changed by more than TOLERANCE, and
 # repeats it after both REPEAT_ROUNDS and REPEAT_S. It expires after EXPIRY times as long.
 RECENT, TOLERANCE = 3, 0.15
@@ -64,7 +64,7 @@ class Pace:
         if re.fullmatch(r"[0-9]{1,10}( [0-9]{1,10}){2}", text) is None:
             return None
         pace = cls(*map(int, text.split()))
-        return pace if 1 <= pace.steps <= MOST_STEPS and pace.before <= MOST_STEPS else None
+        return pace if 1 <= pace.steps <= MAX_STEPS and pace.before <= MAX_STEPS else None
 
     def at(self, round: int, round_s: float) -> int:
         """The steps that count for a round, 0 for none."""
@@ -83,7 +83,7 @@ class OwnPace:
 
     def after(self, round: int, steps: int) -> Pace | None:
         """The site has taken `steps` in a round. Returns its pace if it has to be told now."""
-        self._recent.append(min(steps, MOST_STEPS))
+        self._recent.append(min(steps, MAX_STEPS))
         usual, told = median_high(self._recent), self._told
         if told is not None:
             is_current = 0 <= round + 1 - told.since < self._repeat
@@ -126,7 +126,7 @@ def effective_steps(paces: Sequence[tuple[int, int]], *, momentum: float, is_rob
     (0: none), and how much it counts in the mixing. `momentum` as in `effect`."""
     if not (known := [(steps, weight) for steps, weight in paces if steps]):
         return 0
-    least = median_low(steps for steps, _ in known) // MOST_SLOWER if is_robust else 0
+    least = median_low(steps for steps, _ in known) // MAX_SLOWDOWN if is_robust else 0
     effects = [(effect(max(least, steps), momentum), weight) for steps, weight in known]
     mean = sum(weight for _, weight in effects) / math.fsum(w / one for one, w in effects)
     most = min(mean, PLANNED_SCALE * min(one for one, _ in effects)) * (1 + 1e-9)
@@ -136,13 +136,13 @@ def effective_steps(paces: Sequence[tuple[int, int]], *, momentum: float, is_rob
 
 def scale(steps: int, effective: int, momentum: float) -> float:
     """By what a site multiplies the change that the gradients of its `steps` have made."""
-    return min(MOST_SCALE, effect(effective, momentum) / effect(steps, momentum))
+    return min(MAX_SCALE, effect(effective, momentum) / effect(steps, momentum))
 
 
 def rate_share(expected_scale: float) -> float:
     """By what a site multiplies its learning rate. A fast site takes shorter steps. A slow one has
     to stretch, and divides that risk evenly between its steps and their change."""
-    return max(LEAST_SHARE, min(expected_scale, math.sqrt(expected_scale)))
+    return max(MIN_SHARE, min(expected_scale, math.sqrt(expected_scale)))
 
 
 def _repeat_rounds(round_s: float) -> int:

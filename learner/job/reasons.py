@@ -63,7 +63,7 @@ TEXTS[DECLINED] = "its owner has declined"
 TEXTS[WITHDRAWN] = "its owner has withdrawn"
 UNKNOWN = "for a reason that this version does not know"
 ANOTHER = "(one of the job's)"
-MOST_SHOWN = 3
+MAX_SHOWN = 3
 
 
 def reason(code: str, column: str = "") -> str:
@@ -86,5 +86,5 @@ def text_of(sent: str, columns: Container[str], *, is_summed: bool = False) -> s
         code, _, column = one.partition(":")
         text = TEXTS.get(code, UNKNOWN)
         found.append(text.format(column=column if column in columns else ANOTHER))
-    more = f" and {len(found) - MOST_SHOWN} more" if len(found) > MOST_SHOWN else ""
-    return ", ".join(found[:MOST_SHOWN]) + more
+    more = f" and {len(found) - MAX_SHOWN} more" if len(found) > MAX_SHOWN else ""
+    return ", ".join(found[:MAX_SHOWN]) + more

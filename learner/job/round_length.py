@@ -15,7 +15,7 @@ from typing import Protocol
 BATCH_SHARE, USUAL_BATCH = 1 / 50, 256
 # Between two exchanges a model drifts to its site's records, and neighbours wait for it. So with
 # millions of records first the batch grows, and then the passes get fewer.
-MOST_STEPS, MOST_BATCH = 200, 1024
+MAX_STEPS, MAX_BATCH = 200, 1024
 
 
 class Training(Protocol):
@@ -47,5 +47,5 @@ def round_length(training: Training, records: int, sites: int) -> Length:
     of_site = records / sites
     of_round = training.passes * of_site / training.rounds
     usual = min(USUAL_BATCH, int(BATCH_SHARE * of_site))
-    batch = max(training.batch_size, usual, min(MOST_BATCH, int(of_round / MOST_STEPS)))
-    return Length(max(training.local_steps, min(MOST_STEPS, math.ceil(of_round / batch))), batch)
+    batch = max(training.batch_size, usual, min(MAX_BATCH, int(of_round / MAX_STEPS)))
+    return Length(max(training.local_steps, min(MAX_STEPS, math.ceil(of_round / batch))), batch)

@@ -15,7 +15,7 @@ from statistics import fmean
 from learner.job.columns import Column
 
 # Of a smaller table, one record changes the rounded figures too often.
-LEAST_ROWS = 200
+MIN_ROWS = 200
 
 Figures = Mapping[str, Sequence[float]]
 """The typical number and the spread of each column; with `log_around`, of its logarithms."""

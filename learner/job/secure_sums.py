@@ -19,12 +19,12 @@ if TYPE_CHECKING:
     from learner.job.settings import Job
 
 # Of two members, each could subtract its own update from the sum.
-LEAST_MEMBERS = 3
+MIN_MEMBERS = 3
 # Every member needs a link to every other one. Sixteen behind one relay take 210 of its 256.
-MOST_MEMBERS = 16
+MAX_MEMBERS = 16
 # A round that draws this share of a site's records repeats. Sampling without replacement leaves
 # (1 − share) of the variance of independent draws. The exact value is a guess.
-MOST_RECORDS = 0.8
+MAX_RECORDS = 0.8
 # They need only the mean of all messages.
 ALGORITHMS = ("dpsgd", "qg-dsgdm", "gossip-nesterov", "scaffold")
 WIRES = ("fp32", "bf16", "auto")
@@ -80,12 +80,12 @@ def check_secure_sums(job: Job, source: str) -> list[Problem]:
     if job.privacy.settle:
         reason = "all members have the same model after every round, so there is nothing to settle"
         found.append(("privacy.settle", reason, "leave it out"))
-    if 1 < training.min_peers < LEAST_MEMBERS:
+    if 1 < training.min_peers < MIN_MEMBERS:
         reason = "of two members, each could subtract its own update from the sum"
-        found.append(("training.min_peers", reason, f"leave it out, or take {LEAST_MEMBERS}"))
-    if training.min_peers > MOST_MEMBERS:
-        reason = f"a sum has at most {MOST_MEMBERS} members"
-        found.append(("training.min_peers", reason, f"take {MOST_MEMBERS} or fewer"))
+        found.append(("training.min_peers", reason, f"leave it out, or take {MIN_MEMBERS}"))
+    if training.min_peers > MAX_MEMBERS:
+        reason = f"a sum has at most {MAX_MEMBERS} members"
+        found.append(("training.min_peers", reason, f"take {MAX_MEMBERS} or fewer"))
     return [
         Problem(source, key, f"does not go with {KEY}: {reason}", hint)
         for key, reason, hint in found
@@ -113,7 +113,7 @@ def for_members(job: Job, members: int) -> Job:
     if not job.privacy.secure_aggregation or job.training.min_peers > 1:
         return job
     group = members if whole_rounds(job, members) else members // 2 + 1
-    least = min(max(group, LEAST_MEMBERS), MOST_MEMBERS)
+    least = min(max(group, MIN_MEMBERS), MAX_MEMBERS)
     return replace(job, training=replace(job.training, min_peers=least))
 
 
@@ -122,8 +122,8 @@ def check_members(job: Job, members: int, source: str) -> list[Problem]:
     if it waits for more of them."""
     if not job.privacy.secure_aggregation:
         return []
-    if members > MOST_MEMBERS:
-        message = f"is for at most {MOST_MEMBERS} members, and {members} would train this job"
+    if members > MAX_MEMBERS:
+        message = f"is for at most {MAX_MEMBERS} members, and {members} would train this job"
         hint = 'leave it out; privacy.mechanism = "records" protects any number'
         return [Problem(source, KEY, message, hint)]
     if job.peers_needed < members and (key := whole_rounds(job, members)):

@@ -25,7 +25,7 @@ from learner.job.sections.model import AS_RELEASED, BY_OUTPUTS, MODELS, Model
 from learner.job.sections.statistics import Statistics
 from learner.job.sections.study import Study
 from learner.job.sections.training import Privacy, Training
-from learner.job.secure_sums import LEAST_MEMBERS
+from learner.job.secure_sums import MIN_MEMBERS
 from learner.schema import found, section, setting, table_without
 
 __all__ = [
@@ -376,7 +376,7 @@ class Job:
         aggregation, this is the smallest group."""
         least = self.robust.liars + 2 if self.robust.liars and self.robust.active else 1
         if self.privacy.secure_aggregation:
-            least = LEAST_MEMBERS
+            least = MIN_MEMBERS
         return max(self.training.min_peers, least)
 
     @property

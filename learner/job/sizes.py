@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 
 Peer = TypeVar("Peer", bound=Hashable)
 
-MOST_RECORDS = 2**40  # of a site; a larger claim is not believed
+MAX_RECORDS = 2**40  # of a site; a larger claim is not believed
 # With a robust rule, no site counts more than so many median sites. This still holds if the network
 # has more liars than one neighbourhood (`robust.liars`), as long as they are fewer than half.
-MOST_MEDIANS = 4
+MAX_MEDIANS = 4
 
 
 def weighs_records(job: Job) -> bool:
@@ -55,7 +55,7 @@ def about(records: int) -> int:
 
 def told(job: Job, records: int) -> int:
     """What a site tells of its records: the exact number only if the weights need it."""
-    return max(1, min(MOST_RECORDS, records if weighs_records(job) else about(records)))
+    return max(1, min(MAX_RECORDS, records if weighs_records(job) else about(records)))
 
 
 def counted(job: Job, claims: Mapping[Peer, int]) -> dict[Peer, int]:
@@ -69,7 +69,7 @@ def counted(job: Job, claims: Mapping[Peer, int]) -> dict[Peer, int]:
         return dict(claims)
     ordered = sorted(claims.values(), reverse=True)
     believed = ordered[min(job.robust.liars, len(ordered) - 1)]
-    most = min(believed, MOST_MEDIANS * median_low(ordered))
+    most = min(believed, MAX_MEDIANS * median_low(ordered))
     return {peer: min(claim, most) for peer, claim in claims.items()}
 
 

@@ -26,7 +26,7 @@ from learner.algorithms.finishing import finish
 from learner.data.dataset import Dataset
 from learner.exchange.top_k import NO_PLACES, Copy, TopK
 from learner.exchange.wire_format import format_of
-from learner.job.merging import EQUAL, MOST_PASSES, merging_job, robust_exchanges
+from learner.job.merging import EQUAL, MAX_PASSES, merging_job, robust_exchanges
 from learner.job.settings import Job
 from learner.job.sizes import are_told, weighs_records
 from learner.lab.conditions import Conditions, Faults
@@ -172,7 +172,7 @@ class Lockstep:
         steps, sent_models = robust_exchanges(len(self.present)), 0
         if not self._by_rows:
             self._weights.average_exactly()
-            steps = MOST_PASSES * self._weights.period
+            steps = MAX_PASSES * self._weights.period
         for number in range(1, steps + 1):
             if (distance(self.shared[self.present]) or 0.0) < EQUAL[job.gossip.wire]:
                 break

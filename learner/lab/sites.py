@@ -44,9 +44,9 @@ class Sites:
         self._outside: dict[int, int] = {}  # the claims of liars outside the graph
         self._counted: dict[int, int] = {}
         if liars.active and job.robust.active:
-            self._outside = dict.fromkeys(range(-liars.each, 0), sizes.MOST_RECORDS)
+            self._outside = dict.fromkeys(range(-liars.each, 0), sizes.MAX_RECORDS)
             for peer in liars.peers:
-                self._claims[peer] = sizes.MOST_RECORDS
+                self._claims[peer] = sizes.MAX_RECORDS
 
     def add(self, peers: Iterable[int], weights: Mixing | None = None) -> None:
         """These peers take part from now on. The `weights` follow, if the job weighs records."""

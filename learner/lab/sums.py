@@ -176,7 +176,7 @@ class MaskedSums(Lockstep):
         stuck = f"the peers would wait for ever in round {self.round}"
         if len(present) < needed:
             hint = "let more peers stay or join"
-            if needed > secure_sums.LEAST_MEMBERS:
+            if needed > secure_sums.MIN_MEMBERS:
                 hint += ", or lower training.min_peers"
             return f"{stuck}: {len(present)} are present, and a sum needs {needed}; {hint}"
         peer = next(filter(self._repeats, present))
@@ -201,7 +201,7 @@ def check_simulated(conditions: Conditions, liars: Liars) -> None:
 def _submitted(job: Job, count: int, present: int) -> Job:
     """The job as `present` of `count` members get it. Raises LearnerError (job)."""
     job = secure_sums.for_members(job, present)
-    members = count if count > secure_sums.MOST_MEMBERS else present
+    members = count if count > secure_sums.MAX_MEMBERS else present
     if problems := secure_sums.check_members(job, members, "job"):
         raise LearnerError("job", "; ".join(map(str, problems)))
     if count < job.peers_needed:

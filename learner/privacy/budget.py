@@ -25,11 +25,11 @@ from learner.job.settings import Job, Privacy
 
 # Standard deviations of the noise, relative to the clipping norm. More than the largest one leaves
 # nothing to learn.
-LEAST_NOISE, MOST_NOISE = 0.3, 100.0
+MIN_NOISE, MAX_NOISE = 0.3, 100.0
 PRECISION = 1.005
 # Beyond these, the numerical composition would take gigabytes. Then ε is the bound by Rényi
 # divergences (Mironov, Talwar & Zhang, 2019), which is up to a fifth larger.
-MOST_STEPS, MOST_EPSILON = 20_000, 20.0
+MAX_STEPS, MAX_EPSILON = 20_000, 20.0
 
 
 def not_installed() -> Message:
@@ -86,7 +86,7 @@ def _epsilon(history: tuple[tuple[float, float, int], ...], delta: float) -> flo
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # it advises to change its own parameters
         bound = float(loose.get_epsilon(delta=delta))
-        if sum(count for *_, count in history) > MOST_STEPS or bound > MOST_EPSILON:
+        if sum(count for *_, count in history) > MAX_STEPS or bound > MAX_EPSILON:
             return bound
         return min(bound, float(exact.get_epsilon(delta=delta)))
 
@@ -117,12 +117,12 @@ def plan(
             return Plan(noise, rate, steps)
         rounds = most(lambda count: fits(noise, every * count), steps // every)
         return Plan(noise, rate, every * rounds)
-    if not fits(MOST_NOISE, steps):
-        return Plan(MOST_NOISE, rate, 0)
-    high = MOST_NOISE  # from above, because small noise for many steps takes much memory
-    while high > 2 * LEAST_NOISE and fits(high / 2, steps):
+    if not fits(MAX_NOISE, steps):
+        return Plan(MAX_NOISE, rate, 0)
+    high = MAX_NOISE  # from above, because small noise for many steps takes much memory
+    while high > 2 * MIN_NOISE and fits(high / 2, steps):
         high /= 2
-    low = max(LEAST_NOISE, high / 2)
+    low = max(MIN_NOISE, high / 2)
     while high / low > PRECISION:
         middle = (low * high) ** 0.5
         low, high = (low, middle) if fits(middle, steps) else (middle, high)

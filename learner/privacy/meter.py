@@ -23,7 +23,7 @@ import torch
 from torch import Tensor
 
 # Records on each side.
-MOST_RECORDS = 500
+MAX_RECORDS = 500
 
 
 @dataclass(frozen=True, slots=True)

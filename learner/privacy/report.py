@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from learner.privacy.budget import MOST_NOISE, Budget, Steps, epsilon, most
+from learner.privacy.budget import MAX_NOISE, Budget, Steps, epsilon, most
 from learner.questions import AffordableRounds, SpentEpsilon
 
 NOISES = (1.0, 1.5, 2.0, 3.0, 5.0)
-FOR_ALL_RECORDS = (10.0, 20.0, 50.0, MOST_NOISE)  # steps without sampling need more
-MOST_ROUNDS = 1 << 20
+FOR_ALL_RECORDS = (10.0, 20.0, 50.0, MAX_NOISE)  # steps without sampling need more
+MAX_ROUNDS = 1 << 20
 
 
 def spent(question: SpentEpsilon) -> list[float]:
@@ -33,6 +33,6 @@ def affordable(round: Steps, limit: Budget) -> int:
         return epsilon([steps], limit.delta) <= limit.epsilon
 
     high = 1
-    while high < MOST_ROUNDS and fits(high):
+    while high < MAX_ROUNDS and fits(high):
         high *= 4
     return most(fits, high)

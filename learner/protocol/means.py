@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from learner.job.secure_sums import MOST_MEMBERS
+from learner.job.secure_sums import MAX_MEMBERS
 from learner.protocol import sums
 from learner.protocol.sums import Term
 
@@ -30,7 +30,7 @@ ITEM_BYTES = {
     "U8": 1,
     "BOOL": 1,
 }
-PADDING_BYTES = 8 * MOST_MEMBERS  # so that the last share is as long as the others
+PADDING_BYTES = 8 * MAX_MEMBERS  # so that the last share is as long as the others
 
 Runs = tuple[tuple[str, int], ...]  # the types in the values, each with its number of items
 

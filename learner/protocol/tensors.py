@@ -22,7 +22,7 @@ MAX_LISTED, MAX_NAME = 5, 80
 # Begins the names of the facts that a script's model may or may not tell, such as its labels.
 OPTIONAL = "the model's "
 # A fact takes 18 characters of a `meaning`.
-MOST_OPTIONAL, MAX_MEANING = 24, 512
+MAX_OPTIONAL, MAX_MEANING = 24, 512
 
 # Shapes by the names of tensors, and words by the names of facts.
 Tensors = Mapping[str, Sequence[int] | Sequence[str]]

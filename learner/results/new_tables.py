@@ -34,7 +34,7 @@ from learner.data.tables.files.notation import LossNote
 from learner.data.tables.files.reading import Table, missing
 from learner.data.tables.matching import Fit, fit, inputs, records_of
 from learner.data.tables.source import parts_of
-from learner.data.tables.suspicions import FEWEST
+from learner.data.tables.suspicions import MIN_COMPARED_ROWS
 from learner.errors import LearnerError
 from learner.job import columns as meaning
 from learner.job import reasons
@@ -44,11 +44,11 @@ from learner.results.row_notes import RowNotes
 from learner.schema import suggestion
 
 TEXTS_AT_ONCE = 1024
-MOST_PROBLEMS = 4
+MAX_PROBLEMS = 4
 READING_FIELDS = ("sheet", "decimal", "dates", "missing")  # of the page's form for predictions
 CHANGE_FILE = Remedy("", page="write this column as in the file that you chose for the study")
 # The rows of a portion: about so many inputs, but enough rows to pay for the work on each column.
-INPUTS_AT_ONCE, FEWEST_ROWS, MOST_ROWS = 1 << 20, 1024, 4096
+INPUTS_AT_ONCE, MIN_ROWS, MAX_ROWS = 1 << 20, 1024, 4096
 
 
 def table_portions(
@@ -101,7 +101,7 @@ class _TableReader:
     def judge(self, sample: Table) -> None:
         """Guess units and codes from the sample, because the parts of a sorted table are far from
         typical. Raises LearnerError."""
-        if self.columns and len(sample) >= FEWEST:
+        if self.columns and len(sample) >= MIN_COMPARED_ROWS:
             found = fit(sample, self.columns, self._own, is_split=False)
             self._refuse(_sorted_out(found, len(sample))[0])
             self._guesses = [problem for problem in found.problems if problem.is_guess]
@@ -122,7 +122,7 @@ class _TableReader:
             x, usable, right = _by_names(self._model, table, self._source)
         self.notes.unread.add(lines[~usable])
         places = numpy.flatnonzero(usable)
-        step = min(MOST_ROWS, max(FEWEST_ROWS, INPUTS_AT_ONCE // self._model.facts["shape"][0]))
+        step = min(MAX_ROWS, max(MIN_ROWS, INPUTS_AT_ONCE // self._model.facts["shape"][0]))
         for start in range(0, len(places), step):
             chosen = places[start : start + step]
             some = _inputs(found, chosen) if x is None else x[start : start + step]
@@ -190,7 +190,7 @@ class _TableReader:
         """Raises LearnerError if there are any."""
         if not problems:
             return
-        shown = problems[:MOST_PROBLEMS]
+        shown = problems[:MAX_PROBLEMS]
         message = chained(_for_new_records(problem).with_column() for problem in shown)
         if len(problems) > len(shown):
             message = message.with_remedies(f"and {len(problems) - len(shown)} more")
@@ -266,7 +266,7 @@ def _sorted_out(found: Fit, count: int) -> tuple[list[Problem], list[Note]]:
         elif problem.code == reasons.KIND:
             message = problem.message.with_remedies("until then, the answers may be wrong")
             odd.append(replace(problem, message=message))
-        elif problem.code in are_cells or (problem.is_guess and count < FEWEST):
+        elif problem.code in are_cells or (problem.is_guess and count < MIN_COMPARED_ROWS):
             odd.append(problem)
         else:
             fatal.append(problem)
@@ -300,7 +300,7 @@ def _by_names(model: Model, table: Table, source: str) -> tuple[Any, Any, list[A
     here = {plain(name): name for name in table.columns}
     if absent := [name for name in model.facts["inputs"] if name not in here]:
         raise LearnerError(
-            "data", f"{source} has no column {', '.join(absent[:MOST_PROBLEMS])}; give"
+            "data", f"{source} has no column {', '.join(absent[:MAX_PROBLEMS])}; give"
             f" {wanted_records(model)}",
         )  # fmt: skip
     x = numpy.stack([_numbers(table, here[name]) for name in model.facts["inputs"]], 1)

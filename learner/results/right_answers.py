@@ -15,9 +15,9 @@ from torch import Tensor
 from gossipd.tasks.scoring import Predictions, Scoring
 from gossipd.tasks.task import Answers
 
-# The metrics take about 50 bytes for each output. A sample has at least about half of LEAST_LIMIT
+# The metrics take about 50 bytes for each output. A sample has at least about half of MIN_LIMIT
 # records, however many outputs each has.
-MOST_OUTPUTS, LEAST_LIMIT = 1 << 21, 100_000
+MAX_OUTPUTS, MIN_LIMIT = 1 << 21, 100_000
 
 
 class RightAnswers:
@@ -45,7 +45,7 @@ class RightAnswers:
             self._has_metrics = False
             return
         if not self._room:
-            most = max(LEAST_LIMIT, MOST_OUTPUTS // max(2, outputs.shape[1]))
+            most = max(MIN_LIMIT, MAX_OUTPUTS // max(2, outputs.shape[1]))
             self._room = [one.new_empty(most, *one.shape[1:]) for one in compared]
         is_full = self._kept_count + len(right) > len(self._room[0])
         if is_full and self._is_exact:

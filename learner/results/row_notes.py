@@ -20,7 +20,7 @@ from learner.data.tables.files.cells import Mask, Places
 from learner.data.tables.files.notation import SHOWN_LINES, LossNote, in_lines, named
 from learner.job.columns import Column
 
-MOST_EMPTY = 5  # columns whose empty cells are named with their lines
+MAX_EMPTY = 5  # columns whose empty cells are named with their lines
 
 
 @dataclass(slots=True)
@@ -93,9 +93,9 @@ class RowNotes:
         counts = +Counter({name: lines.count for name, lines in sorted(self._empty.items())})
         notes = [
             f"{name}: {count:,} cell{'s are' if count > 1 else ' is'} empty ({self._empty[name]})"
-            for name, count in counts.most_common(MOST_EMPTY)
+            for name, count in counts.most_common(MAX_EMPTY)
         ]
-        if others := [name for name, _ in counts.most_common()[MOST_EMPTY:]]:
+        if others := [name for name, _ in counts.most_common()[MAX_EMPTY:]]:
             notes.append(f"there are also empty cells in {named(others)}")
         were = f"{self._incomplete:,} answers were" if self._incomplete > 1 else "1 answer was"
         return [*notes, f"{were} given without the values of empty cells, and may be less exact"]

@@ -21,7 +21,7 @@ from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import Job
 from learner.model.vector import Layout
 from learner.protocol.tensors import (
-    MOST_OPTIONAL,
+    MAX_OPTIONAL,
     OPTIONAL,
     decode,
     differences,
@@ -154,7 +154,7 @@ class RunModel:
 
 def _meaning(hello: Message) -> tuple[dict[str, tuple[str, ...]], tuple[str, ...]]:
     """A script's facts and marks."""
-    told = list(words_of(hello.get("meaning", {})).items())[:MOST_OPTIONAL]
+    told = list(words_of(hello.get("meaning", {})).items())[:MAX_OPTIONAL]
     optional = {f"{OPTIONAL}{name}": words for name, words in told if words}
     return words_of(hello.get("facts", {})) | optional, tuple(map(str, hello.get("frozen", ())))
 

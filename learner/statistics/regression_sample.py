@@ -21,7 +21,7 @@ from dataclasses import replace
 import numpy as np
 
 from gossipd.messages import Message, Remedy
-from learner.job.analysis import MOST_TERMS, Analysis
+from learner.job.analysis import MAX_TERMS, Analysis
 from learner.metadata.follow_up import likely_follow_up
 from learner.metadata.statistics import RegressionFit
 from learner.statistics import design
@@ -157,8 +157,8 @@ class Sample:
         if not self.terms and self.group.checks_parts and checked.not_estimated:
             problem = "none of its columns can be used"
             raise NotEstimable(Message(problem, "it needs more records, sites or columns"))
-        if not 0 < len(self.terms) <= MOST_TERMS:
-            problem = f"it has {len(self.terms)} terms, not 1 to {MOST_TERMS}"
+        if not 0 < len(self.terms) <= MAX_TERMS:
+            problem = f"it has {len(self.terms)} terms, not 1 to {MAX_TERMS}"
             remedy = Remedy("change statistics.terms", page="plan a study with other columns")
             raise NotEstimable(Message(problem, remedy))
         if self.fit.kind != "linear":

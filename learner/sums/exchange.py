@@ -31,7 +31,7 @@ from learner.algorithms.base import Algorithm, Memory
 from learner.errors import LearnerError, on_error
 from learner.exchange.copies import Copies
 from learner.exchange.interface import NO_PAYLOAD, Answer, Completed
-from learner.job.secure_sums import MOST_MEMBERS
+from learner.job.secure_sums import MAX_MEMBERS
 from learner.job.settings import Job
 from learner.protocol import messages, sums
 from learner.protocol.channel import Received
@@ -211,7 +211,7 @@ class SumExchange:
     def _offer(self, round: _Round, update: Update) -> sums.SumOffered:
         # Beside gradients, the buffers' words have scalars, which are no change of the model.
         changes = update.exponents[:1] if self._words.coarse else update.exponents
-        counts = round.steps > 0 and max(changes) > sums.LEAST_EXPONENT
+        counts = round.steps > 0 and max(changes) > sums.MIN_EXPONENT
         repeats = why_repeated(self._job, **self._length) if counts else ""
         is_held_back = isinstance(self._trainer, ScriptTrainer) and self._trainer.is_held_back
         return sums.SumOffered(
@@ -221,7 +221,7 @@ class SumExchange:
     def _mask(self, round: _Round, update: Update, command: sums.Mask) -> memoryview:
         group, digest = command.group, self._joint_digest()
         context = masked_sum.context_of(command.run, command.round, digest)
-        members = min(max(1, len(group)), MOST_MEMBERS)  # `mask` refuses other groups
+        members = min(max(1, len(group)), MAX_MEMBERS)  # `mask` refuses other groups
         payload = self._pool.allocate(members * self._words.slice_bytes(members))
         shares = update.mask(group, context, np.frombuffer(payload, np.uint8).reshape(members, -1))
         if round.steps and (distance := least_distance(self._job, **self._length)):

@@ -34,7 +34,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from cryptography.hazmat.primitives.ciphers import CipherContext
 from numpy.typing import NDArray
 
-from learner.job.secure_sums import MOST_MEMBERS
+from learner.job.secure_sums import MAX_MEMBERS
 from learner.protocol import sums
 from learner.protocol.masks import BLOCK_BYTES, mask_streams
 from learner.protocol.sums import CHECK_BYTES, Term
@@ -146,7 +146,7 @@ class Update:
         self, message: Values, joint: Values, words: Words, secret: X25519PrivateKey | None = None
     ) -> None:
         """A given `secret` must mask nothing else. Raises SumFailed if a value is not finite, or
-        beyond 2**MOST_EXPONENT."""
+        beyond 2**MAX_EXPONENT."""
         self._message, self._joint, self._words = message, joint, words
         self.exponents = tuple(self._exponent(section.values) for section in words.sections)
         self._secret: X25519PrivateKey | None = secret or X25519PrivateKey.generate()
@@ -237,17 +237,17 @@ class Update:
             with np.errstate(over="ignore", invalid="ignore"):
                 values = self._difference(slice(at, min(part.stop, at + PIECE)), scratch)
                 here = float(np.abs(values, out=values).max())
-            if not here < 2.0**sums.MOST_EXPONENT:  # also NaN
+            if not here < 2.0**sums.MAX_EXPONENT:  # also NaN
                 raise SumFailed("the update is not finite, or too large for a sum")
             largest = max(largest, here)
-        return math.frexp(max(largest, 2.0 ** (sums.LEAST_EXPONENT - 1)))[1]
+        return math.frexp(max(largest, 2.0 ** (sums.MIN_EXPONENT - 1)))[1]
 
 
 def _has_gradients(group: Sequence[Term]) -> bool:
     """Check whether exactly the members whose weights have changed have gradients."""
     return all(
-        (term.exponents[WEIGHTS] > sums.LEAST_EXPONENT)
-        == (term.exponents[GRADIENTS] > sums.LEAST_EXPONENT)
+        (term.exponents[WEIGHTS] > sums.MIN_EXPONENT)
+        == (term.exponents[GRADIENTS] > sums.MIN_EXPONENT)
         for term in group
     )
 
@@ -262,15 +262,15 @@ def context_of(run: str, round: int, digest: str) -> bytes:
 def check_group(group: Sequence[Term], *, kinds: int = 2) -> None:
     """Raises SumFailed unless all terms are within the limits and differ from each other. Whether
     the group is large enough to hide an update is the caller's decision."""
-    if not 2 <= len(group) <= MOST_MEMBERS:
-        raise SumFailed(f"a group has 2 to {MOST_MEMBERS} members, not {len(group)}")
+    if not 2 <= len(group) <= MAX_MEMBERS:
+        raise SumFailed(f"a group has 2 to {MAX_MEMBERS} members, not {len(group)}")
     for term in group:
         if not isinstance(term.key, bytes) or len(term.key) != sums.KEY_BYTES:
             raise SumFailed("a member's public key is invalid")
-        if type(term.weight) not in (int, float) or not 1 <= term.weight <= sums.MOST_WEIGHT:
+        if type(term.weight) not in (int, float) or not 1 <= term.weight <= sums.MAX_WEIGHT:
             raise SumFailed("a member's weight is out of range")
         if len(term.exponents) != kinds or not all(
-            type(exponent) is int and sums.LEAST_EXPONENT <= exponent <= sums.MOST_EXPONENT
+            type(exponent) is int and sums.MIN_EXPONENT <= exponent <= sums.MAX_EXPONENT
             for exponent in term.exponents
         ):
             raise SumFailed("a member's exponent is out of range")

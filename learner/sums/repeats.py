@@ -19,7 +19,7 @@ from pathlib import Path
 import msgspec
 
 from gossipd.system.files import write_whole
-from learner.job.secure_sums import MOST_RECORDS
+from learner.job.secure_sums import MAX_RECORDS
 from learner.job.settings import Job
 from learner.sums.masked_sum import SumFailed
 
@@ -41,7 +41,7 @@ REPEATED = (
 def why_repeated(job: Job, *, records: int, drawn: int) -> str:
     """Why training anew would repeat the update of a round that has `drawn` so many of a site's
     `records`; '' if it would not, or if `drawn` is 0 because it is not known."""
-    if job.privacy.active or drawn < MOST_RECORDS * records:
+    if job.privacy.active or drawn < MAX_RECORDS * records:
         return ""
     return (
         f"a round draws {drawn:,} of this site's {records:,} records without noise, so training"

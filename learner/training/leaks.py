@@ -13,7 +13,7 @@ from learner.data.dataset import Dataset
 from learner.data.disk.readers import Inputs
 from learner.data.read_ahead import EVALUATED_VALUES
 from learner.job.settings import Job
-from learner.privacy.meter import MOST_RECORDS, Guesses, Meter
+from learner.privacy.meter import MAX_RECORDS, Guesses, Meter
 from learner.training.evaluation import losses, predictions
 from learner.training.objective import Objective
 
@@ -52,7 +52,7 @@ class Leaks:
 
 
 def _some(x: Inputs, y: Tensor, generator: torch.Generator) -> Records:
-    """At most MOST_RECORDS of them, unchanged by augmentation; fewer if they are large."""
-    most = min(MOST_RECORDS, EVALUATED_VALUES // math.prod(x.shape[1:]) + 1)
+    """At most MAX_RECORDS of them, unchanged by augmentation; fewer if they are large."""
+    most = min(MAX_RECORDS, EVALUATED_VALUES // math.prod(x.shape[1:]) + 1)
     chosen = torch.randperm(len(y), generator=generator)[:most]
     return (x[chosen] if isinstance(x, Tensor) else x.read(chosen, 0)), y[chosen]

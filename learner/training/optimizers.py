@@ -27,12 +27,12 @@ SGD = plain(torch.optim.SGD)
 Adam = plain(torch.optim.Adam)
 AdamW = plain(torch.optim.AdamW)
 
-LEAST_SHARE, MOST_SHARE = 0.02, 2.0
+MIN_SHARE, MAX_SHARE = 0.02, 2.0
 # At a site with hardly any events the constant answer is nearly perfect. That is no sign of noise.
-LEAST_CONSTANT_LOSS = 0.1
+MIN_CONSTANT_LOSS = 0.1
 # Penalty times learning rate. With momentum, steps would diverge from about 1.4 on.
-MOST_PULL = 0.25
-MOST_RECORDS = 50_000  # from which the constant answer's loss is estimated
+MAX_PULL = 0.25
+MAX_RECORDS = 50_000  # from which the constant answer's loss is estimated
 
 
 def rate(settings: Optimizer, step: int, total: int) -> float:
@@ -101,23 +101,23 @@ class Penalty:
         [n] on batches of the size `batch`. `records`: of all sites, for each model. `lr_factor`:
         see `Optimizer.factor`."""
         optimizer = self._job.optimizer
-        most = MOST_PULL / (optimizer.lr * lr_factor or 1.0)
+        most = MAX_PULL / (optimizer.lr * lr_factor or 1.0)
         strength = x.new_tensor([min(most, optimizer.penalty / count) for count in records])
         if not self._job.privacy.active:
             if batch not in self._constant_losses:
                 each = [self._constant_loss(y, batch) for y in self._targets]
                 self._constant_losses[batch] = x.new_tensor(each)
-            strength *= (losses / self._constant_losses[batch]).clamp(LEAST_SHARE, MOST_SHARE)
+            strength *= (losses / self._constant_losses[batch]).clamp(MIN_SHARE, MAX_SHARE)
         return torch.addcmul(gradients, x * self._applies, strength[:, None])
 
     def _constant_loss(self, y: Tensor, batch: int) -> float:
         """The loss of the constant answer on a site's targets. Cox's depends on the batch."""
         task = self._job.data.task
         order = torch.randperm(len(y), generator=torch.Generator().manual_seed(0))
-        y = y[order[:MOST_RECORDS]]
+        y = y[order[:MAX_RECORDS]]
         answer = task.constant(y, self._outputs)
         batches = [y] if task.has_own_losses else torch.split(y, batch)
         total = sum(
             len(one) * float(task.loss(answer.expand(len(one), -1), one)) for one in batches
         )
-        return max(LEAST_CONSTANT_LOSS, total / len(y))
+        return max(MIN_CONSTANT_LOSS, total / len(y))

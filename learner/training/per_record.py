@@ -28,7 +28,7 @@ from learner.training.objective import Objective
 from learner.training.torch_internals import has_hooks
 
 # Values of single gradients that are in memory at a time: 512 MB.
-MOST_VALUES = 1 << 27
+MAX_VALUES = 1 << 27
 
 # Layers that treat each record by itself.
 BY_RECORD = (
@@ -147,7 +147,7 @@ def of_module(
         return objective.losses(outputs, target[None])[0]
 
     each = vmap(grad_and_value(loss), in_dims=(None, 0, 0), randomness="different")
-    portion = max(1, MOST_VALUES // sum(weight.numel() for weight in trained.values()))
+    portion = max(1, MAX_VALUES // sum(weight.numel() for weight in trained.values()))
     sums, losses = {name: torch.zeros_like(weight) for name, weight in trained.items()}, []
     for records, targets in zip(torch.split(x, portion), torch.split(y, portion), strict=True):
         try:

@@ -6,11 +6,11 @@ from dataclasses import replace
 
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.job.settings import Job
-from learner.privacy.budget import MOST_NOISE, Budget, Steps, epsilon, plan
+from learner.privacy.budget import MAX_NOISE, Budget, Steps, epsilon, plan
 from learner.protocol.messages import PlanPrivacy, PrivacyPlanned
 from learner.training.local_training import LocalTraining
 
-LEAST = 1e-6  # an ε that affords nothing
+NO_EPSILON = 1e-6  # an ε that affords nothing
 
 
 def choose_noise(trainer: LocalTraining, job: Job, command: PlanPrivacy) -> PrivacyPlanned:
@@ -22,7 +22,7 @@ def choose_noise(trainer: LocalTraining, job: Job, command: PlanPrivacy) -> Priv
         return PrivacyPlanned(0.0, 0.0, steps, rounds)
     taken = [(is_mine, Steps(*one)) for is_mine, *one in command.taken]  # type: ignore[arg-type]
     found = plan(
-        replace(job.privacy, epsilon=max(LEAST, job.privacy.epsilon - command.declared)),
+        replace(job.privacy, epsilon=max(NO_EPSILON, job.privacy.epsilon - command.declared)),
         rate=trainer.rate,
         steps=steps * rounds,
         every=steps,
@@ -32,7 +32,7 @@ def choose_noise(trainer: LocalTraining, job: Job, command: PlanPrivacy) -> Priv
     )
     if found.steps:
         trainer.use_noise(found.noise)
-    wanted = Steps(MOST_NOISE, found.rate, steps * rounds)
+    wanted = Steps(MAX_NOISE, found.rate, steps * rounds)
     reason = NO_MESSAGE if found.steps else _why_no_step(job, command, wanted)
     return PrivacyPlanned(found.noise, found.rate, steps, found.steps // steps, reason)
 
@@ -43,7 +43,7 @@ def _why_no_step(job: Job, command: PlanPrivacy, wanted: Steps) -> Message:
         return NO_MESSAGE
     if epsilon([wanted], job.privacy.delta) > job.privacy.epsilon:
         limit = f"the job's ε = {job.privacy.epsilon:g}"
-    elif not command.taken and command.epsilon > LEAST:
+    elif not command.taken and command.epsilon > NO_EPSILON:
         limit = f"the ε = {command.epsilon:g} that your own limit leaves"
     else:
         return NO_MESSAGE

@@ -31,7 +31,7 @@ from overlay.transport.tls_stream import RECORD_BYTES, TlsStream
 RECEIVE_BYTES, INLINE_RECEIVE_BYTES = 256 * 1024, 64 * 1024
 # So much encrypted data may wait for the writer: what it sends at once, and answers to changes
 # of the other side's key.
-MOST_PENDING_BYTES = 512 * 1024
+MAX_PENDING_BYTES = 512 * 1024
 SEND_BYTES = 128 * 1024  # encrypted at once; each link keeps a buffer of this size
 # A connection is lost when the other side answers nothing for so long, and how often to look.
 LOST_S, LOOK_S = 20.0, 5.0
@@ -159,7 +159,7 @@ class TlsEnd:
         if not self._is_drained and (count := self._decrypt(memory)) is not None:
             return count
         most = RECEIVE_BYTES if in_thread else INLINE_RECEIVE_BYTES
-        if self._outgoing.pending > MOST_PENDING_BYTES:
+        if self._outgoing.pending > MAX_PENDING_BYTES:
             raise OSError("the other side changes its key without end")
         received = self._inner.read_into(self._received[:most])
         if received is None:

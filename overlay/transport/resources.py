@@ -12,7 +12,7 @@ import trio
 # A limited connection may send so much time's worth at once.
 BURST_S = 0.1
 # Less than one packet is not sent, to save work.
-LEAST_BYTES = 1500
+MIN_BYTES = 1500
 
 
 class Bandwidth:
@@ -28,11 +28,11 @@ class Bandwidth:
         if not self.bytes_per_s:
             return wanted
         now = self._clock()
-        most = max(2 * LEAST_BYTES, BURST_S * self.bytes_per_s)
+        most = max(2 * MIN_BYTES, BURST_S * self.bytes_per_s)
         self._left = min(most, self._left + (now - self._at) * self.bytes_per_s)
         self._at = now
         taken = min(wanted, int(self._left))
-        if taken < min(wanted, LEAST_BYTES):
+        if taken < min(wanted, MIN_BYTES):
             return 0
         self._left -= taken
         return taken
@@ -53,7 +53,7 @@ class Bandwidth:
     @property
     def wait_s(self) -> float:
         """How long to wait after `take` has returned 0."""
-        return LEAST_BYTES / self.bytes_per_s if self.bytes_per_s else 0.0
+        return MIN_BYTES / self.bytes_per_s if self.bytes_per_s else 0.0
 
 
 Allocate = Callable[[int, str], memoryview]

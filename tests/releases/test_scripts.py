@@ -12,7 +12,7 @@ from tests.releases.script_corpus import RELEASES
 
 pytestmark = pytest.mark.long
 
-LEAST_ACCEPTED = {"10f101a": 26, "0396abb": 38, "f1725ee7": 42, "eed4b687": 43, "20fd53d9": 43}
+MIN_ACCEPTED = {"10f101a": 26, "0396abb": 38, "f1725ee7": 42, "eed4b687": 43, "20fd53d9": 43}
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +34,7 @@ def seen(tmp_path_factory, exports):
 @pytest.mark.parametrize("commit", RELEASES)
 def test_the_scripts_of_a_release_have_the_same_tensors_rounds_and_exports(seen, commit):
     cases, found = seen
-    assert sum(not is_refused(found[commit][name]) for name in cases) >= LEAST_ACCEPTED[commit]
+    assert sum(not is_refused(found[commit][name]) for name in cases) >= MIN_ACCEPTED[commit]
     assert not unexplained("scripts", commit, found[commit], found[TODAY])
 
 

@@ -22,7 +22,7 @@ from gossipd.api.data import AgreedScales, OwnScales, ScaleChange, SharedScales
 from gossipd.api.jobs import SubmittedJob
 from learner.job import columns
 from learner.job.columns import Column
-from learner.job.scales import LEAST_ROWS, Figures, agreed, as_table, read
+from learner.job.scales import MIN_ROWS, Figures, agreed, as_table, read
 from learner.job.settings import Job
 from learner.programs import ProgramFailed
 from learner.questions import ColumnFigures
@@ -54,7 +54,7 @@ async def figures(job: LocalJob, /) -> OwnScales:
         "in_job": jobs,
         "logarithms": [name for name in found if wanted[name].log_around],
         "withheld": [name for name in scaled if name not in found],
-        "least": max(LEAST_ROWS, least),
+        "least": max(MIN_ROWS, least),
     }
 
 

@@ -47,7 +47,7 @@ from learner.job.combinations import weakness
 from learner.job.defaults import ScriptFacts
 from learner.job.reading import job_from_table, job_from_toml
 from learner.job.references import is_code_reference
-from learner.job.secure_sums import LEAST_MEMBERS
+from learner.job.secure_sums import MIN_MEMBERS
 from learner.job.settings import Job
 from learner.metadata.answer import asked_threshold, revealed
 from learner.programs import DIED, ProgramFailed
@@ -366,14 +366,12 @@ def check_company(job: LocalJob, settings: Job) -> None:
     if not settings.privacy.secure_aggregation or settings.training.min_peers > 1:
         return
     keeper = job.approval_keeper
-    if (
-        count := len(settings.study.expected or keeper.possible() | keeper.older())
-    ) < LEAST_MEMBERS:
+    if (count := len(settings.study.expected or keeper.possible() | keeper.older())) < MIN_MEMBERS:
         message = Message(
-            f"secure aggregation needs at least {LEAST_MEMBERS} members, and {count} can train now:"
+            f"secure aggregation needs at least {MIN_MEMBERS} members, and {count} can train now:"
             " of two, each could subtract its own update from the sum.",
             Remedy(
-                f"Invite more (gossipctl invite), or set training.min_peers = {LEAST_MEMBERS} or"
+                f"Invite more (gossipctl invite), or set training.min_peers = {MIN_MEMBERS} or"
                 " more to wait for them",
                 page="Invite more",
             ),

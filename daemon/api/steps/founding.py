@@ -48,14 +48,14 @@ from gossipd.api.steps import ReviewedTerms, StepState
 from gossipd.inputs.columns import one_line
 from learner.job.choices import (
     CHOSEN_KINDS,
-    LEAST_EPSILON,
-    MOST_EPSILON,
+    MAX_EPSILON,
+    MIN_EPSILON,
     Choices,
     Plan,
     sites_needed,
 )
 from learner.job.sections.study import MAX_TEXTS, Study, check_study, site_name
-from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
+from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 from learner.job.settings import Job
 from learner.questions import DraftJob, ShowDraft
 
@@ -263,11 +263,11 @@ def _study(form: Form) -> Study:
 
 def _check_options(form: Form, sites: int, *, is_table: bool) -> None:
     """Raises RpcError."""
-    if form.secure_aggregation and not LEAST_MEMBERS <= sites <= MOST_MEMBERS:
-        needed = f"Secure aggregation is for {LEAST_MEMBERS} to {MOST_MEMBERS} sites"
+    if form.secure_aggregation and not MIN_MEMBERS <= sites <= MAX_MEMBERS:
+        needed = f"Secure aggregation is for {MIN_MEMBERS} to {MAX_MEMBERS} sites"
         raise wrong("secure_aggregation", f"{needed}. Change the sites, or turn it off.")
-    if form.epsilon and not LEAST_EPSILON <= form.epsilon <= MOST_EPSILON:
-        allowed = f"from {LEAST_EPSILON:g} to {MOST_EPSILON:g}"
+    if form.epsilon and not MIN_EPSILON <= form.epsilon <= MAX_EPSILON:
+        allowed = f"from {MIN_EPSILON:g} to {MAX_EPSILON:g}"
         raise wrong("epsilon", f"Enter a number {allowed}; 1 to 8 are usual.")
     if form.statistics and form.epsilon:
         raise wrong("statistics", "ε would not cover the statistics. Turn one of the two off.")

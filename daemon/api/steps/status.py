@@ -53,7 +53,7 @@ from learner.metadata.answer import has_totals
 from learner.metadata.in_short import study_message
 from overlay.addresses import split_address
 
-MOST_COLUMNS = 200  # in a status, which is asked for often
+MAX_COLUMNS = 200  # in a status, which is asked for often
 OWN_TURN = {
     "start": "Join a study, or begin one.",
     "data": "The study needs your data.",
@@ -288,7 +288,7 @@ def study_of(job: Job) -> StudyOutline:
         "needs": "pictures" if has_pictures else "table" if used or data.attached else "other",
         "columns": [
             {"name": name, "description": one.get("description", ""), "unit": one.get("unit", "")}
-            for name, one in [*used.items()][:MOST_COLUMNS]
+            for name, one in [*used.items()][:MAX_COLUMNS]
         ],
         "classes": [*data.classes],
         "is_closed": study.closed,

@@ -35,7 +35,7 @@ from gossipd.api.jobs import BegunStudy, RepeatedJob, ResubmittedJob
 from gossipd.api.parameters import AbsentSites, AddedSites
 from gossipd.messages import Message, Remedy
 from learner.job.sections.study import Study, check_study, site_name
-from learner.job.secure_sums import MOST_MEMBERS, whole_rounds
+from learner.job.secure_sums import MAX_MEMBERS, whole_rounds
 from learner.job.settings import Job
 from learner.metadata.answer import has_plain_totals
 from learner.schema import suggestion
@@ -233,7 +233,7 @@ def _for_sites(job: Job, study: Study) -> Job:
         raise job_invalid(str(problems[0]))
     wanted = job.training.min_peers
     needs_all = job.privacy.secure_aggregation and wanted >= before
-    peers = min(count, MOST_MEMBERS) if needs_all else min(wanted, count)
+    peers = min(count, MAX_MEMBERS) if needs_all else min(wanted, count)
     return replace(job, study=study, training=replace(job.training, min_peers=peers))
 
 
@@ -241,7 +241,7 @@ def _for_peers(job: Job, count: int) -> Job:
     """The same for a job without a roster, which `count` peers can train now."""
     peers = min(job.training.min_peers, max(count, fewest_sites(job)))
     if job.privacy.secure_aggregation and whole_rounds(job, count):
-        peers = max(peers, min(count, MOST_MEMBERS))
+        peers = max(peers, min(count, MAX_MEMBERS))
     return replace(job, training=replace(job.training, min_peers=peers))
 
 

@@ -5,7 +5,7 @@ bandwidth. Its Want has the file's SHA-256 as scope, `base LENGTH` as stream and
 version.
 
 Rules kept here:
-- a piece takes about PIECE_S on its connection and has at most MOST_BYTES. So memory does not grow
+- a piece takes about PIECE_S on its connection and has at most MAX_BYTES. So memory does not grow
   with the base, a cut loses little, and a round's message on the same link is not delayed for long;
 - while this peer trains, the neighbours that fetch a base take turns. Together they then use as
   much of the connection as one partner of a round.
@@ -27,7 +27,7 @@ STREAM = "base"
 FIRST_VERSION = 18  # the first protocol version with bases
 # A piece costs two round trips besides its bytes: 10 % of PIECE_S across a continent.
 PIECE_S = 1.0
-LEAST_BYTES, MOST_BYTES = 1 << 17, 1 << 22
+MIN_BYTES, MAX_BYTES = 1 << 17, 1 << 22
 TURN_S = 2 * PIECE_S  # after which the next neighbour gets a piece, also if the last is not done
 # A neighbour that has not begun to send a piece after this time is given up.
 OFFER_S = 60.0
@@ -46,7 +46,7 @@ class Asker:
 
     def __init__(self, overlay: Group, peer: str) -> None:
         self._overlay, self._peer = overlay, peer
-        self._length = LEAST_BYTES
+        self._length = MIN_BYTES
 
     async def piece(self, sha256: str, offset: int, left: int) -> memoryview:
         """The next bytes from `offset` on of a file of which `left` are missing. Raises
@@ -71,15 +71,15 @@ class Asker:
 def next_length(length: int, took_s: float) -> int:
     """The length of the next piece. Powers of two, so that their memory is used again."""
     if took_s < PIECE_S / 2:
-        return min(MOST_BYTES, 2 * length)
-    return max(LEAST_BYTES, length // 2) if took_s > 1.5 * PIECE_S else length
+        return min(MAX_BYTES, 2 * length)
+    return max(MIN_BYTES, length // 2) if took_s > 1.5 * PIECE_S else length
 
 
 async def read_piece(file: Path, size: int, want: Want) -> Blob:
     """The piece that a neighbour requests of a `file` with `size` bytes. Raises FetchFailed."""
     found = re.fullmatch(rf"{STREAM} ([0-9]{{1,9}})", want.stream)
     length = int(found[1]) if found else 0
-    if not 0 < length <= MOST_BYTES or not 0 <= want.version <= size - length:
+    if not 0 < length <= MAX_BYTES or not 0 <= want.version <= size - length:
         raise FetchFailed("the file has no such piece")
 
     def read() -> bytes:

@@ -50,7 +50,7 @@ log = logging.getLogger("gossipd.train")
 ASK, ANSWER = "slow", "slow answer"
 # How often an open exchange is checked if nothing else happens.
 CHECK_S = 1.0
-MOST_WEIGHT = 1 + 1e-9  # of the steps that are added together
+MAX_WEIGHT = 1 + 1e-9  # of the steps that are added together
 NOBODY: Mapping[str, float] = MappingProxyType({})
 
 
@@ -144,7 +144,7 @@ class Edges:
         taken, weight = [], 0.0
         for peer, exchanged in list(self._completed.items()):
             weight += exchanged.weight
-            if weight > MOST_WEIGHT:
+            if weight > MAX_WEIGHT:
                 break
             taken.append(self._completed.pop(peer))
             self._added.add(peer)

@@ -24,7 +24,7 @@ from daemon.job.state.round_result import RoundResult
 from daemon.job.state.trust import NOT_FINITE
 from daemon.job.state.waiting import merge_patience_s
 from gossipd.api.training import MergeState
-from learner.job.merging import EQUAL, MOST_PASSES, merging_job, robust_exchanges
+from learner.job.merging import EQUAL, MAX_PASSES, merging_job, robust_exchanges
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records, weights_by_masses
 from learner.protocol.messages import (
@@ -147,7 +147,7 @@ class MergeAtEnd:
             members = len(self._local.overlay.graph.learners())
             return steps >= robust_exchanges(members) * self._fragments
         period = self._graph.period * self._fragments
-        return quiet >= period or steps >= MOST_PASSES * period
+        return quiet >= period or steps >= MAX_PASSES * period
 
     def _begun(self, step: int) -> int:
         """The number of the graph in a step, from 0: it is the same for all fragments."""

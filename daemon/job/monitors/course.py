@@ -22,8 +22,8 @@ from learner.metadata.model_figures import OTHER, SAME
 WORSE = "worse"  # the kind of the warning
 WINDOW = 5
 # A fall of the accuracy counts from this fraction on, and from so many standard errors.
-LEAST_FALL, ERRORS = 0.02, 3.0
-LEAST_RISE = 0.1  # of the loss, relative, if there is no accuracy
+MIN_FALL, ERRORS = 0.02, 3.0
+MIN_RISE = 0.1  # of the loss, relative, if there is no accuracy
 
 
 class _Seen(NamedTuple):
@@ -85,13 +85,13 @@ class Course:
             before, then = self._earlier_sum / self._earlier, "before, it was {} on average"
         records = "half of the held-out records" if self._chosen_on == OTHER else "held-out records"
         if reporting.get("accuracy") is None:
-            if before - now <= abs(before) * LEAST_RISE:
+            if before - now <= abs(before) * MIN_RISE:
                 return NO_MESSAGE
             then = then.format(f"{-before:.3g}")
             return Message(f"the last models' mean loss on {records} has risen to {-now:.3g}", then)
         between, count = (before + now) / 2, reporting.get("groups") or self._samples
         error = math.sqrt(max(0.0, between * (1 - between)) / max(1, count))
-        if before - now <= max(LEAST_FALL, ERRORS * error):
+        if before - now <= max(MIN_FALL, ERRORS * error):
             return NO_MESSAGE
         then = then.format(f"{100 * before:.1f} %")
         return Message(

@@ -27,7 +27,7 @@ from gossipd.tasks.withholding import why_withheld
 from learner.job.settings import Training
 
 # A notice passes through the network in this time.
-TOLD_S, LEAST_ROUNDS = 3.0, 2
+TOLD_S, MIN_ROUNDS = 3.0, 2
 ABSTAINS = 1  # the proposal of a peer that leaves the decision to the others
 OFF = "off at this peer, because {}. The job ends early only if other peers' models get no better"
 
@@ -69,7 +69,7 @@ class Patience:
         elif number - self._best_at >= self._rounds and not self._progress.ending.ends_at:
             pace_s = self._progress.results.pace_s
             rounds = math.ceil(TOLD_S / pace_s) if pace_s else 0
-            self._propose(number + max(LEAST_ROUNDS, rounds))
+            self._propose(number + max(MIN_ROUNDS, rounds))
         return Verdict()
 
     def _propose(self, last_round: int) -> None:

@@ -15,7 +15,7 @@ from daemon.job.monitors.monitor import Verdict
 from daemon.job.state.round_result import RoundResult
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.job.combinations import allows_clock
-from learner.job.pace import MOST_SCALE
+from learner.job.pace import MAX_SCALE
 from learner.job.settings import Job
 
 # Warn after this many successive rounds without another peer's model. If an exchange takes several
@@ -65,7 +65,7 @@ class Pace:
         # Local work delays a round by at most its own duration; the connection causes the rest.
         late = min(early_s, local_s) > max(LATE_S, LATE_SHARE * local_s)
         self._late_rounds = self._late_rounds + 1 if late else 0
-        is_capped = (result.step_scale or 0.0) >= MOST_SCALE
+        is_capped = (result.step_scale or 0.0) >= MAX_SCALE
         self._capped_rounds = self._capped_rounds + 1 if is_capped else 0
         reasons = {
             ALONE: self._alone_reason(result) if self.is_alone else NO_MESSAGE,

@@ -43,7 +43,7 @@ from daemon.job.posting.board import JobBoard, JobRejected, PostedJob, smallest_
 from daemon.job.state.approved_members import APPROVED, able_to_sum, group_of, record_of
 from daemon.job.state.local_peer import LocalPeer
 from learner.job.defaults import is_fallback
-from learner.job.secure_sums import LEAST_MEMBERS, check_members, for_members
+from learner.job.secure_sums import MIN_MEMBERS, check_members, for_members
 from learner.job.settings import Job
 
 LAST_APPROVAL = "approved last"  # a copy of the newest approval is stored under this run name
@@ -122,7 +122,7 @@ class ApprovalKeeper:
         joined_count = len(able_to_sum(self._local.closed_group.whole))
         if job.study.expected:
             member_count = len(job.study.expected)
-        elif joined_count >= LEAST_MEMBERS or job.training.min_peers > 1:
+        elif joined_count >= MIN_MEMBERS or job.training.min_peers > 1:
             member_count = joined_count
         else:
             # Too few have joined for a sum, and `min_peers` does not say how many to wait for.

@@ -29,7 +29,7 @@ import trio
 
 from daemon.job.posting.board import JobBoard, PostedJob
 from daemon.job.posting.notices import MAX_PROGRAMS, Notices
-from daemon.job.record.statements import MOST_SITES
+from daemon.job.record.statements import MAX_SIGNED_SITES
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.neighbours import READY_STATES
 from daemon.job.state.roster import Site, Standing, missing
@@ -229,7 +229,7 @@ class Readiness:
         peers -= local.sites.members_of_all(study.sites)
         others = []
         # The list is as long as a run's record at most, and those in the model come first.
-        for peer in [*sorted(peers & trained), *sorted(peers - trained)][:MOST_SITES]:
+        for peer in [*sorted(peers & trained), *sorted(peers - trained)][:MAX_SIGNED_SITES]:
             site = local.sites.ever_of(peer)
             if site in study.sites or (study.closed and not site):
                 continue

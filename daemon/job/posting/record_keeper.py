@@ -13,7 +13,7 @@ before it first shares its trained model, again whenever its rounds have doubled
 that contributed to that model.
 
 A run that continues an earlier run's model *inherits* that model's sites. A *gap* is a reason why a
-record may omit sites, such as MANY: there are more than MOST_SITES.
+record may omit sites, such as MANY: there are more than MAX_SIGNED_SITES.
 
 Rules kept here:
 - until this peer's model is final, its record accepts every site that has shared a model, if this
@@ -38,7 +38,7 @@ from daemon.job.posting.board import JobBoard, PostedJob
 from daemon.job.posting.notices import Notices
 from daemon.job.record.statements import (
     MANY,
-    MOST_SITES,
+    MAX_SIGNED_SITES,
     OLDER,
     Record,
     Signed,
@@ -124,7 +124,7 @@ class RecordKeeper:
         if posted is None or tally is None:
             return
         # The record is full, and there are more training peers (the others and this one) than fit.
-        if len(self._record.signed) >= MOST_SITES and local.others() >= MOST_SITES:
+        if len(self._record.signed) >= MAX_SIGNED_SITES and local.others() >= MAX_SIGNED_SITES:
             local.contribution.add_gaps(MANY)
 
         versions = (self._notices.version(STATEMENT), local.overlay.members.version)
@@ -250,7 +250,7 @@ class RecordKeeper:
         if previous is not None:
             # A frozen record replaces a final statement only by one about the record's own model.
             return not is_frozen or has_same_model or not _is_final(previous.read())
-        if len(record.signed) >= MOST_SITES:
+        if len(record.signed) >= MAX_SIGNED_SITES:
             return False
         may_be_mixed_in = not is_frozen and tally.has_received and statement.is_shared
         return has_same_model or may_be_mixed_in or peer in self._adopted_contributors
@@ -302,7 +302,7 @@ class RecordKeeper:
         notice = self._notices.signed(STATEMENT, text, run=posted.run)
         self._record.signed[my_id] = _as_signed(notice)
         has_sent_before = self._notices.own(STATEMENT) is not None
-        has_room = has_sent_before or len(self._received_statements()) < MOST_SITES
+        has_room = has_sent_before or len(self._received_statements()) < MAX_SIGNED_SITES
         if has_room and (statement.is_shared or _is_final(statement)):
             self._notices.send(notice, at_once=True)
 

@@ -56,11 +56,11 @@ def _announce_own_size(local: LocalPeer, notices: Notices, posted: PostedJob) ->
 
 def _valid_claims(notices: Notices, run: str) -> dict[str, int]:
     """Return the numbers of records that members claim, by id, without impossible numbers."""
-    max_digits = len(str(sizes.MOST_RECORDS))
+    max_digits = len(str(sizes.MAX_RECORDS))
     claims = {}
     for notice in notices.about(RECORDS, run):
         text = notice.text
         is_number = text.isascii() and text.isdecimal() and len(text) <= max_digits
-        if is_number and 0 < int(text) <= sizes.MOST_RECORDS:
+        if is_number and 0 < int(text) <= sizes.MAX_RECORDS:
             claims[notice.peer] = int(text)
     return claims

@@ -23,7 +23,7 @@ from typing import IO, Annotated, Any
 
 import msgspec
 
-from daemon.job.record.statements import MOST_SITES, NOTICE, TOPIC, Record, Signed, Word
+from daemon.job.record.statements import MAX_SIGNED_SITES, NOTICE, TOPIC, Record, Signed, Word
 from gossipd.system.files import whole_file
 from learner.metadata.checkpoint_facts import MAX_HEADER_BYTES, PREFIX_BYTES
 from learner.metadata.model_hash import model_sha256
@@ -69,7 +69,7 @@ class Enclosed(msgspec.Struct, frozen=True):
     chain: Chain
     run: Word
     model_sha256: Word
-    signed: Annotated[tuple[Signed, ...], msgspec.Meta(max_length=MOST_SITES + 1)]
+    signed: Annotated[tuple[Signed, ...], msgspec.Meta(max_length=MAX_SIGNED_SITES + 1)]
 
 
 @dataclass(frozen=True, slots=True)

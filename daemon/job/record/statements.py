@@ -22,12 +22,12 @@ from overlay.identity.ids import MAX_CHAIN, short
 
 # A statement is signed as a notice (`daemon.job.posting.notices`) on this topic.
 NOTICE, TOPIC = "notice", "statement"
-MOST_SITES = 64  # overflow rule: further ones are the gap MANY
+MAX_SIGNED_SITES = 64  # overflow rule: further ones are the gap MANY
 OLDER, IMPORTED, MANY = "older", "imported", "many"
 GAPS = {
     OLDER: "an earlier version of gossipd trained it at some site, and kept no provenance",
     IMPORTED: "a site imported a model from a file",
-    MANY: f"it has more than {MOST_SITES} sites",
+    MANY: f"it has more than {MAX_SIGNED_SITES} sites",
 }
 
 Count = Annotated[int, msgspec.Meta(ge=0, lt=2**53)]
@@ -99,9 +99,9 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     epsilon: Epsilon | None = None
     delta: Delta = 0.0
     continues: Word = ""
-    inherited: Annotated[tuple[Part, ...], msgspec.Meta(max_length=MOST_SITES)] = ()
+    inherited: Annotated[tuple[Part, ...], msgspec.Meta(max_length=MAX_SIGNED_SITES)] = ()
     gaps: Annotated[tuple[Word, ...], msgspec.Meta(max_length=8)] = ()
-    members: Annotated[tuple[Word, ...], msgspec.Meta(max_length=MOST_SITES + 1)] = ()
+    members: Annotated[tuple[Word, ...], msgspec.Meta(max_length=MAX_SIGNED_SITES + 1)] = ()
 
     @property
     def is_empty(self) -> bool:

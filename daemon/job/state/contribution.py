@@ -22,7 +22,7 @@ import msgspec
 from daemon.job.record.statements import (
     IMPORTED,
     MANY,
-    MOST_SITES,
+    MAX_SIGNED_SITES,
     OLDER,
     Part,
     Record,
@@ -140,7 +140,7 @@ class Contribution:
         record = read_kept(self._store, continues).record(continues)
         is_imported = earlier is not None and earlier.is_replaced
         parts = [] if is_imported else record.parts
-        kept = parts[:MOST_SITES]
+        kept = parts[:MAX_SIGNED_SITES]
         while len(msgspec.json.encode(kept)) > MAX_INHERITED_BYTES:
             kept.pop()
         self.tally.continues, self.tally.inherited = continues, tuple(kept)

@@ -40,7 +40,7 @@ from daemon.storage.rounds import RoundLog
 from daemon.storage.sent import SentLog
 from daemon.storage.store import PrivateSteps, StoreFailed
 from gossipd.messages import NO_MESSAGE, Message
-from gossipd.tasks.withholding import LEAST_RECORDS, TRAINING_LOSS, why_withheld
+from gossipd.tasks.withholding import MIN_RECORDS, TRAINING_LOSS, why_withheld
 from learner.job.settings import Job
 from learner.job.sizes import about
 from learner.protocol.messages import Judged
@@ -120,7 +120,7 @@ class LocalPeer:
         self.bytes_sent = self.bytes_received = 0
         self.influence: dict[str, Judged] = {}  # what each neighbour's model does to this peer's
         self.shares_metrics = False  # with neighbours
-        self.least_records = LEAST_RECORDS  # behind a figure that others get
+        self.least_records = MIN_RECORDS  # behind a figure that others get
         self._shared_at = -SHARE_S
         self._changed = trio.lowlevel.ParkingLot()
         self._news = trio.lowlevel.ParkingLot()

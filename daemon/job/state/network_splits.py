@@ -25,7 +25,7 @@ SMALL, FAR = 1.3, 0.05
 MAX_NEAR_ROUNDS = 4
 # The size of a group is a mean over about this time, or over some rounds if they are longer: when
 # groups meet, each still knows how large it was.
-MEAN_S, MOST_OF_A_ROUND = 60.0, 0.3
+MEAN_S, MAX_OF_A_ROUND = 60.0, 0.3
 
 
 def leads(
@@ -46,7 +46,7 @@ def leads(
 
 def size_after(size: float, members: int, round_s: float) -> float:
     """The mean size of a peer's group after a round, with so many training `members`."""
-    return size + min(MOST_OF_A_ROUND, round_s / MEAN_S) * (members - size) if size else members
+    return size + min(MAX_OF_A_ROUND, round_s / MEAN_S) * (members - size) if size else members
 
 
 def repeats(history: Sequence[RoundResult]) -> int:

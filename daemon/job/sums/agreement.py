@@ -35,7 +35,7 @@ from daemon.job.sums.events import Awaited, Cause, Effect, Event, GiveUp, Mask, 
 from daemon.job.sums.members import Member
 from daemon.job.sums.reasons import why_left_out, why_no_group
 from daemon.job.sums.sitting_out import SittingOut
-from learner.job.secure_sums import MOST_MEMBERS
+from learner.job.secure_sums import MAX_MEMBERS
 
 # A member masks as soon as it sees that another one has. If it has not after a note's way there and
 # back, it has other keys.
@@ -344,7 +344,7 @@ class Agreement:
 
     def _admitted(self, group: tuple[str, ...]) -> Mask | None:
         """The sum of a group, if all its members are ready and this peer's approval admits it."""
-        if self._ready is None or self._me not in group or len(group) > MOST_MEMBERS:
+        if self._ready is None or self._me not in group or len(group) > MAX_MEMBERS:
             return None
         members = dict.fromkeys(group, self._ready)
         for peer in group:

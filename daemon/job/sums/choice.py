@@ -21,7 +21,7 @@ from collections.abc import Iterator, Mapping, Set
 from itertools import islice
 
 from daemon.job.state.sum_notes import GroupTerms
-from learner.job.secure_sums import MOST_MEMBERS
+from learner.job.secure_sums import MAX_MEMBERS
 
 # Members that cannot reach each other multiply the cliques. 16 members have at most 324 (Moon and
 # Moser, 1965); the limit keeps more members with false terms from occupying the daemon.
@@ -86,7 +86,7 @@ def _groups(
     """The possible groups in a clique: all that accept it, and each approval needed whole."""
     approvals = {frozenset(terms[peer].approved) for peer in clique if terms[peer].whole}
     for group in {clique, *(approved for approved in approvals if approved <= clique)}:
-        if len(group) > MOST_MEMBERS:
+        if len(group) > MAX_MEMBERS:
             group = _best_known(group, terms, idle)
         is_idle = group <= idle
         while refusing := {peer for peer in group if not accepts(terms[peer], group, idle)}:
@@ -99,13 +99,13 @@ def _groups(
 def _best_known(
     clique: frozenset[str], terms: Mapping[str, GroupTerms], idle: Set[str]
 ) -> frozenset[str]:
-    """The MOST_MEMBERS members that add updates and that most members have approved."""
+    """The MAX_MEMBERS members that add updates and that most members have approved."""
     approvals = [set(terms[peer].approved) for peer in clique]
 
     def order(peer: str) -> tuple[bool, int, str]:
         return peer in idle, sum(peer not in approved for approved in approvals), peer
 
-    return frozenset(sorted(clique, key=order)[:MOST_MEMBERS])
+    return frozenset(sorted(clique, key=order)[:MAX_MEMBERS])
 
 
 def _rank(group: frozenset[str], terms: Mapping[str, GroupTerms]) -> tuple[int, int, int]:

@@ -28,7 +28,7 @@ from daemon.job.sums.agreement import Agreement
 from daemon.job.sums.events import Event, GiveUp, Mask, Tell
 from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import Job
-from learner.protocol.sums import LEAST_EXPONENT, MOST_EXPONENT, MOST_WEIGHT
+from learner.protocol.sums import MAX_EXPONENT, MAX_WEIGHT, MIN_EXPONENT
 
 
 class Driver:
@@ -215,6 +215,6 @@ class Driver:
 
 def _can_be_masked(ready: Ready, job: Job) -> bool:
     """Whether the learner takes these figures. Otherwise one member would fail every sum."""
-    in_range = all(LEAST_EXPONENT <= exponent <= MOST_EXPONENT for exponent in ready.exponents)
+    in_range = all(MIN_EXPONENT <= exponent <= MAX_EXPONENT for exponent in ready.exponents)
     kinds = 3 if job.algorithm.name == SCAFFOLD else 2
-    return in_range and len(ready.exponents) == kinds and 1 <= ready.weight <= MOST_WEIGHT
+    return in_range and len(ready.exponents) == kinds and 1 <= ready.weight <= MAX_WEIGHT

@@ -34,7 +34,7 @@ from daemon.job.sums.events import Cause, Mask, Waiting
 from daemon.job.sums.facts import Facts
 from daemon.job.sums.transfers import SHARE, SLICE, Incoming, Served, all_reduce
 from daemon.storage.store import StoreFailed
-from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
+from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 from learner.job.sizes import weighs_records
 from learner.protocol import sums as commands
 from learner.protocol.channel import Buffer
@@ -52,7 +52,7 @@ SHOWN_S = 1.0
 STATE_S = 1.0
 # If this peer finds a problem in successive sums, it waits twice as long after each. Otherwise all
 # members would train in vain as fast as they can.
-FIRST_DELAY_S, MOST_DELAY_S = 0.5, 60.0
+FIRST_DELAY_S, MAX_DELAY_S = 0.5, 60.0
 
 
 class SumExchange:
@@ -159,7 +159,7 @@ class SumExchange:
             key=offered.key,
             sizes={
                 members: commands.slice_bytes(self._setup.ready.message_bytes, members)
-                for members in range(LEAST_MEMBERS, MOST_MEMBERS + 1)
+                for members in range(MIN_MEMBERS, MAX_MEMBERS + 1)
             },
             tell=driver.handle,
             wake=self._local.touch_round,
@@ -311,7 +311,7 @@ class SumExchange:
         if problem:
             delay_s = self._delay_s
             self._delay_s = max(FIRST_DELAY_S, 2 * self._delay_s)
-            with self._facts.waiting(), trio.move_on_after(min(delay_s, MOST_DELAY_S)):
+            with self._facts.waiting(), trio.move_on_after(min(delay_s, MAX_DELAY_S)):
                 while delay_s and not (self._local.pause or self.leaders()):
                     self._facts.show(Waiting({}, f"the last sums have failed: {problem}"))
                     await self._local.changed()

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Set
 from daemon.job.state.approved_members import ApprovedMembers
 from daemon.job.state.sum_notes import GroupTerms
 from daemon.job.sums.choice import accepts
-from learner.job.secure_sums import MOST_MEMBERS
+from learner.job.secure_sums import MAX_MEMBERS
 
 WHOLE = (
     "training anew would repeat this peer's update, so it sums only with exactly the members that"
@@ -25,8 +25,8 @@ def why_no_group(
     away = tuple(sorted(approved.members - present))
     resting = tuple(sorted(approved.members & idle))
     counted = len(approved.counted(present - idle))
-    if terms[me].whole and len(approved.members) > MOST_MEMBERS:
-        return f"{WHOLE}, but these are more than {MOST_MEMBERS}; use private training", ()
+    if terms[me].whole and len(approved.members) > MAX_MEMBERS:
+        return f"{WHOLE}, but these are more than {MAX_MEMBERS}; use private training", ()
     if terms[me].whole and (away or resting):
         return WHOLE + "; it waits for {}", away + resting
     if counted < approved.smallest:
@@ -44,7 +44,7 @@ def why_no_group(
         return "too few members all reach each other for a secure sum; {} miss some", apart
     if refusing := tuple(sorted(p for p in wanted if not accepts(terms[p], wanted, idle))):
         return "{} approved other members than those present; their status says which", refusing
-    return f"a secure sum has at most {MOST_MEMBERS} members, and this peer is not among them", ()
+    return f"a secure sum has at most {MAX_MEMBERS} members, and this peer is not among them", ()
 
 
 def why_left_out(

@@ -39,7 +39,7 @@ log = logging.getLogger("gossipd.train")
 SHARE, SLICE = "share", "slice"
 RETRY_S = 0.5  # after a failed request
 # A transfer resumes after a lost link. If the link is away for longer, it begins anew, so often.
-MOST_STARTS = 3
+MAX_STARTS = 3
 
 
 def stream_of(kind: str, key: bytes) -> str:
@@ -240,7 +240,7 @@ class Incoming:
         piece.starts += bool(piece.received_bytes)
         self.received_bytes += piece.received_bytes
         piece.received_bytes, piece.failing_since = 0, min(piece.failing_since, now)
-        return piece.starts >= MOST_STARTS or now >= piece.failing_since + STALLED_S
+        return piece.starts >= MAX_STARTS or now >= piece.failing_since + STALLED_S
 
     def _judge(self, peer: str) -> None:
         """Tell the agreement if a member's blobs are complete, or belong to another group."""

@@ -24,7 +24,7 @@ MAX_PIXELS, MAX_SIDE = 160_000_000, 1_000_000
 LIMIT = f"the limit is {MAX_PIXELS:,} pixels and {MAX_SIDE:,} a side; save a smaller copy"
 # Tags of TIFF. A page with one of the bits `NO_PAGE` is a smaller copy of another page, or a mask.
 SUBFILE_TYPE, BITS_PER_SAMPLE, PHOTOMETRIC, DESCRIPTION, NO_PAGE = 254, 258, 262, 270, 0b101
-MOST_COPIES = 64  # of a page in smaller sizes
+MAX_COPIES = 64  # of a page in smaller sizes
 
 SEVERAL = Message(
     "several pages or frames in one file",
@@ -124,7 +124,7 @@ def _has_several_pages(image: Image) -> bool:
     if re.match(r"(?s)ImageJ=.*\nimages=(?!1\b)", str(tiff_tags(image).get(DESCRIPTION, ""))):
         return True
     try:
-        for page in range(1, MOST_COPIES):
+        for page in range(1, MAX_COPIES):
             image.seek(page)
             if not tiff_tags(image).get(SUBFILE_TYPE, 0) & NO_PAGE:
                 break

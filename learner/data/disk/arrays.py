@@ -24,7 +24,7 @@ from gossipd.tasks import Task
 from learner.errors import LearnerError
 
 CHANNELS = (1, 3, 4)
-MOST_PIECES = 15
+MAX_PIECES = 15
 
 
 def have_pixels(values: Any, source: str) -> bool:
@@ -36,7 +36,7 @@ def have_pixels(values: Any, source: str) -> bool:
     if x.ndim < 3 or x.dtype in (torch.uint8, torch.bool) or x.is_complex() or not x.numel():
         return False
     is_whole = not x.is_floating_point() or bool((x == x.round()).all())
-    return is_whole and MOST_PIECES < float(x.max()) <= 255 and float(x.min()) >= 0
+    return is_whole and MAX_PIECES < float(x.max()) <= 255 and float(x.min()) >= 0
 
 
 def refuse_deciding_image(values: Any, source: str) -> None:
@@ -52,7 +52,7 @@ def refuse_deciding_image(values: Any, source: str) -> None:
     is_other = (x.amin(1) < 0) | (highest > 255)
     if x.is_floating_point():
         is_other |= (x != x.round()).any(1)
-    others, bright = is_other.nonzero(), (~is_other & (highest > MOST_PIECES)).nonzero()
+    others, bright = is_other.nonzero(), (~is_other & (highest > MAX_PIECES)).nonzero()
     if len(bright) and len(deciding := others if len(others) else bright) == 1:
         raise LearnerError(
             "data",

@@ -25,7 +25,8 @@ from learner.job.columns import OwnTable
 from learner.job.proposal import BRIGHTNESS
 from learner.job.settings import Data
 
-SAMPLED, FEWEST = 100, 5  # pictures; fewer say little of a site's brightness
+SAMPLED = 100  # pictures
+MIN_PICTURES = 5  # fewer say little of a site's brightness
 FAR = 3.0  # spreads
 DARK = 1 / 4  # of white: the brightest pixel of all pictures leaves two bits unused
 CLIPPED = 0.05  # of the pixels; a guess at more than markers and implants cover
@@ -105,7 +106,7 @@ def difference(pictures: Survey, usual: Sequence[float]) -> Message:
     is_job_dark = bool(usual) and usual[0] <= DARK
     if pictures.has_dark_colour and not is_job_dark:
         return DARK_COLOUR
-    if not usual or len(pictures.means) < FEWEST:
+    if not usual or len(pictures.means) < MIN_PICTURES:
         return NO_MESSAGE
     here = statistics.median(pictures.means)
     if abs(here - usual[0]) <= FAR * usual[1]:

@@ -20,7 +20,7 @@ PATTERNS = (
     *(f"*{mark}{GROUP}{mark}*" for mark in SEPARATORS),
 )
 TRIED = 5000  # pictures on which a pattern is tried first: a folder may have millions
-FEWEST_IDS = 10  # fewer are rather sources or kinds of pictures
+MIN_IDS = 10  # fewer are rather sources or kinds of pictures
 MOSTLY = 0.9  # of the pictures must have an id
 REPEATED = 0.9  # at most so many ids for each picture
 # What anonymising programs write for every patient.
@@ -58,7 +58,7 @@ def proposal(classes: Sequence[Sequence[PurePath]]) -> Proposal | None:
         found = _ids(classes, pattern)
         count = len({one for _, one in found})
         is_repeated = len(set(found)) <= REPEATED * len(found)
-        if len(found) >= MOSTLY * sum(map(len, classes)) and count >= FEWEST_IDS and is_repeated:
+        if len(found) >= MOSTLY * sum(map(len, classes)) and count >= MIN_IDS and is_repeated:
             return Proposal(pattern, count, len(found))
     return None
 

@@ -25,7 +25,7 @@ from gossipd.system.private import open_private
 from learner.job.bases.feature_folders import UNUSED_S
 
 WRITE_EVERY_S = 2.0
-MOST_WAITING = 2048  # values that are not written yet
+MAX_WAITING = 2048  # values that are not written yet
 LOCKED_S = 30.0  # how long another process may take to write
 NOT_DAMAGED = (
     *(sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_NOMEM, sqlite3.SQLITE_BUSY),
@@ -92,7 +92,7 @@ class Store:
     def write_if_due(self) -> None:
         """Raises Damaged."""
         is_due = time.monotonic() - self._written_at > WRITE_EVERY_S
-        if is_due or len(self._uses) >= MOST_WAITING:
+        if is_due or len(self._uses) >= MAX_WAITING:
             self.write()
 
     def write(self) -> None:

@@ -15,10 +15,10 @@ from learner.data.held_out import digests
 # In each half. An accuracy on 30 records has a standard error of up to 9 points, and a sensitivity
 # on 5 events one of up to 22. With fewer, the choice follows the noise, and what remains is too
 # little to report anything.
-LEAST_GROUPS, LEAST_EVENTS = 30, 5
+MIN_GROUPS, MIN_EVENTS = 30, 5
 TOO_FEW = (
     "too few records are held out to choose a model on one half and report it on the other: each"
-    f" half needs {LEAST_GROUPS} records (or groups), {LEAST_EVENTS} of them outside its most"
+    f" half needs {MIN_GROUPS} records (or groups), {MIN_EVENTS} of them outside its most"
     " frequent class (of a time to an event: with the event)"
 )
 SALT = 2  # independent of whether a record is held out
@@ -35,13 +35,13 @@ def choosing(y: Tensor, groups: Tensor | None = None, task: Task | None = None) 
     classes = y.cpu().numpy() if y.ndim == 1 and not y.is_floating_point() else None
     events = task.strata(y).cpu().numpy() > 0 if task and task.has_events else None
     for half in (is_first, ~is_first):
-        if not _has(ids[half], LEAST_GROUPS):
+        if not _has(ids[half], MIN_GROUPS):
             return torch.zeros(len(y), dtype=torch.bool)
-        if events is not None and not _has(ids[half & events], LEAST_EVENTS):
+        if events is not None and not _has(ids[half & events], MIN_EVENTS):
             return torch.zeros(len(y), dtype=torch.bool)
         if classes is not None:
             found, counts = numpy.unique(classes[half], return_counts=True)
-            if not _has(ids[half & (classes != found[counts.argmax()])], LEAST_EVENTS):
+            if not _has(ids[half & (classes != found[counts.argmax()])], MIN_EVENTS):
                 return torch.zeros(len(y), dtype=torch.bool)
     return torch.from_numpy(is_first)
 

@@ -26,7 +26,7 @@ EQUAL_BY_CHANCE = 0.05
 SAMPLED = 20_000  # records from which that is estimated
 ODD = numpy.uint64(0x9E3779B97F4A7C15)  # times a key: a random number from both its halves
 # A record that more groups have is an empty form, not a patient under several ids.
-MOST_SHARING = 5
+MAX_SHARING = 5
 
 
 @dataclass(frozen=True)
@@ -155,7 +155,7 @@ def _first_linked(keys: Digests, group: Numbers, count: int) -> Numbers:
     key = numpy.unique(keys, return_inverse=True)[1]
     key, group = numpy.divmod(digests.different(key * count + group), count)
     sharing = numpy.bincount(key)[key]
-    is_link = (sharing > 1) & (sharing <= MOST_SHARING)
+    is_link = (sharing > 1) & (sharing <= MAX_SHARING)
     key, group = numpy.unique(key[is_link], return_inverse=True)[1], group[is_link]
     first = numpy.arange(count)
     while True:

@@ -442,7 +442,9 @@ class Conversion:
             message = Message(text, confirm, match_codes, page=page)
             self._refuse(message, reasons.UNCLEAR, is_guess=True)
             return True
-        if len(known) >= suspicions.FEWEST and suspicions.may_be_other_coding(own, self.column):
+        if len(known) >= suspicions.MIN_COMPARED_ROWS and suspicions.may_be_other_coding(
+            own, self.column
+        ):
             self._note(text, match_codes, page=page)
         return False
 

@@ -31,7 +31,7 @@ PLACE = re.compile("zip|post|plz|city|town|county|region|district|icd|diag|conce
 # Names of columns that number records: patient_id, Case No.
 RECORD = re.compile(r"(^|[\W_])(id|ids|nr|no|uuid|key|number|nummer)\.?$|[a-z]I[Dd]$")
 # Fewer ids cannot be split; "patient" is then rather a kind of person.
-FEWEST_NAMED, FEWEST_OTHERS = 5, 21
+MIN_NAMED, MIN_OTHERS = 5, 21
 # Two rows of one id resemble each other in a column if they differ less than this share of what
 # any two rows do.
 CLOSER = 0.5
@@ -100,7 +100,7 @@ def repeating(table: Table, names: Iterable[str], *, by_name: bool = False) -> l
         if cells.numbers is not None and (cells.numbers > numpy.floor(cells.numbers)).any():
             continue
         one = Repeating(name, *_counted(cells))
-        if not (FEWEST_NAMED if is_named else FEWEST_OTHERS) <= one.ids < one.rows:
+        if not (MIN_NAMED if is_named else MIN_OTHERS) <= one.ids < one.rows:
             continue
         if is_named or _are_alike(table, name, *ids_in(cells)):
             # Among several, the one with the fewest ids has the others in it: a patient's stays.
@@ -137,7 +137,7 @@ def _are_alike(table: Table, name: str, ids: Digests, has_id: Mask) -> bool:
     rows = rows[numpy.argsort(ids[rows], kind="stable")]
     pairs = numpy.flatnonzero(ids[rows[1:]] == ids[rows[:-1]])
     pairs = pairs[:: len(pairs) // COMPARED_PAIRS + 1]
-    if len(pairs) < FEWEST_OTHERS:
+    if len(pairs) < MIN_OTHERS:
         return False
     first, second = rows[pairs], rows[pairs + 1]
     anyone = numpy.random.default_rng(0).permutation(second)

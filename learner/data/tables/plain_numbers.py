@@ -16,7 +16,7 @@ from typing import Any
 import numpy
 
 from learner.data.tables.files.packing import Packed
-from learner.data.tables.files.text_form import MOST_BYTES, check_plain_size
+from learner.data.tables.files.text_form import MAX_BYTES, check_plain_size
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ def read(source: str, targets: Sequence[str]) -> PlainNumbers | None:
         path = Path(source).expanduser()
         check_plain_size(Packed(path, path.stat().st_size))
         with path.open(encoding="utf-8-sig", newline="") as file:
-            lines = iter(lambda: file.readline(MOST_BYTES), "")
+            lines = iter(lambda: file.readline(MAX_BYTES), "")
             header = [name.strip() for name in next(csv.reader(lines), [])]
             if not targets or not set(targets) < set(header):
                 return None

@@ -31,7 +31,7 @@ from learner.schema import suggestion
 
 SHOWN_PROBLEMS = 4
 # Whole numbers of which so few occur are amounts, not classes.
-MOST_CLASSES = 20
+MAX_CLASSES = 20
 DRAFT = Remedy(
     "gossipd init --data FILE --predict COLUMN writes a job for such a table",
     page="this study needs a number in every cell",
@@ -240,7 +240,7 @@ def _on_class_numbers(source: str, name: str, values: Any) -> tuple[Message, ...
     """A note if most class numbers up to the largest do not occur. Raises LearnerError (data) if
     hardly any occurs twice: prices are no classes."""
     different = numpy.unique(values)
-    if not len(different) or different[-1] < max(MOST_CLASSES, 2 * len(different)):
+    if not len(different) or different[-1] < max(MAX_CLASSES, 2 * len(different)):
         return ()
     message = Message(
         f"{name} has whole numbers up to {different[-1]:g}, and only {len(different)} of them"

@@ -27,7 +27,7 @@ FAR_SPREADS, FACTOR, FAR_TIMES, SIMILAR_TIMES = 3.0, 2.0, 5.0, 3.0
 # The same for the median of a skewed amount: a factor of 10, less the 1.5 that the rounding of
 # `log_around` may take.
 SKEWED_TIMES = 6.5
-FEWEST = 20  # rows for a comparison of more than the median
+MIN_COMPARED_ROWS = 20  # rows for a comparison of more than the median
 ENOUGH = 100_000  # rows for any comparison
 LARGEST_CODE = 10  # of answers such as 1 = male, 2 = female
 # What forms and statistics programs have for "unknown", "refused" and "does not apply".
@@ -73,7 +73,7 @@ def other_unit(known: Numbers, column: Column) -> str:
     (median, typical), spread = middle(known, column), column.spread
     ratio = median / typical if typical else math.inf
     if column.log_around:
-        times = SKEWED_TIMES if (known > 0).sum() >= FEWEST else SKEWED_TIMES**2
+        times = SKEWED_TIMES if (known > 0).sum() >= MIN_COMPARED_ROWS else SKEWED_TIMES**2
         is_far = median > 0 and not 1 / times < ratio < times
         if is_far:  # the median of amounts over several powers of ten moves far by chance
             low, high = numpy.quantile(known[known > 0], [0.2, 0.8])
@@ -81,7 +81,7 @@ def other_unit(known: Numbers, column: Column) -> str:
     else:
         is_far = abs(median - typical) > FAR_SPREADS * spread and not 1 / FACTOR < ratio < FACTOR
         mean, own_spread = float(known.mean()), float(known.std())
-        if not is_far and len(known) >= FEWEST and own_spread and mean * typical > 0:
+        if not is_far and len(known) >= MIN_COMPARED_ROWS and own_spread and mean * typical > 0:
             times, wider = mean / typical, own_spread / spread
             both = max(times, wider) < 1 / FAR_TIMES or min(times, wider) > FAR_TIMES
             is_far = both and 1 / SIMILAR_TIMES < times / wider < SIMILAR_TIMES
@@ -94,7 +94,7 @@ def other_unit(known: Numbers, column: Column) -> str:
 
 def fitting_end(known: Numbers, column: Column) -> str:
     """'first' or 'last' if only the rows at that end seem to have the job's unit, else ''."""
-    if (count := max(FEWEST, len(known) // 10)) > len(known) / 2:
+    if (count := max(MIN_COMPARED_ROWS, len(known) // 10)) > len(known) / 2:
         return ""
     if (steps := numpy.diff(known)).min() >= 0 or steps.max() <= 0:  # sorted by this column
         inner = numpy.sort(abs(known))[count - 1 : 1 - count]
@@ -184,7 +184,7 @@ def missing_codes(known: Numbers, column: Column | None = None) -> dict[float, i
 
 def _is_no_value(code: float, rows: int, column: Column) -> bool:
     """Whether a number in every row is rather a code, for a column that varies in the job."""
-    if rows < FEWEST or column.levels or not column.spread:
+    if rows < MIN_COMPARED_ROWS or column.levels or not column.spread:
         return code not in column.levels and abs(code) > LARGEST_CODE - 2
     return code != 0 or (not column.log_around and column.typical > column.spread)
 

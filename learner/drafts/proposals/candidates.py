@@ -74,7 +74,7 @@ class Candidate:
         A mean that is one spread away gives 1, and so does twice or half the job's spread.
         The distance is infinite if there are too few numbers, or if either side has no spread."""
         values = logarithms(self.numbers * factor, column.log_around)  # unchanged unless skewed
-        if len(values) < suspicions.FEWEST or not column.spread:
+        if len(values) < suspicions.MIN_COMPARED_ROWS or not column.spread:
             return math.inf
         spread = float(values.std())
         if spread == 0:

@@ -149,7 +149,7 @@ def unit_doubt(name: str, column: Column, candidate: Candidate) -> Message:
         is_plain_input = column.spread > 0 and not (
             column.log_around or column.levels or column.predict
         )
-        if not is_plain_input or len(candidate.numbers) < suspicions.FEWEST:
+        if not is_plain_input or len(candidate.numbers) < suspicions.MIN_COMPARED_ROWS:
             return NO_MESSAGE
         median, typical = middle(candidate.numbers, column)
         if abs(median - typical) <= NOTABLE_SPREADS * column.spread:

@@ -18,12 +18,12 @@ PENALTIES = (0.0, 3.0, 15.0, 75.0)
 RATE_STEP = 5.0  # between two rates that are tried
 PENALTY_STEP = 4.0  # a job's optimizer.penalty is also tried so much weaker and stronger
 # A short job still gets so many steps alone, and a long one no more than these rounds or passes.
-LEAST_STEPS, MOST_ROUNDS, MOST_PASSES = 1000, 300, 100
+MIN_STEPS, MAX_ROUNDS, MAX_PASSES = 1000, 300, 100
 # The model that is taken home trains this share of the job's rounds, with this share of its rate.
 HOME_ROUNDS, HOME_RATE = 0.1, 0.1
 # The linear model is trained until it has converged. Adam needs no scale of inputs or loss for it.
 LINEAR = Optimizer(name="adam", lr=0.1, schedule="cosine")
-LINEAR_BATCH, LINEAR_PASSES, LINEAR_ROUNDS, LINEAR_LEAST_STEPS = 128, 5, 10, 5
+LINEAR_BATCH, LINEAR_PASSES, LINEAR_ROUNDS, LINEAR_MIN_STEPS = 128, 5, 10, 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,9 +45,9 @@ def for_alone(job: Job, data: Dataset, trained: int) -> list[Candidate]:
     """The job's model, and for a table a linear one. The joint model has `trained` rounds."""
     job = _of_one_site(job, data)
     records, steps = len(data.y_train), _steps(job, data)
-    least = min(job.training.rounds, math.ceil(LEAST_STEPS / steps))
-    passes = math.ceil(MOST_PASSES * records / (steps * job.training.batch_size))
-    rounds = min(max(trained, least) if trained else job.training.rounds, max(MOST_ROUNDS, passes))
+    least = min(job.training.rounds, math.ceil(MIN_STEPS / steps))
+    passes = math.ceil(MAX_PASSES * records / (steps * job.training.batch_size))
+    rounds = min(max(trained, least) if trained else job.training.rounds, max(MAX_ROUNDS, passes))
     penalties = tuple(penalty / records for penalty in PENALTIES)
     optimizer = job.optimizer
     if optimizer.schedule == "constant":  # no neighbour averages the noise of the last steps away
@@ -64,7 +64,7 @@ def for_alone(job: Job, data: Dataset, trained: int) -> list[Candidate]:
     if len(data.input_shape) != 1 or job.model.tunes_base:  # tokens are no numbers
         return own
     steps = math.ceil(LINEAR_PASSES * records / (LINEAR_BATCH * LINEAR_ROUNDS))
-    linear = _local(job, LINEAR, LINEAR_ROUNDS, max(LINEAR_LEAST_STEPS, steps))
+    linear = _local(job, LINEAR, LINEAR_ROUNDS, max(LINEAR_MIN_STEPS, steps))
     linear = replace(
         linear,
         model=Model("linear"),
@@ -88,7 +88,7 @@ def _of_one_site(job: Job, data: Dataset) -> Job:
     length = round_length(job.training, len(data.y_train), 1)
     steps = length.steps
     if job.training.round_s:  # the joint model may have had far more than local_steps
-        most = MOST_PASSES * len(data.y_train) / length.batch
+        most = MAX_PASSES * len(data.y_train) / length.batch
         steps = max(steps, math.ceil(most / job.training.rounds))
     training = replace(
         job.training, local_steps=steps, batch_size=length.batch, passes=0, rows=0, round_s=0.0

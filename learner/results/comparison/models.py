@@ -14,7 +14,7 @@ import torch
 
 from gossipd.inputs.model_file import METADATA
 from gossipd.tasks.scoring import Predictions
-from gossipd.tasks.withholding import LEAST_RECORDS, why_withheld
+from gossipd.tasks.withholding import MIN_RECORDS, why_withheld
 from learner.data import dataset as data
 from learner.data import partition
 from learner.data.dataset import Dataset
@@ -182,7 +182,7 @@ def _export(
     """Write a model as the learner would, with its name and the figures of the comparison, as far
     as they rest on enough records."""
     job, model = one.choice.candidate.job, found["models"][name]
-    least, count = about.get("least_records", LEAST_RECORDS), model["counts"]
+    least, count = about.get("least_records", MIN_RECORDS), model["counts"]
     of_classes = [row["groups"] for row in count["classes"]]
     figures = {key: figure["value"] for key, figure in model["figures"].items()}
     withheld = [key for key in figures if why_withheld(key, least, count["groups"], of_classes)]

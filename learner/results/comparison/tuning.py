@@ -39,7 +39,7 @@ from learner.training.trainer import Trainer
 
 FOLDS = 5
 FEW_RECORDS = 2000  # above, one part has enough validation records
-MOST_VALIDATED = 5000
+MAX_VALIDATED = 5000
 MAIN_FIGURE_FROM = 1000  # validation records
 AT_ONCE = 1 << 22  # weights of all models that train together
 LENGTHS = (1 / 27, 1 / 9, 1 / 3, 2 / 3, 1)  # shares of a candidate's rounds
@@ -125,7 +125,7 @@ def folds_of(groups: Tensor, count: int, seed: int) -> list[Tensor]:
         return []
     generator = seeds.generator(seed, seeds.SHARED, "folds")
     place = torch.randperm(len(found), generator=generator)[group]
-    parts = min(len(found), max(FOLDS, len(groups) // MOST_VALIDATED))
+    parts = min(len(found), max(FOLDS, len(groups) // MAX_VALIDATED))
     return [place % parts == number for number in range(count)]
 
 

@@ -24,9 +24,9 @@ import numpy as np
 
 from gossipd.tasks.intervals import (
     ANY,
-    LEAST_GROUPS,
-    LEAST_MISTAKES,
-    LEAST_OF_CLASS,
+    MIN_GROUPS,
+    MIN_MISTAKES,
+    MIN_OF_CLASS,
     SHARE,
     Bounds,
     Moments,
@@ -114,14 +114,14 @@ def estimate_figures(
 
 
 def _has_few_mistakes(accuracy: _Estimate | None, answers: Answers, cohort: Cohort) -> bool:
-    """Return whether `accuracy` implies fewer than LEAST_MISTAKES wrong labels over all sites.
+    """Return whether `accuracy` implies fewer than MIN_MISTAKES wrong labels over all sites.
 
     Without an accuracy, as in a regression, every prediction counts as wrong. Known limit: a
     difference of two accuracies is read as an accuracy too, and so almost always gives False."""
     error_rate = 1.0 if accuracy is None else 1 - accuracy.value
     labels_per_record = answers.y[0].numel()
     mistakes = error_rate * cohort.records * labels_per_record
-    return mistakes < LEAST_MISTAKES - 0.5  # 0.5 allows for rounding errors
+    return mistakes < MIN_MISTAKES - 0.5  # 0.5 allows for rounding errors
 
 
 def _estimates(
@@ -201,8 +201,8 @@ def _with_interval(key: Key, value: float, moments: Moments, cohort: Cohort) -> 
 
     is_binary = len(cohort.class_sizes) in (1, 2)  # a time to an event, or two classes
     rarest_class_size = min(cohort.class_sizes) if is_binary else cohort.groups
-    has_rare_class = rarest_class_size < LEAST_OF_CLASS and metric != "accuracy"
-    if cohort.groups < LEAST_GROUPS or has_rare_class or math.isnan(moments.fourth):
+    has_rare_class = rarest_class_size < MIN_OF_CLASS and metric != "accuracy"
+    if cohort.groups < MIN_GROUPS or has_rare_class or math.isnan(moments.fourth):
         return Figure(shown)
 
     # A metric that treats the classes apart is only as certain as its rarest class.

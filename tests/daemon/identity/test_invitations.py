@@ -9,9 +9,9 @@ import trio
 from daemon.identity import invitations as office_module
 from daemon.identity.credentials import Credentials
 from daemon.identity.invitations import (
+    MAX_PREVIEWS,
     MAX_TTL_S,
     MAX_USES,
-    MOST_PREVIEWS,
     InvitationRefused,
     Registrar,
 )
@@ -457,7 +457,7 @@ async def test_the_job_is_refused_in_the_same_words_as_joining(founder, at, fate
 async def test_only_a_few_jobs_are_put_together_at_once(founder):
     ticket, go = await founder.invite(), trio.Event()
     async with trio.open_nursery() as nursery:
-        for _ in range(MOST_PREVIEWS):
+        for _ in range(MAX_PREVIEWS):
             accepted = trio.Event()
 
             async def accept(accepted=accepted):

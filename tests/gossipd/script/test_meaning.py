@@ -52,7 +52,7 @@ def test_earlier_releases_compare_what_they_did():
 
 
 def test_the_longest_meaning_can_be_sent():
-    facts = {f"{tensors.OPTIONAL}{n}": ["x"] for n in range(tensors.MOST_OPTIONAL)} | {"a": ["b"]}
+    facts = {f"{tensors.OPTIONAL}{n}": ["x"] for n in range(tensors.MAX_OPTIONAL)} | {"a": ["b"]}
     assert len(tensors.meaning(facts, [])) <= tensors.MAX_MEANING
 
 

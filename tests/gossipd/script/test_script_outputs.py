@@ -100,7 +100,7 @@ def test_a_plain_figure_may_have_the_name_of_an_array():
 
 
 def test_of_very_many_outputs_the_same_records_are_sent(monkeypatch):
-    monkeypatch.setattr(evaluations, "MOST_OUTPUTS", 50)
+    monkeypatch.setattr(evaluations, "MAX_OUTPUTS", 50)
     one, again = (through_the_line({"outputs": Y, "targets": Y}) for _ in range(2))
     assert len(one) == 50
     assert one.y.equal(again.y)

@@ -91,7 +91,7 @@ def test_extreme_studies_get_a_valid_job(tmp_path, rows, owners, epsilon):
 def test_a_site_of_30_records_affords_all_rounds(tmp_path, epsilon):
     pytest.importorskip("opacus")
     job, _ = drafted(ward(tmp_path), epsilon=epsilon)
-    steps = budget.Steps(budget.MOST_NOISE, 1.0, job.training.rounds)
+    steps = budget.Steps(budget.MAX_NOISE, 1.0, job.training.rounds)
     assert budget.epsilon([steps], job.privacy.delta) <= epsilon
 
 

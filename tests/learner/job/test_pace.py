@@ -3,8 +3,8 @@
 import pytest
 
 from learner.job.pace import (
-    MOST_SCALE,
-    MOST_STEPS,
+    MAX_SCALE,
+    MAX_STEPS,
     PLANNED_SCALE,
     OwnPace,
     Pace,
@@ -48,7 +48,7 @@ def test_a_round_counts_as_the_harmonic_mean_within_reach_of_the_slowest_site(st
 
 @pytest.mark.parametrize("momentum", [0.0, 0.9])
 @pytest.mark.parametrize("weights", [[1, 1, 1, 1], [900, 30, 30, 40], [1, 500, 500, 500]])
-@pytest.mark.parametrize("steps", [[5, 20, 20, 20], [1, 400, 500, MOST_STEPS], [9, 3, 80, 10]])
+@pytest.mark.parametrize("steps", [[5, 20, 20, 20], [1, 400, 500, MAX_STEPS], [9, 3, 80, 10]])
 def test_the_joint_change_is_never_stretched(steps, weights, momentum):
     effective = agreed(steps, weights, momentum)
     scales = [scale(one, effective, momentum) for one in steps]
@@ -57,9 +57,9 @@ def test_the_joint_change_is_never_stretched(steps, weights, momentum):
 
 
 def test_claims_of_others_have_a_bounded_effect():
-    assert agreed([100, 100, 100, MOST_STEPS]) == 133
+    assert agreed([100, 100, 100, MAX_STEPS]) == 133
     assert agreed([100, 100, 100, 1], is_robust=True) == agreed([100, 100, 100, 25]) == 57
-    assert scale(1, MOST_STEPS, 0.9) == MOST_SCALE
+    assert scale(1, MAX_STEPS, 0.9) == MAX_SCALE
 
 
 @pytest.mark.parametrize(

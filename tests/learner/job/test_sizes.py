@@ -41,7 +41,7 @@ def test_a_robust_rule_bounds_the_claims(liars, claims, counted):
 
 @settings(max_examples=40, derandomize=True, deadline=None)
 @given(
-    st.lists(st.integers(1, sizes.MOST_RECORDS), min_size=5, max_size=5),
+    st.lists(st.integers(1, sizes.MAX_RECORDS), min_size=5, max_size=5),
     st.sets(st.frozensets(st.integers(0, 4), min_size=2, max_size=2)),
     st.sampled_from([None, 0.1, 0.25]),
 )

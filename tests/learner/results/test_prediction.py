@@ -323,7 +323,7 @@ def in_parts(monkeypatch):
     """Call it, and a table of more than 100 rows is read in parts, from small blocks."""
 
     def begin():
-        monkeypatch.setattr(sizes, "MOST_PART_ROWS", 100)
+        monkeypatch.setattr(sizes, "MAX_PART_ROWS", 100)
         monkeypatch.setattr(text_form, "BLOCK_BYTES", 2000)
         monkeypatch.setattr(text_form, "LINES_IN_BLOCK", 1)
 
@@ -489,8 +489,8 @@ def test_a_long_table_has_its_dates_in_one_order(tmp_path, in_parts):
 def test_the_metrics_of_very_many_records_are_of_a_sample(ward, tmp_path, in_parts, monkeypatch):
     whole = ask(ward, tmp_path / "new.csv", long_table())
     in_parts()
-    monkeypatch.setattr(right_answers, "MOST_OUTPUTS", 0)
-    monkeypatch.setattr(right_answers, "LEAST_LIMIT", 400)
+    monkeypatch.setattr(right_answers, "MAX_OUTPUTS", 0)
+    monkeypatch.setattr(right_answers, "MIN_LIMIT", 400)
     exact = ask(ward, tmp_path / "new.csv")  # as for --json
     assert exact["notes"] == whole["notes"]
     assert exact["metrics"]["brier"] == pytest.approx(whole["metrics"]["brier"])
@@ -524,7 +524,7 @@ def test_one_rare_cell_means_the_same_in_a_long_table(ward, tmp_path, monkeypatc
     rows = [f"{rare if n == 17 else usual};no;{n},5" for n in range(500)]
     text = "\n".join(["age;smoker;patient", *rows])
     whole = ask(ward, tmp_path / "new.csv", text)
-    monkeypatch.setattr(sizes, "MOST_PART_ROWS", 100)
+    monkeypatch.setattr(sizes, "MAX_PART_ROWS", 100)
     long = ask(ward, tmp_path / "new.csv", text, device="cpu")
     assert len(long["notes"]) == len(whole["notes"])
     for one, other in zip(long["rows"], whole["rows"], strict=True):

@@ -36,12 +36,12 @@ def test_the_result_is_the_weighted_mean_within_the_rounding(members, values, ex
 
 
 @pytest.mark.parametrize("bits", [16, 32])
-@pytest.mark.parametrize("exponent", [sums.LEAST_EXPONENT, 0, sums.MOST_EXPONENT])
+@pytest.mark.parametrize("exponent", [sums.MIN_EXPONENT, 0, sums.MAX_EXPONENT])
 @pytest.mark.long
 def test_the_largest_values_of_all_members_do_not_overflow(bits, exponent):
     largest = np.nextafter(np.float32(2.0**exponent), np.float32(0))
     messages = np.tile(np.array([largest, -largest]), (16, 1))
-    weights = [1, sums.MOST_WEIGHT, *range(2, 16)]
+    weights = [1, sums.MAX_WEIGHT, *range(2, 16)]
     result = next_joint(messages, np.zeros(2, np.float32), Words(2, 0, bits), weights)
     np.testing.assert_allclose(result, messages[0], rtol=1e-3)
 

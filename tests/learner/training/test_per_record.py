@@ -32,7 +32,7 @@ def random_data(*shape, classes=4):
 
 @pytest.mark.parametrize("portion", [1 << 27, 300])
 def test_convolutions(monkeypatch, portion):
-    monkeypatch.setattr(per_record, "MOST_VALUES", portion)
+    monkeypatch.setattr(per_record, "MAX_VALUES", portion)
     torch.manual_seed(1)
     model = nn.Sequential(
         nn.Conv2d(1, 3, 3), nn.GroupNorm(1, 3), nn.ReLU(), nn.Flatten(), nn.Linear(48, 4)

@@ -23,8 +23,8 @@ except ImportError:  # 0410fba
     from learner.job_file import job_from_file, job_from_table
 
 ROUNDS = 3
-MOST_STEPS = 2  # of a round; the settings themselves are compared as they are
-MOST_PEERS = 32
+MAX_STEPS = 2  # of a round; the settings themselves are compared as they are
+MAX_PEERS = 32
 MODELS = ("linear", "mlp", "cnn", "values")
 EMBEDDED = ("digits", "two-moons", "none")
 
@@ -47,7 +47,7 @@ def meaning(spec):
 
 def trained(spec):
     """The figures of each round, and each peer's final model by its length and two projections."""
-    steps = min(spec.job.training.local_steps, MOST_STEPS)
+    steps = min(spec.job.training.local_steps, MAX_STEPS)
     job = replace(spec.job, training=replace(spec.job.training, rounds=ROUNDS, local_steps=steps))
     if hasattr(job, "frozen_by") and job.model.freezes:  # as a daemon goes on with a release's run
         job = job.frozen_by(1)
@@ -77,7 +77,7 @@ def some(specs):
         job = spec.job
         values = {spec.kind, *map(repr, spec.point.items())}
         is_here = job.data.source in EMBEDDED and job.model.name in MODELS
-        if is_here and job.partition.parts <= MOST_PEERS and not values <= seen:
+        if is_here and job.partition.parts <= MAX_PEERS and not values <= seen:
             seen |= values
             yield spec
 

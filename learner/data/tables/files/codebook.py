@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from gossipd.inputs.columns import one_line
 
-MOST_CHARACTERS = 200  # a form may have a page of instructions in a label
+MAX_CHARACTERS = 200  # a form may have a page of instructions in a label
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,4 +32,4 @@ Codebook = Mapping[str, Entry]  # by heading
 
 def _short(text: str) -> str:
     text = one_line(text)
-    return text if len(text) <= MOST_CHARACTERS else f"{text[: MOST_CHARACTERS - 1]}…"
+    return text if len(text) <= MAX_CHARACTERS else f"{text[: MAX_CHARACTERS - 1]}…"

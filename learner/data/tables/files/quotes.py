@@ -25,7 +25,7 @@ from learner.data.tables.files.notation import Unclear
 SURE_NUMBERS, SURE_LINES = 3, 5
 ALIKE = 0.8  # of these lines; a title or a footer may be among them
 # Lines are read again after a stray mark: so many, and so many times those of the file.
-MOST_AGAIN, TIMES_AGAIN = 100_000, 20
+MAX_AGAIN, TIMES_AGAIN = 100_000, 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +96,7 @@ def rows_in(
             return
         if source.has_ended or (len(taken) > 1 and _is_stray(taken, cells, separator, width)):
             cells, is_stray, again = _cells(taken[0], separator), True, again + len(taken) - 1
-            if again > MOST_AGAIN + TIMES_AGAIN * end + longest // 8:
+            if again > MAX_AGAIN + TIMES_AGAIN * end + longest // 8:
                 raise Unclear(
                     Message(
                         f"line {end + 1} and many before it have a quotation mark that is not"

@@ -17,14 +17,14 @@ CELL_BYTES = 8  # a number, or the place of a text; training needs more
 PARQUET_CELLS, PARQUET_CELLS_PER_BYTE = 100_000_000, 50
 MAX_FOOTER_BYTES = 256 << 20  # about 300 bytes for a column, and 100 more in each row group
 # A part of a long table. A wide one has more cells, because each column of a part takes time.
-PART_CELLS, FEWEST_PART_ROWS, MOST_PART_ROWS = 2_000_000, 10_000, 200_000
+PART_CELLS, MIN_PART_ROWS, MAX_PART_ROWS = 2_000_000, 10_000, 200_000
 SMALLER = "leave out rows or columns, or save the numbers with numpy.savez: such files stay on disk"
 UNPACK = "if it is a table, unpack it and name the unpacked file"
 
 
 def part_rows(columns: int) -> int:
     """The most rows of a part."""
-    return min(MOST_PART_ROWS, max(FEWEST_PART_ROWS, PART_CELLS // columns))
+    return min(MAX_PART_ROWS, max(MIN_PART_ROWS, PART_CELLS // columns))
 
 
 def check_columns(count: int) -> None:

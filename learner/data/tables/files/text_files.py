@@ -33,10 +33,10 @@ from learner.errors import LearnerError
 from learner.job.reasons import UNREADABLE
 
 # Rows that are no rows of the table, such as "Source: …" below it.
-MOST_REMARKS = 20
-MOST_REJECTED = text_lines.MOST_RAGGED  # lines with another number of cells; then the reading ends
+MAX_REMARKS = 20
+MAX_REJECTED = text_lines.MAX_RAGGED  # lines with another number of cells; then the reading ends
 # After so many columns that are no numbers after all, all others are read as text as well.
-MOST_SURPRISES = 3
+MAX_SURPRISES = 3
 # With one processor, pyarrow also names the row.
 NOT_A_TYPE = re.compile(
     r"In CSV column #(\d+): (?:Row #\d+: )?CSV conversion error to (?:double|int64)"
@@ -139,10 +139,10 @@ def read_through(
                 continue
         if not failure:
             break
-        if len(met.rejected) >= MOST_REJECTED:
+        if len(met.rejected) >= MAX_REJECTED:
             _remarks(packed, form, met.rejected, survey)
         form, surprises = _other_form(form, failure), surprises + 1
-        if surprises > MOST_SURPRISES:
+        if surprises > MAX_SURPRISES:
             form = replace(form, types=("text",) * len(form.types))
     notes = [*form.notes, *_remarks(packed, form, met.rejected, survey)]
     notes += survey.notes if survey else []
@@ -188,7 +188,7 @@ def open_blocks(packed: Packed, form: Form, kinds: Mapping[int, str], met: Met) 
     def reject(row: Any) -> str:
         met.rejected.append(row.text)
         met.has_long_rows |= '"' in row.text
-        return "skip" if len(met.rejected) < MOST_REJECTED else "error"
+        return "skip" if len(met.rejected) < MAX_REJECTED else "error"
 
     known = {
         "int64": pyarrow.int64(), "double": pyarrow.float64(), "string": pyarrow.string(),
@@ -331,7 +331,7 @@ def _remarks(
 
     def is_remark(text: str) -> bool:
         filled = sum(bool(cell.strip()) for cell in text.split(form.separator))
-        return filled < 2 and text.strip().count("\n") < MOST_REMARKS
+        return filled < 2 and text.strip().count("\n") < MAX_REMARKS
 
     def lines(places: Sequence[int]) -> list[int]:
         if survey is not None:
@@ -340,7 +340,7 @@ def _remarks(
 
     filled = [place for place, text in enumerate(rejected) if text.strip()]
     wrong = [place for place in filled if not is_remark(rejected[place])]
-    if not wrong and len(filled) <= MOST_REMARKS and len(rejected) < MOST_REJECTED:
+    if not wrong and len(filled) <= MAX_REMARKS and len(rejected) < MAX_REJECTED:
         notes: list[str] = []
         for line, place in zip_longest(lines(filled), filled, fillvalue=0):
             note = f"left out: {' '.join(rejected[place].split()):.80}"
@@ -348,7 +348,7 @@ def _remarks(
         return notes
     wrong = wrong or filled or [*range(len(rejected))]
     count = str(len(wrong))
-    if len(rejected) >= MOST_REJECTED:
+    if len(rejected) >= MAX_REJECTED:
         count += " or more"
     hint = f"put cells with {form.separator!r} in quotes"
     if any('"' in rejected[place] for place in wrong[:SHOWN_LINES]):

@@ -23,17 +23,17 @@ from learner.data.tables.files.notation import LossNote, Unclear, decimal_mark, 
 from learner.data.tables.files.packing import Packed
 from learner.data.tables.files.quotes import Row, rows_in
 
-SAMPLE_BYTES, SAMPLE_LINES, MOST_BYTES = 1 << 18, 20, 1 << 26
+SAMPLE_BYTES, SAMPLE_LINES, MAX_BYTES = 1 << 18, 20, 1 << 26
 MAX_LINE_BYTES = 32 << 20  # a million numbers as numpy.savetxt writes them
 # So many cells of the sample tell the columns' types.
 TELLING_CELLS = 400_000
 LINE_END = re.compile(rb"\r\n|\r|\n")
-csv.field_size_limit(MOST_BYTES)  # with a wrong separator, a long line is one cell
+csv.field_size_limit(MAX_BYTES)  # with a wrong separator, a long line is one cell
 SEPARATORS = ";\t|, "
-BLOCK_BYTES, LINES_IN_BLOCK, MOST_BLOCK_BYTES = 1 << 20, 64, 1 << 28
+BLOCK_BYTES, LINES_IN_BLOCK, MAX_BLOCK_BYTES = 1 << 20, 64, 1 << 28
 # Windows' encoding for most of Europe and America, if a file is not Unicode.
 WINDOWS = "cp1252"
-MOST_TITLES = 50
+MAX_TITLES = 50
 NO_TEXT = "is not a text file with a table"
 LONG_LINE = (
     f"has a line of more than {amount(MAX_LINE_BYTES)}, which is the limit; check its line breaks,"
@@ -90,7 +90,7 @@ def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
         mark, is_sure = "", False
     types = tuple(_type([tidy(row[n]) for row in body], mark, is_sure=is_sure)
                   for n in range(len(names)))  # fmt: skip
-    block = min(max(BLOCK_BYTES, LINES_IN_BLOCK * longest), MOST_BLOCK_BYTES)
+    block = min(max(BLOCK_BYTES, LINES_IN_BLOCK * longest), MAX_BLOCK_BYTES)
     codes = frozenset(
         n for n, kind in enumerate(types) if kind != "text" and _has_codes(row[n] for row in body)
     )
@@ -127,7 +127,7 @@ def _sample(packed: Packed) -> tuple[bytes, bool, int]:
                 lines, length, marks = lines + len(others), len(others[-1]), _separators(others[-1])
             if len(pieces[-1]) < SAMPLE_BYTES:
                 return b"".join(pieces), True, longest
-            if len(pieces) == wanted < MOST_BYTES // SAMPLE_BYTES and lines < SAMPLE_LINES:
+            if len(pieces) == wanted < MAX_BYTES // SAMPLE_BYTES and lines < SAMPLE_LINES:
                 wanted *= 2  # thousands of columns make long lines
     return b"".join(pieces), False, longest
 
@@ -198,7 +198,7 @@ def _header(rows: Sequence[Row], preparation: int) -> tuple[int, tuple[str, ...]
 def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]:
     """As `_header`, without the rows before `first`."""
     width = Counter(len(row.cells) for row in rows[first:]).most_common(1)[0][0]
-    for place, row in enumerate(rows[first : first + MOST_TITLES], first):
+    for place, row in enumerate(rows[first : first + MAX_TITLES], first):
         names, body = [tidy(cell) for cell in row.cells], rows[place + 1 :]
         following = [other.cells for other in body if len(other.cells) == width]
         are_names = not _has_numbers(names) and bool(body) and _has_numbers(body[0].cells)
@@ -248,7 +248,7 @@ def _comments(rows: Sequence[Row]) -> int:
         return widths.index(widths[-1]) if widths[-1] in widths[:-1] else 0
     names = [tidy(cell) for cell in rows[count].cells]
     wide = [n for n in range(count) if len(rows[n].cells) == len(names)]
-    below = [row.cells for row in rows[count + 1 :][:MOST_TITLES] if len(row.cells) == len(names)]
+    below = [row.cells for row in rows[count + 1 :][:MAX_TITLES] if len(row.cells) == len(names)]
     if not wide or not below:
         return count if below else 0
     columns = [[tidy(cell) for cell in cells] for cells in zip(*below, strict=True)]

@@ -18,9 +18,9 @@ from typing import IO
 from learner.data.tables.files.notation import SHOWN_LINES, in_lines, named
 from learner.data.tables.files.packing import CHUNK_BYTES, Chunks, Packed
 from learner.data.tables.files.quotes import Row, rows_in
-from learner.data.tables.files.text_form import MOST_BLOCK_BYTES, WINDOWS, Form
+from learner.data.tables.files.text_form import MAX_BLOCK_BYTES, WINDOWS, Form
 
-MOST_RAGGED = 1000
+MAX_RAGGED = 1000
 ROWS_AT_ONCE = 1000
 
 
@@ -70,7 +70,7 @@ def surveyed(packed: Packed, form: Form) -> Survey:
             found.stray.add(row)
         if row.end > row.begin:
             found.several.add(row)
-        if len(row.cells) != len(form.names) and len(found.ragged) < MOST_RAGGED:
+        if len(row.cells) != len(form.names) and len(found.ragged) < MAX_RAGGED:
             found.ragged.append(row.begin)
     return found
 
@@ -139,9 +139,9 @@ def _chunks(packed: Packed, form: Form) -> Iterator[tuple[int, str]]:
     """Many lines at once, each between two line feeds, and the number of the first."""
     with packed.opened() as file, io.TextIOWrapper(file, form.encoding, "replace") as text:
         for _ in range(form.begin):
-            text.readline(MOST_BLOCK_BYTES)
+            text.readline(MAX_BLOCK_BYTES)
         first = form.begin + 1
-        while chunk := text.read(CHUNK_BYTES) + text.readline(MOST_BLOCK_BYTES):
+        while chunk := text.read(CHUNK_BYTES) + text.readline(MAX_BLOCK_BYTES):
             chunk = "\n" + chunk.removesuffix("\n") + "\n"
             yield first, chunk
             first += chunk.count("\n") - 1
@@ -152,7 +152,7 @@ def _rows(packed: Packed, form: Form) -> Iterator[Row]:
     are kept, for pyarrow to find them."""
     errors = "replace" if form.encoding.startswith("utf-16") else "surrogateescape"
     with packed.opened() as file, io.TextIOWrapper(file, form.encoding, errors, "") as text:
-        lines = iter(lambda: text.readline(MOST_BLOCK_BYTES), "")
+        lines = iter(lambda: text.readline(MAX_BLOCK_BYTES), "")
         below = itertools.islice(lines, form.begin, None)
         width, longest = len(form.names), form.block_bytes
         rows = rows_in(below, form.separator, longest=longest, above=form.begin, width=width)

@@ -119,7 +119,7 @@ async def test_a_download_shows_its_progress_and_survives_a_restart(peers, owner
         b = await owner(start, "b")
         await b.until(lambda: b.learners)
         assert has(b, base)
-        assert (await sent(a))[b.id] <= base.size + 4 * pieces.LEAST_BYTES  # one piece
+        assert (await sent(a))[b.id] <= base.size + 4 * pieces.MIN_BYTES  # one piece
 
 
 async def test_other_bytes_are_refused_and_their_sender_is_named(peers, owner, base, job_on):
@@ -164,7 +164,7 @@ async def test_only_those_who_take_part_get_the_base(peers, owner, base, job_on)
             {"offset": -1},
             {"stream": "base 0"},
             {"stream": "base ²"},
-            {"stream": f"base {pieces.MOST_BYTES + 1}"},
+            {"stream": f"base {pieces.MAX_BYTES + 1}"},
             {"sha256": "../state.db"},
         ):
             with pytest.raises(FetchFailed, match=r"no such piece|does not have it"):

@@ -6,14 +6,14 @@ import pytest
 import trio
 
 from daemon.job.bases.partial_file import Checked, PartialFile
-from daemon.job.bases.pieces import LEAST_BYTES, MOST_BYTES, TURN_S, Turns, next_length
+from daemon.job.bases.pieces import MAX_BYTES, MIN_BYTES, TURN_S, Turns, next_length
 
 
 @pytest.mark.parametrize(
-    ("mbit_s", "length"), [(0.1, LEAST_BYTES), (10, 1 << 20), (10_000, MOST_BYTES)]
+    ("mbit_s", "length"), [(0.1, MIN_BYTES), (10, 1 << 20), (10_000, MAX_BYTES)]
 )
 def test_a_piece_takes_about_a_second(mbit_s, length):
-    found = LEAST_BYTES
+    found = MIN_BYTES
     for _ in range(10):
         found = next_length(found, 8 * found / (1e6 * mbit_s))
     assert found == length

@@ -78,7 +78,7 @@ async def test_the_best_model_is_chosen_on_one_half_and_reported_on_the_other(
 async def test_with_few_records_nothing_is_chosen_and_patience_ends_nothing(
     peers, small_job, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(choosing, "LEAST_GROUPS", 1000)
+    monkeypatch.setattr(choosing, "MIN_GROUPS", 1000)
     job, path = changed(small_job, patience=1, rounds=8), tmp_path / "m"
     async with peers() as start:
         a = await start("a", job=job, share={"least_records": 100})

@@ -7,7 +7,7 @@ import pytest
 
 from daemon.advice.headline import headline
 from daemon.job.monitors.choice import score
-from daemon.job.monitors.early_end import ABSTAINS, LEAST_ROUNDS, Patience
+from daemon.job.monitors.early_end import ABSTAINS, MIN_ROUNDS, Patience
 from daemon.job.state.progress import Progress
 from daemon.job.state.round_result import RoundResult
 from learner.job.settings import Training
@@ -53,7 +53,7 @@ def test_patience_begins_anew_with_a_lower_loss():
     patience = Patience(local, Training(patience=3), can_evaluate=True)
     for number, loss in enumerate([0.9, 0.5, None, 0.6, 0.7], 1):
         patience.add(RoundResult(number, test_loss=loss))
-    assert progress.ending.ends_at == 5 + LEAST_ROUNDS
+    assert progress.ending.ends_at == 5 + MIN_ROUNDS
     patience.add(RoundResult(6, test_loss=0.4))
     assert not progress.ending.ends_at
 
@@ -63,7 +63,7 @@ def halves(number, choosing, groups=40):
     return RoundResult(number, test_loss=1 / number, choosing={"loss": choosing, "groups": groups})
 
 
-@pytest.mark.parametrize(("least", "ends_at"), [(10, 4 + LEAST_ROUNDS), (50, ABSTAINS)])
+@pytest.mark.parametrize(("least", "ends_at"), [(10, 4 + MIN_ROUNDS), (50, ABSTAINS)])
 def test_patience_counts_on_the_records_that_choose_if_their_figures_may_leave(least, ends_at):
     progress = Progress()
     local = SimpleNamespace(progress=progress, touch=lambda: None, least_records=least)
