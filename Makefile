@@ -53,7 +53,7 @@ types: $(INSTALLED)
 	$(BIN)/mypy
 
 # The benchmarks are for Linux only.
-SOURCE := $(addprefix -p ,cli daemon gossipd learner overlay deploy.windows)
+SOURCE := $(addprefix -p ,cli daemon gossipd gossipd_study learner overlay deploy.windows)
 other-types: $(INSTALLED)
 	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 $(SOURCE)
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin $(SOURCE)

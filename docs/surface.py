@@ -39,7 +39,7 @@ from learner.training.local_training import LocalTraining
 
 ROOT = Path(__file__).parents[1]
 FILE = ROOT / "docs" / "reference" / "surface.txt"
-PACKAGES = ("cli", "daemon", "gossipd", "learner", "overlay")
+PACKAGES = ("cli", "daemon", "gossipd", "gossipd_study", "learner", "overlay")
 RESULT = "result "  # the lines of `answers`
 REPORTING = ("report", "_report", "Report", "add")  # of these, `events.add` only
 

@@ -21,7 +21,7 @@ import runpy
 import sys
 from importlib.machinery import ModuleSpec
 
-PACKAGES = ("cli", "daemon", "learner", "overlay")
+PACKAGES = ("cli", "daemon", "gossipd_study", "learner", "overlay")
 
 
 class _OwnPackages:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[1]
-PACKAGES = ("cli", "daemon", "examples", "gossipd", "learner", "overlay")
+PACKAGES = ("cli", "daemon", "examples", "gossipd", "gossipd_study", "learner", "overlay")
 # The position of the argument `encoding`.
 ALWAYS_TEXT = {
     "read_text": 0,

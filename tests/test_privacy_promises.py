@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.report.privacy import KINDS
+from gossipd_study.report.privacy import KINDS
 
 ROOT = Path(__file__).parents[1]
 PAGE = " ".join((ROOT / "docs" / "privacy.md").read_text().split())

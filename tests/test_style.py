@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[1]
-PACKAGES = ("cli", "daemon", "gossipd", "learner", "overlay")
+PACKAGES = ("cli", "daemon", "gossipd", "gossipd_study", "learner", "overlay")
 CONDITION_NAME = re.compile(r"(bool|any|all|(is|has|may|can|was)_\w+)$")
 COMMAND = re.compile(r"gossipctl\b|gossipd (init|start|data|manual)\b|(?<![\w-])--[a-z]{3}|\[data")
 

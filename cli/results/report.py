@@ -18,8 +18,8 @@ from gossipd.api.releases import has_key
 from gossipd.client import USAGE, ControlError, Target
 
 if TYPE_CHECKING:
-    from cli.report.facts import Facts
     from gossipd.api.comparison import ModelComparison
+    from gossipd_study.report.facts import Facts
 
 
 def add_commands(commands: Commands) -> None:
@@ -39,9 +39,9 @@ def add_commands(commands: Commands) -> None:
 @also_without_daemon
 def _report(target: Target, arguments: Arguments) -> None:
     # Imported here: other commands do not need them.
-    from cli.report import markdown, page
-    from cli.report.content import report
-    from cli.report.facts import gather
+    from gossipd_study.report import markdown, page
+    from gossipd_study.report.content import report
+    from gossipd_study.report.facts import gather
 
     def write() -> dict[str, Any]:
         facts = _compared(target, gather(target, **chosen_run(arguments)))

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from cli.control.command import Commands, shows, takes_run, watchable
-from cli.report.document import Block, Details, Items, Paragraph, Section, Table
 from cli.tables import table
 from cli.without_daemon import also_without_daemon
+from gossipd_study.report.document import Block, Details, Items, Paragraph, Section, Table
 
 if TYPE_CHECKING:
     from gossipd.api.study import StudyResults
@@ -33,9 +33,9 @@ def add_commands(commands: Commands) -> None:
 def shown(answer: StudyResults) -> str:
     """`gossipctl results`. Plots are only in the report."""
     # Imported here: few commands need it.
-    from cli.report.provenance import recodings
-    from cli.report.signatures import who_signed
-    from cli.report.study import findings, methods, no_results, whose_records
+    from gossipd_study.report.provenance import recodings
+    from gossipd_study.report.signatures import who_signed
+    from gossipd_study.report.study import findings, methods, no_results, whose_records
 
     texts = [" ".join(answer.get("in_short", {}).get("sentences", ()))]
     texts.append(no_results(answer) if answer["records"] is None else whose_records(answer))

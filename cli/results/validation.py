@@ -15,8 +15,8 @@ from cli.whole_files import written
 from gossipd.client import USAGE, ControlError, Target, data_dir_of
 
 if TYPE_CHECKING:
-    from cli.report.document import Document
     from gossipd.api.model_use import Validation
+    from gossipd_study.report.document import Document
 
 
 def add_commands(commands: Commands) -> None:
@@ -46,11 +46,11 @@ def add_commands(commands: Commands) -> None:
 def _validate(target: Target, arguments: Arguments) -> None:
     # Imported here: other commands do not need them.
     from cli.programs import ask
-    from cli.report import page
-    from cli.report.validation import validation_report
     from cli.results.model_code import facts_in
     from daemon.home.directories import data_directories
     from daemon.results.model_origin import provenance_of
+    from gossipd_study.report import page
+    from gossipd_study.report.validation import validation_report
     from learner.protocol.model_questions import Validate
     from learner.schema import SchemaError
 

@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from cli.control.command import SHORT, Arguments, Commands, present
-from cli.report.contributions import one_source, records_of, rounds_of
-from cli.report.signatures import who_signed
 from cli.tables import pairs, table
 from gossipd.client import REFUSED, ControlError, Target
+from gossipd_study.report.contributions import one_source, records_of, rounds_of
+from gossipd_study.report.signatures import who_signed
 
 if TYPE_CHECKING:
     from gossipd.api.record import ModelPart

@@ -13,7 +13,7 @@ from learner.questions import Question
 class DrawAnswer(Question[str]):
     """The main picture of the `results` of job.results; '' if they have none."""
 
-    answered_by = "cli.report.pictures:draw_answer"
+    answered_by = "gossipd_study.report.pictures:draw_answer"
 
     results: dict[str, Any]
 
@@ -22,7 +22,7 @@ class DrawAnswer(Question[str]):
 class DrawValidation(Question[str]):
     """The report of a validation. `about` names the model and the records."""
 
-    answered_by = "cli.report.pictures:draw_validation"
+    answered_by = "gossipd_study.report.pictures:draw_validation"
 
     validation: Validation
     origin: ModelOrigin

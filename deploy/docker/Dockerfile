@@ -21,6 +21,7 @@ COPY cli cli
 COPY daemon daemon
 COPY docs docs
 COPY gossipd gossipd
+COPY gossipd_study gossipd_study
 COPY learner learner
 COPY overlay overlay
 RUN pip install --extra-index-url "$TORCH_INDEX" ".[pretrained]" && rm -rf /src/*

@@ -14,6 +14,7 @@ COPY cli cli
 COPY daemon daemon
 COPY docs docs
 COPY gossipd gossipd
+COPY gossipd_study gossipd_study
 COPY learner learner
 COPY overlay overlay
 RUN pip install --no-deps . && rm -rf /src/*

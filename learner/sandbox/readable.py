@@ -32,7 +32,7 @@ INSTALLED = ("site-packages", "dist-packages")
 MODULES = (".py", ".pyc", ".so")
 OF_PACKAGES = (".dist-info", ".egg-info", ".libs")
 CLONE = Path(__file__).resolve().parents[2]  # site-packages, unless gossipd runs from its source
-PACKAGES = ("gossipd", "learner", "overlay", "daemon", "cli")
+PACKAGES = ("gossipd", "gossipd_study", "learner", "overlay", "daemon", "cli")
 
 
 def rules(data: Sequence[str], secrets: Sequence[str]) -> Iterator[tuple[str, int]]:

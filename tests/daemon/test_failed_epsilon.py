@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from cli.control.privacy import privacy
-from cli.report import privacy as report
-from cli.report.facts import Facts
 from daemon.job.training import failed_epsilon
+from gossipd_study.report import privacy as report
+from gossipd_study.report.facts import Facts
 from learner.job.settings import Privacy, Training
 from learner.privacy import budget
 

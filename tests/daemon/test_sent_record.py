@@ -6,10 +6,10 @@ import typing
 import pytest
 import torch
 
-from cli.report.privacy import KINDS
 from daemon.job.exchange.inbox import MODEL, NEWEST
 from daemon.job.state import messages
 from daemon.job.state.topics import FIGURES, RESULTS, TOPICS
+from gossipd_study.report.privacy import KINDS
 from learner.job.settings import Training
 from learner.protocol.messages import Mix
 

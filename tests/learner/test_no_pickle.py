@@ -21,7 +21,7 @@ from learner.model import checkpoint, model_file
 from learner.protocol import messages
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("daemon", "overlay", "learner", "cli")
+PACKAGES = ("daemon", "overlay", "learner", "cli", "gossipd_study")
 MODULES = {
     "pickle", "_pickle", "cPickle", "dill", "cloudpickle", "joblib", "shelve", "marshal",
     "multiprocessing.connection", "multiprocessing.managers", "jsonpickle", "yaml",

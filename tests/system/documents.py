@@ -64,7 +64,7 @@ BEFORE = {
 PROGRAMS = ("gossipd", "gossipctl", "python", "make", "curl", "kill", "grep")
 CHECKOUT = (
     "Makefile", "constraints.txt", "pyproject.toml", "benchmarks", "cli", "daemon", "examples",
-    "gossipd", "learner", "overlay",
+    "gossipd", "gossipd_study", "learner", "overlay",
 )  # fmt: skip
 STAMPS = (".program", ".installed", ".trainers")  # of the Makefile: nothing is installed again
 EXAMPLES = {

@@ -11,9 +11,9 @@ from safetensors.torch import save_file
 from sklearn import metrics
 
 import gossipd
-from cli.report.pictures import draw_validation
 from daemon.page.drawing import DrawValidation
 from gossipd.tasks.scoring import Predictions
+from gossipd_study.report.pictures import draw_validation
 from learner.data import sources
 from learner.data.held_out import history
 from learner.drafts.proposals.previews import show_data

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from scipy import stats
 
-from cli.report.table_one import table_one
+from gossipd_study.report.table_one import table_one
 from learner.statistics import shown_curves
 from learner.statistics.computation import run_together
 from learner.statistics.figures import withheld_lines

@@ -5,7 +5,7 @@ from dataclasses import asdict
 import numpy as np
 import pytest
 
-from cli.report.table_one import table_one
+from gossipd_study.report.table_one import table_one
 from learner.errors import LearnerError
 from learner.statistics.computation import Group, run_together
 from learner.statistics.disclosure import exposed

@@ -8,11 +8,11 @@ import pytest
 import torch
 from sklearn import metrics
 
-from cli.report.study_evaluation import blocks
 from gossipd.tasks import TASKS
 from gossipd.tasks.hazards import concordance, concordant_pairs
 from gossipd.tasks.intervals import Z
 from gossipd.tasks.scoring import Predictions, Scoring
+from gossipd_study.report.study_evaluation import blocks
 from learner.job.settings import Job
 from learner.metadata.study_evaluation import StudyEvaluation, sentences
 from learner.statistics.computation import Group, run_together

@@ -9,11 +9,11 @@ import numpy as np
 import pytest
 from scipy import stats
 
-from cli.report.document import Paragraph, Table
-from cli.report.number_formats import ABOUT, WITHHELD, format_number
-from cli.report.spreadsheet import as_csv
-from cli.report.survival import survival_sections
-from cli.report.table_one import table_one
+from gossipd_study.report.document import Paragraph, Table
+from gossipd_study.report.number_formats import ABOUT, WITHHELD, format_number
+from gossipd_study.report.spreadsheet import as_csv
+from gossipd_study.report.survival import survival_sections
+from gossipd_study.report.table_one import table_one
 from tests.learner.statistics.site_tables import answer, cohort
 
 NUMBER = re.compile(r"-?\d+(?:\.\d+)?(?:e[-+]\d+)?")

@@ -5,8 +5,8 @@ from dataclasses import asdict, astuple
 import numpy as np
 import pytest
 
-from cli.report.codebook import with_codebook
 from cli.results.study import shown
+from gossipd_study.report.codebook import with_codebook
 from learner.metadata.in_short import cautions, of_study
 from learner.schema import SchemaError
 from tests.learner.statistics.site_tables import OUTCOMES, answer, cohort

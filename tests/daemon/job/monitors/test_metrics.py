@@ -8,11 +8,11 @@ import pytest
 import gossipd
 from cli.control.training import progress
 from cli.control.training import status as train_status
-from cli.report.document import Table
-from cli.report.facts import Facts
-from cli.report.results import charts, results
 from daemon.api.prometheus import render
 from gossipd.tasks import metrics
+from gossipd_study.report.document import Table
+from gossipd_study.report.facts import Facts
+from gossipd_study.report.results import charts, results
 
 
 @pytest.mark.parametrize(

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from cli.report.provenance import earlier_runs
 from cli.results.study import shown
+from gossipd_study.report.provenance import earlier_runs
 from tests.daemon.study.totals.test_approved_records import (
     answered,
     first_run,

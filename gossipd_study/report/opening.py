@@ -1,0 +1,226 @@
+"""Builds two sections of the report: "Question and answer", which comes first, and "Limits".
+
+The first has the study's question, its answer in a few sentences and figures, and the warnings that
+no reader may miss. The answer comes from the results over all sites (`Facts.answer`) or, for a
+model without those, from this site's held-out records. `learner.metadata.in_short` words it, so
+that it reads the same in the terminal and on the page.
+
+`Facts` holds the daemon's replies about one run (one execution of a job) as JSON: `settings` is the
+job, `record` the run's history, `status` its present state, and `comparison` the models' figures on
+this site's held-out records. A *private* job uses differential privacy, with the budget ε.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from gossipd_study.report.contributions import warnings
+from gossipd_study.report.document import Answer, Block, Items, Paragraph
+from gossipd_study.report.facts import Facts
+from gossipd_study.report.study import no_results
+from learner.metadata.effects import effects_sentence
+from learner.metadata.in_short import (
+    InShort,
+    cautions,
+    of_one_site,
+    of_study,
+    on_within,
+    question,
+)
+
+if TYPE_CHECKING:
+    from gossipd.api.comparison import ComparedModel
+
+NOT_COVERED = (
+    "This job is private. Its ε covers the models that were sent, but not this report: the figures"
+    " on this site's own records are exact. Think of this before you give it to others."
+)
+WITHOUT_RECORD = (
+    "This run has no provenance (who took part, which versions were used and what happened): it"
+    " was trained with an earlier version of gossipd."
+)
+NO_FIGURE = "The model has no main figure on held-out records here. What is known follows below."
+OWN_NOTES = (
+    "This site's data have notes, under “Data” in the report's file. They withhold no small"
+    " counts, so read them before you pass the file on."
+)
+NOTE_ON_CODES = re.compile(r"(.*?): (.*) may stand for a missing value")
+ROW_COUNT = re.compile(r" \(\d+ rows?\)")
+SCALES = {
+    "auroc": "An AUROC of 0.5 is guessing, and 1 ranks all records rightly.",
+    "c_index": "A C-index of 0.5 is guessing, and 1 ranks all times rightly.",
+    "r2": "An R² of 0 is as good as the mean, and 1 is without error.",
+}
+
+
+def opening(facts: Facts) -> list[Block]:
+    """Build the section "Question and answer"."""
+    blocks: list[Block] = []
+    purpose = facts.settings.get("study", {}).get("purpose")
+    if purpose:
+        blocks.append(Paragraph(purpose))
+    blocks.append(Paragraph(question(facts.settings)))
+
+    summary = _local_summary(facts) if facts.is_evaluated_locally else of_study(facts.answer)
+    if summary.sentences:
+        figures = [(figure.title, figure.value, figure.note) for figure in summary.figures]
+        blocks.append(Answer(" ".join(summary.sentences), figures))
+    elif facts.trains:
+        blocks.append(Paragraph(NO_FIGURE))
+    explanation = _explanation(facts, summary)
+    if explanation:
+        blocks.append(Paragraph(explanation))
+
+    if facts.trains:
+        blocks += warnings(facts.contributions)
+    blocks += [Paragraph(text, is_warning=True) for text in _warnings(facts)]
+    return blocks
+
+
+def _explanation(facts: Facts, summary: InShort) -> str:
+    """Explain the figures of the answer, and add the findings that it has no room for."""
+    evaluation = facts.answer.get("evaluation")
+    sentences = []
+    if summary.figures:
+        main_metric = (evaluation or facts.comparison).get("main", "")
+        sentences.append(SCALES.get(main_metric, ""))
+    if facts.is_evaluated_locally:
+        sentences.append(facts.verdict)
+    sentences.append(on_within(evaluation or {}))  # what "within sites" means
+    if facts.trains and facts.answer.get("regression"):
+        effects = effects_sentence(facts.answer)
+        if effects not in summary.sentences:
+            sentences.append(effects)
+    return " ".join(sentence for sentence in sentences if sentence)
+
+
+def _local_summary(facts: Facts) -> InShort:
+    """Summarise the final model on this site's records, from the best source that there is.
+
+    The sources are `facts.comparison`, the latest scores in `facts.status` (under "last"), and
+    `facts.evaluation`. `of_one_site` reads the form of the second, so the others are converted."""
+    standing = facts.status.get("standing", "")  # whether the model beats a constant prediction
+
+    # The comparison has intervals, and is also the source of the report's tables.
+    comparison = facts.comparison
+    model = comparison.get("models", {}).get("last")  # the model after the last round
+    if model:
+        scores = {**comparison, **model["counts"]}
+        scores["figures"] = _metric_values(model)
+        scores["constant"] = _metric_values(comparison["models"]["constant"])
+        return of_one_site(scores, standing, interval=model["figures"].get(comparison["main"]))
+
+    # With early stopping, the evaluation below would include the records that chose the model.
+    if facts.status.get("last") or facts.settings["training"].get("patience"):
+        return of_one_site(facts.status.get("last") or {}, standing)
+
+    evaluation = facts.evaluation
+    scores = {"main": "accuracy", **(evaluation.get("scores") or {})}
+    scores["figures"] = {
+        "accuracy": evaluation.get("accuracy"),
+        **(evaluation.get("figures") or {}),
+    }
+    scores["records"] = evaluation.get("samples")
+    return of_one_site(scores, standing)
+
+
+def _metric_values(model: ComparedModel) -> dict[str, float]:
+    """Return a compared model's metrics without their intervals."""
+    return {metric: figure["value"] for metric, figure in model["figures"].items()}
+
+
+def _suspected_codes(data_notes: list[str]) -> list[str]:
+    """List the numbers that may be codes for missing values, such as '999 in age'.
+
+    A run's stored record has them only within its notes. Their counts are dropped, because they may
+    be small."""
+    suspects = []
+    for note in data_notes:
+        match = NOTE_ON_CODES.match(note)
+        if match:
+            column, numbers = match.groups()
+            suspects.append(f"{ROW_COUNT.sub('', numbers)} in {column}")
+    return suspects
+
+
+def _warnings(facts: Facts) -> Iterator[str]:
+    """Yield the warnings about the results, the data and the course of training."""
+    if facts.answer and facts.answer["records"] is None:
+        yield no_results(facts.answer)
+    for caution in cautions(facts.answer):
+        yield str(caution)
+    suspected_codes = "; ".join(_suspected_codes(facts.data_notes))
+    if suspected_codes:
+        yield (
+            f"At this site, these numbers were used as real values: {suspected_codes}. If they"
+            " stand for missing values, the results are wrong."
+        )
+    if not facts.trains:
+        return
+    planned_rounds = facts.settings["training"]["rounds"]
+    state = facts.status.get("state")
+    if facts.last_round < planned_rounds and state != "finished":
+        yield f"This site's model has {facts.last_round} of the {planned_rounds} planned rounds."
+    if state == "finished alone":
+        yield "This site has finished without the others, so their models may differ from its own."
+    if facts.is_private:
+        yield NOT_COVERED
+    failed = facts.record.get("failed_epsilon")  # a sentence, if the promised ε did not hold
+    if failed:
+        yield f"{failed}."
+    if not facts.record.get("versions"):
+        yield WITHOUT_RECORD
+    changed = facts.status.get("data_changed") or facts.record.get("data_changed")
+    if changed:
+        yield f"At this site: {changed}"
+
+
+def limits(facts: Facts) -> list[Block]:
+    """Build the section "Limits", with the limitations that follow from the run's design."""
+    texts = []
+    absent_sites = facts.settings.get("study", {}).get("without")
+    if absent_sites:
+        texts.append(f"The study began without {', '.join(absent_sites)}.")
+    if facts.trains:
+        texts.extend(_model_limits(facts))
+    texts.extend(_statistics_limits(facts))
+    for warning in facts.status.get("warnings", ()):
+        texts.append(f"At this site: {warning}")
+    if facts.data_notes:
+        texts.append(OWN_NOTES)
+    return [Items(texts)] if texts else []
+
+
+def _model_limits(facts: Facts) -> Iterator[str]:
+    evaluation = facts.answer.get("evaluation")
+    if not evaluation:
+        yield "The answer rests on this site's held-out records. Other sites get other figures."
+    elif evaluation["method"] == "cross-validation":
+        yield "Cross-validation judges models that were trained like the final one, not that one."
+    yield "The validation is internal. Test the model on new records before it guides decisions."
+    if facts.is_private:
+        yield "Differential privacy adds noise to the training, which usually costs accuracy."
+    else:
+        yield "Training was not differentially private: the model can tell about single records."
+
+
+def _statistics_limits(facts: Facts) -> Iterator[str]:
+    fit = facts.answer.get("regression_fit")
+    has_curves = bool(facts.answer.get("curves"))
+    if fit and not fit["failure"]:
+        unless = ", unless the arms were randomised" if fit.get("comparison") else ""
+        yield (
+            f"The regression shows associations, not causes{unless}. It has no interactions, and"
+            " takes each number's effect as linear."
+        )
+        if fit["left_out"]:
+            yield f"Leaving out incomplete records ({fit['left_out']:,}) can bias the regression."
+    has_hazards = (fit and fit["kind"] == "cox") or (facts.trains and facts.task.has_events)
+    if has_hazards:
+        yield "Hazards are taken as proportional, which was not tested."
+    if has_hazards or has_curves:
+        yield "Censoring is taken as unrelated to the risk. Competing events count as censoring."
+    if facts.answer.get("records"):
+        yield "Each site prepared its own records, and the others could not check them."

@@ -1,0 +1,173 @@
+"""Lays out a study's regression and survival curves, and describes the statistical methods.
+
+Both `gossipctl results` and the report show these blocks. An `answer` is a result of job.results:
+the JSON form of `learner.metadata.statistics.StudyStatistics`. A figure in it is None if the study
+withholds it, because it rests on fewer than "least_records" patients.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from gossipd_study.report.arms import arm_blocks, arm_methods
+from gossipd_study.report.document import Block, Details, Forest, Paragraph, Section, Table
+from gossipd_study.report.number_formats import (
+    format_interval,
+    format_number,
+    format_p,
+    withheld_note,
+)
+from gossipd_study.report.survival import survival_sections
+from learner.metadata.effects import contrast_of, effect_of, effect_title, outcome_name
+from learner.metadata.statistics import KINDS, is_of_column
+
+if TYPE_CHECKING:
+    from gossipd.api.regression import RegressionFit, RegressionTerm
+    from gossipd.api.study import StudyResults
+
+
+ERRORS = {
+    "model": "the model's standard errors",
+    "robust": "robust (sandwich) standard errors",
+    "clustered": "robust standard errors, clustered by id",
+}
+
+
+def estimates(answer: StudyResults) -> list[Section]:
+    """Build a section each for the regression and the survival curves, if the answer has them."""
+    sections = []
+    fit = answer.get("regression_fit")
+    if fit:
+        kind, _ = KINDS[fit["kind"]]
+        outcome = outcome_name(fit)
+        if comparison := fit.get("comparison"):
+            blocks = list(arm_blocks(fit, answer["regression"]))
+            sections.append(Section(f"{outcome} by {comparison['column']}", blocks))
+        blocks = list(_regression_blocks(answer["regression"], fit, answer["sites"]))
+        sections.append(Section(f"{kind} regression of {outcome}", blocks))
+    return sections + survival_sections(answer)
+
+
+def _regression_blocks(
+    terms: list[RegressionTerm], fit: RegressionFit, sites: list[str]
+) -> Iterator[Block]:
+    """Yield the regression's counts, its table with a forest plot, and what was not estimated."""
+    if fit["failure"]:
+        yield Paragraph(f"There is no regression: {fit['failure']}.", is_warning=True)
+    events = "" if fit["events"] is None else f", with {fit['events']:,} events"
+    has_other_causes = fit.get("comparison") or fit.get("exposure") or fit.get("entry")
+    values = "missing or unusable values" if has_other_causes else "missing values"
+    yield Paragraph(
+        f"{fit['records']:,} records are complete{events}; {fit['left_out']:,} are left out for"
+        f" {values}."
+    )
+
+    head = ["term", "comparison", f"{effect_title(fit)} (95 % interval)", "p", "coefficient (SE)"]
+    is_linear = fit["kind"] == "linear"
+    # The terms of the data's columns. The others are the intercept and the sites' effects.
+    column_terms = [term for term in terms if is_of_column(term["term"], fit, sites)]
+    if column_terms:
+        rows = [_term_row(term, fit) for term in column_terms]
+        effects = [effect_of(term, fit) for term in column_terms]
+        forest = Forest(effects, is_ratio=not is_linear)
+        note = "Each estimate is adjusted for all other terms." if len(rows) > 1 else ""
+        yield Table(head, rows, note, forest)
+
+    names_by_reason: dict[str, list[str]] = {}
+    for name, reason in fit["not_estimated"].items():
+        names_by_reason.setdefault(reason, []).append(name)
+    for reason, names in names_by_reason.items():
+        yield Paragraph(f"No estimate ({reason}): {'; '.join(names)}.", is_warning=True)
+
+    intercepts = [term for term in terms if term not in column_terms]
+    if intercepts:
+        rows = [_term_row(term, fit) for term in intercepts]
+        yield Details("Intercept and sites" if len(rows) > 1 else "Intercept", [Table(head, rows)])
+
+
+def _term_row(term: RegressionTerm, fit: RegressionFit) -> list[str]:
+    """Format one term as a row of the regression's table."""
+    is_linear = fit["kind"] == "linear"
+    comparison = "" if term["term"] == "intercept" else contrast_of(term)
+    effect = effect_of(term, fit)
+    interval = "" if effect is None else format_interval(*effect, digits=2 if is_linear else 3)
+    precision = term["standard_error"]
+    coefficient = format_number(term["estimate"], precision, digits=3)
+    error = format_number(term["standard_error"], precision, digits=3)
+    return [term["term"], comparison, interval, format_p(term["p"]), f"{coefficient} ({error})"]
+
+
+def _regression_methods(
+    fit: RegressionFit, terms: list[RegressionTerm], sites: list[str]
+) -> Iterator[str]:
+    """Yield the sentences from which a reader can fit the same model to the pooled rows."""
+    intercepts = "an intercept for each site" if fit["site_effects"] else "one intercept"
+    if fit["kind"] == "cox":
+        intercepts = "stratification by site and Efron's method for ties"
+    yield f"{KINDS[fit['kind']][0]} regression used the complete records, with {intercepts}."
+    if sharing := fit.get("shared_intercept"):
+        yield f"Because of small sites, these share one intercept: {'; '.join(sharing)}."
+    outcome = fit.get("event") or fit["outcome"]
+    if fit.get("time"):
+        outcome = f"the time ({fit['time']}) to {outcome}"
+    names = [term["term"] for term in terms if is_of_column(term["term"], fit, sites)]
+    yield f"Its outcome is {outcome}, and its estimated terms are: {', '.join(names) or 'none'}."
+    if fit.get("entry"):
+        yield f"A record is at risk after {fit['entry']}, up to and including {fit['time']}."
+    if fit.get("exposure"):
+        yield f"The logarithm of {fit['exposure']} is an offset."
+    elif fit["kind"] == "poisson":
+        yield "It has no offset, so it compares counts per record, and not rates."
+    if fit["kind"] == "cox" or (fit["site_effects"] and fit["kind"] != "linear"):
+        which = "other site" if sharing else "site"
+        lack = "with only one outcome" if fit["kind"] == "logistic" else "without events"
+        yield f"Any {which} {lack} adds nothing to the regression's estimates."
+    if fit["is_firth"]:
+        yield "Because of separation, the regression has Firth's correction."
+    yield f"Intervals and tests are Wald's, from {ERRORS[fit['errors']]}."
+    yield from _t_distributions([term for term in terms if term["term"] in names])
+    if fit["is_firth"] and fit["errors"] != "model":
+        yield "The model's standard errors were used where they are larger."
+    if comparison := fit.get("comparison"):
+        yield from arm_methods(fit)
+        yield from _t_distributions(comparison["crude"], prefix="crude ")
+
+
+def _t_distributions(terms: list[RegressionTerm], prefix: str = "") -> Iterator[str]:
+    """Yield a sentence for each t distribution that these terms use."""
+    names_by_widening: dict[tuple[int, float], list[str]] = {}
+    for term in terms:
+        if freedom := term.get("degrees_of_freedom"):
+            names = names_by_widening.setdefault((freedom, term["variance_factor"]), [])
+            names.append(prefix + term["term"])
+    for (freedom, factor), names in names_by_widening.items():
+        sentence = f"The t distribution with {freedom:,} degrees of freedom was used"
+        if factor != 1:
+            sentence += f", and because ids are few {factor:.4g} times the clustered variance,"
+        yield f"{sentence} for {', '.join(names)}."
+
+
+def methods(answer: StudyResults) -> Iterator[str]:
+    """Yield the sentences that describe the statistical methods, if the answer has statistics."""
+    if not any(answer.get(part) for part in ("table_one", "regression_fit", "curves")):
+        return
+    without_outcome = answer["without_outcome"]
+    if without_outcome:
+        yield f"Records without an outcome were left out ({without_outcome:,})."
+    fit = answer["regression_fit"]
+    if fit and not fit["failure"]:
+        yield from _regression_methods(fit, answer["regression"], answer["sites"])
+    curves = answer["curves"]
+    if curves:
+        yield (
+            f"Kaplan-Meier times were rounded up to steps of {curves['time_step']:g};"
+            " intervals are Greenwood's, on the log-log scale, and Brookmeyer and Crowley's for"
+            " medians."
+        )
+    yield "P values are two-sided, and not adjusted for multiple tests."
+    min_records = answer["least_records"]
+    if min_records > 1:
+        yield withheld_note(min_records)
+        if not answer.get("are_parts_checked"):
+            yield "A site ran gossipd 0.3.0, so that limit held only for all sites together."

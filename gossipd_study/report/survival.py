@@ -1,0 +1,183 @@
+"""Lays out a study's survival curves, for `gossipctl results` and the report.
+
+The input is the JSON form of `learner.metadata.descriptions.Curves`. A figure in it is None if the
+study withholds it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from gossipd_study.report.document import Block, Details, Paragraph, Section, Survival, Table
+from gossipd_study.report.number_formats import (
+    ABOUT,
+    MIN_P,
+    WITHHELD,
+    format_count,
+    format_p,
+    withheld_note,
+)
+
+if TYPE_CHECKING:
+    from gossipd.api.descriptions import SurvivalCurve, SurvivalCurves
+    from gossipd.api.study import StudyResults
+
+Line = list[tuple[float, float, float, float]]  # (time, survival, low, high)
+
+
+def survival_sections(answer: StudyResults) -> list[Section]:
+    """Build the section of the curves from a result of job.results, if that has any."""
+    survival = answer.get("curves")
+    if not survival or not survival["curves"]:
+        return []
+    title = "Kaplan-Meier curves"
+    if survival["by"]:
+        title += f" by {survival['by']}"
+    return [Section(title, list(_survival_blocks(survival, answer["least_records"])))]
+
+
+def _survival_blocks(survival: SurvivalCurves, min_records: int) -> Iterator[Block]:
+    """Yield the plot of the curves, their medians, the log-rank tests, and a table of the
+    points."""
+    yield _survival_plot(survival, min_records)
+
+    for sentence in _coarsening(survival, min_records):
+        yield Paragraph(sentence)
+
+    mark = ABOUT if survival.get("has_rounded_times") else ""
+    grouping = survival["by"] or "curve"
+    overview = []
+    point_rows: list[list[str]] = []
+    for curve in survival["curves"]:
+        records = format_count(curve["records"])
+        events = format_count(curve["events"])
+        overview.append([curve["value"], records, events, _format_median(curve, mark)])
+        point_rows.extend(_point_rows(curve, mark))
+    head = [grouping, "records", "events", f"median {survival['time']} (95 % interval)"]
+    yield Table(head, overview)
+
+    for test, title in (
+        (survival["log_rank"], "Log-rank test"),
+        (survival["log_rank_within_sites"], "Stratified by site"),
+    ):
+        if test:
+            equals = mark or "="
+            statistic = f"χ²({test['degrees_of_freedom']}) {equals} {test['chi_square']:.2f}"
+            p = f"p < {MIN_P}" if test["p"] < MIN_P else f"p {equals} {format_p(test['p'])}"
+            yield Paragraph(f"{title}: {statistic}, {p}.")
+    if survival["left_out"] != 0:  # also if it is withheld (None)
+        left_out = format_count(survival["left_out"])
+        yield Paragraph(f"Records left out for a missing value: {left_out}.")
+    head = [grouping, survival["time"], "at risk", "event-free (95 % interval)"]
+    yield Details("The curves as a table", [Table(head, point_rows)])
+
+
+def _coarsening(survival: SurvivalCurves, min_records: int) -> Iterator[str]:
+    """Yield the sentences that say in what the curves differ from those of the pooled rows."""
+    if min_records > 1:
+        yield (
+            f"The curves are coarsened: they are given at regular times, in steps of at least"
+            f" {min_records} events. A curve's last point can rest on few records, and lie after"
+            " the end of their follow-up."
+        )
+    elif survival.get("is_coarsened", True):
+        yield "The curves are coarsened: they are given at regular times, not at each event."
+    rounding = f"Times were rounded up to multiples of {survival['time_step']:g}"
+    if survival.get("has_rounded_times"):
+        yield f"{rounding}, so figures with {ABOUT} can differ from those of the exact times."
+    elif survival.get("has_rounded_times") is None:
+        yield f"{rounding}. If the data have finer ones, all figures here are of the rounded times."
+
+
+def _point_rows(curve: SurvivalCurve, mark: str) -> Iterator[list[str]]:
+    """Yield a row for each point of a curve that has an estimate or a number at risk."""
+    # If the curve's size is withheld, more digits would reveal it.
+    number_format = "#.2g" if curve["records"] is None else ".3f"
+    for point in curve["points"]:
+        share = point["survival"]
+        low = point["low"]
+        high = point["high"]
+        if None not in (share, low, high):
+            estimate = f"{share:{number_format}} ({low:{number_format}} to {high:{number_format}})"
+            estimate = mark + estimate
+            if point["at_risk"] == 0:
+                estimate += " when follow-up ended"
+        elif point["at_risk"]:
+            estimate = WITHHELD
+        else:
+            continue
+        yield [curve["value"], f"{point['time']:g}", format_count(point["at_risk"]), estimate]
+
+
+def _format_median(curve: SurvivalCurve, mark: str) -> str:
+    """Format a curve's median survival time, with its interval if it has one."""
+    if curve["is_median_withheld"]:
+        return WITHHELD
+
+    def time(value: float | None) -> str:
+        return "not reached" if value is None else f"{mark}{value:.8g}"
+
+    median = time(curve["median"])
+    if curve.get("median_low") is None:
+        return median
+    return f"{median} ({time(curve['median_low'])} to {time(curve.get('median_high'))})"
+
+
+def _survival_plot(survival: SurvivalCurves, min_records: int) -> Survival:
+    """Build the plot of the points that are not withheld, up to the last time that has any."""
+    curves = survival["curves"]
+    is_coarsened = survival.get("is_coarsened", True)
+    lines = {}
+    last_time = 0.0
+    for curve in curves:
+        line = []
+        # "points" are at the ticks of the axis, which all curves share. "between" has finer ones.
+        for point in (*curve["points"], *curve.get("between", ())):
+            share = point["survival"]
+            if share is not None and point["low"] is not None and point["high"] is not None:
+                line.append((point["time"], share, point["low"], point["high"]))
+            if point["at_risk"] or point["survival"] is not None:
+                last_time = max(last_time, point["time"])
+        lines[curve["value"]] = sorted(line) if is_coarsened else _as_steps(sorted(set(line)))
+
+    ticks = [point["time"] for point in curves[0]["points"] if point["time"] <= last_time]
+    at_risk = {}
+    for curve in curves:
+        points = curve["points"][: len(ticks)]
+        at_risk[curve["value"]] = [format_count(point["at_risk"]) for point in points]
+
+    note = (
+        "Points are Kaplan-Meier estimates, and bars their 95 % intervals. The faint lines only"
+        " join the points: read neither a value nor the median from them."
+    )
+    if not is_coarsened:
+        note = "Kaplan-Meier estimates with every step; bands are 95 % intervals."
+    if min_records > 1:
+        note += f" Coarsened: no step has under {min_records} events. {withheld_note(min_records)}"
+    too_short = [
+        curve["value"]
+        for curve in curves
+        if curve["is_median_withheld"] or len(lines[curve["value"]]) < 2
+    ]
+    if too_short:
+        note += f" Events are too few to draw: {', '.join(too_short)}."
+    return Survival(
+        "Share without the event",
+        survival["time"],
+        ticks,
+        lines,
+        at_risk,
+        note,
+        has_marks=is_coarsened,
+    )
+
+
+def _as_steps(line: Line) -> Line:
+    """Add the corners at which a curve stays level until its next point."""
+    steps = []
+    level = (1.0, 1.0, 1.0)
+    for point in line:
+        steps += [(point[0], *level), point]
+        level = point[1:]
+    return steps
