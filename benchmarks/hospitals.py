@@ -38,10 +38,10 @@ from cli.local.daemons import (
     local_peer,
     wait_until,
 )
-from cli.results.comparison import FILES
-from cli.results.verdict import comparison, interval
 from cli.tables import table
 from gossipd.tasks.metrics import is_larger_better, shown, title_of
+from gossipd_study.commands.comparison import FILES
+from gossipd_study.commands.verdict import comparison, interval
 from learner.data.dataset import load
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml

@@ -42,8 +42,9 @@ def parser() -> argparse.ArgumentParser:
     )
     top.add_argument("--version", action=ShowVersion)
     from cli.local import commands as local  # the laboratory does not wait for these
-    from cli.peer import backup, bundle, check_system, data, gpu, init, manual, relay, run, start
-    from cli.peer import open as open_page
+    from cli.peer import backup, bundle, check_system, gpu, manual, relay, run, start
+    from gossipd_study.commands import data, init
+    from gossipd_study.commands import open as open_page
 
     commands = top.add_subparsers(metavar="COMMAND", required=True)
     modules = (open_page, start, run, relay, init, data, backup, bundle, check_system, gpu, manual)

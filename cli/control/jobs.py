@@ -20,7 +20,7 @@ from cli.control.command import (
     shows,
     takes_run,
 )
-from cli.control.study import add_study_actions
+from cli.control.runs import add_study_actions
 from cli.control.withdrawal import add_withdrawal_actions
 from cli.job_files import job_in
 from cli.printable import printable_answer

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from cli.control.command import SHORT, Commands, plain, shows, takes_run
-from cli.control.study import roster
+from cli.control.runs import roster
 from cli.tables import DASH, number, pairs, percent, table
 from gossipd.api.releases import has_key, with_defaults
 from gossipd.tasks.metrics import METRICS, shown, title_of

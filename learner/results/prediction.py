@@ -3,7 +3,7 @@
 Rules kept here:
 - what cannot be read is named, and the other records are answered;
 - no code that a model file names is imported, unless the user names it too. Code inside the file
-  is not taken from there: `cli.results.model_code` passes on the text that the owner approved.
+  is not taken from there: `gossipd_study.commands.model_code` passes on the text that the owner approved.
 """
 
 from __future__ import annotations

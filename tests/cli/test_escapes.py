@@ -11,8 +11,8 @@ import pytest
 
 from cli import gossipd
 from cli.local.run import Line
-from cli.peer.data import look, show_check
 from gossipd.printable import escape_output, escaping
+from gossipd_study.commands.data import look, show_check
 from learner import programs
 from learner.drafts.options import NO_BASE
 from learner.questions import CheckData, DraftJob

@@ -332,7 +332,7 @@ def test_a_models_path_is_made_absolute(ctl, answers, data_dir, environment, tmp
 def test_an_export_during_training_says_that_the_model_is_not_final(
     ctl, answers, data_dir, monkeypatch
 ):
-    monkeypatch.setattr("cli.results.models.export_model", lambda *_: {"size_bytes": 3})
+    monkeypatch.setattr("cli.control.models.export_model", lambda *_: {"size_bytes": 3})
     code, out, err = ctl("--data-dir", data_dir, "model", "export", "/tmp/m")
     assert (code, "size bytes" in out) == (0, True)
     assert "training is not finished (round 7 of 100)" in err

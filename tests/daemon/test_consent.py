@@ -7,8 +7,8 @@ import trio
 
 from cli.control import approval
 from cli.printable import printable_answer
-from cli.results import verify
 from daemon.storage.stale_state import EPSILON_UNKNOWN
+from gossipd_study.commands import verify
 from learner.job.settings import Partition, Privacy
 from learner.privacy import budget
 from tests.daemon.test_private_runs import as_steps, own_data, private_job  # noqa: F401

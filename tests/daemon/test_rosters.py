@@ -6,7 +6,8 @@ import time
 import pytest
 import trio
 
-from cli.control import approval, status, study
+from cli.control import approval, status
+from cli.control import runs as study
 from cli.printable import printable_answer
 from daemon.api import overlay as overlay_api
 from daemon.catalogue import Terms

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 import trio
 
-from cli.control import study
+from cli.control import runs as study
 from daemon.catalogue import Terms
 from daemon.control.errors import RpcError
 from daemon.job.posting import withdrawals

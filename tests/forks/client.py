@@ -26,7 +26,13 @@ ROOT = Path(__file__).parents[2]
 SETTINGS = "TESTS_FORKS"  # a variable with the result of `settings`; without it, all start cold
 READ_AT_START = re.compile(r"PYTHON(?!PATH)|LD_|LC_|LANG|TZ$|OMP_|MKL_|CUDA_")
 
-DAEMON = ("daemon.main", "cli.peer.start", "cli.peer.init", "cli.peer.run", "cli.local.commands")
+DAEMON = (
+    "daemon.main",
+    "cli.peer.start",
+    "gossipd_study.commands.init",
+    "cli.peer.run",
+    "cli.local.commands",
+)
 LEARNER = ("learner.learner",)
 # What today's learners import when a job needs it. Those of releases get few such jobs.
 ON_DEMAND = ("torch._dynamo", "pyarrow.csv", "pyarrow.compute", "pandas", "opacus")

@@ -12,12 +12,12 @@ from safetensors.torch import save_file
 from torch import nn
 
 import gossipd
-from cli.results.answer_file import write_csv
-from cli.results.prediction_text import answers
-from cli.results.verdict import comparison
 from gossipd import tasks
 from gossipd.tasks import metrics
 from gossipd.tasks.scoring import Scoring
+from gossipd_study.commands.answer_file import write_csv
+from gossipd_study.commands.prediction_text import answers
+from gossipd_study.commands.verdict import comparison
 from learner import lab
 from learner.data import dataset
 from learner.drafts.drafted_job import draft_job

@@ -11,8 +11,8 @@ from PIL import Image
 
 import gossipd
 from cli import gossipctl
-from cli.results.prediction_text import about
 from gossipd.bases import storage
+from gossipd_study.commands.prediction_text import about
 from learner.errors import LearnerError
 from learner.job.reading import job_from_table
 from learner.protocol.messages import Configure, Export

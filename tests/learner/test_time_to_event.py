@@ -10,11 +10,11 @@ import torch
 from torch import nn
 
 import gossipd
-from cli.results.answer_file import write_csv
-from cli.results.prediction_text import answers
-from cli.results.verdict import comparison
 from gossipd.script.evaluations import packed
 from gossipd.tasks.scoring import Predictions
+from gossipd_study.commands.answer_file import write_csv
+from gossipd_study.commands.prediction_text import answers
+from gossipd_study.commands.verdict import comparison
 from learner import algorithms, lab
 from learner.data.dataset import Dataset, load
 from learner.data.held_out.choosing import choosing

@@ -7,8 +7,8 @@ import sys
 import msgspec
 import pytest
 
-from cli.peer.invited_job import invited_job
 from gossipd.client import REFUSED, UNREACHABLE, USAGE, ControlError
+from gossipd_study.commands.invited_job import invited_job
 from overlay.enrolment.tickets import read_ticket, write_ticket
 from tests.system.swarm import open_swarm
 from tests.system.waiting import wait_until

@@ -157,7 +157,7 @@ def year(tmp_path_factory, capsys, monkeypatch):
     def refuse(_):
         raise ControlError(REFUSED, "each report's plots would take a process with PyTorch")
 
-    monkeypatch.setattr("cli.results.comparison.joint_figures", refuse)
+    monkeypatch.setattr("gossipd_study.commands.comparison.joint_figures", refuse)
     # A short path: a Unix socket's name holds 103 bytes.
     with ExitStack() as stack:
         yield Year(tmp_path_factory.mktemp("year"), stack, capsys)

@@ -3,13 +3,12 @@ import tomllib
 
 import pytest
 
-from cli.control import jobs, training
+from cli.control import history, jobs, models, training
 from cli.control.command import plain
 from cli.control.members import addresses, topology
 from cli.control.members import members as show_members
 from cli.control.status import findings
 from cli.control.status import status as show_status
-from cli.results import history, models
 from learner.job.reading import job_from_toml
 from learner.job.settings import Job, Model
 from learner.schema import as_table

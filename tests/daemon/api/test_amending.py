@@ -5,7 +5,7 @@ import json
 import pytest
 import trio
 
-from cli.control.study import runs
+from cli.control.runs import runs
 from daemon.api.steps import next_version
 from daemon.config.settings import default_config_file
 from daemon.control.errors import RpcError, refused

@@ -183,7 +183,9 @@ def test_init_passes_on_classes_from_a_file_and_a_base_s_whole_path(tmp_path, mo
     (tmp_path / "weights").mkdir()
     seen = {}
 
-    monkeypatch.setattr("cli.peer.init.look", lambda question: seen.update(vars(question)))
+    monkeypatch.setattr(
+        "gossipd_study.commands.init.look", lambda question: seen.update(vars(question))
+    )
     flags = ["--classes", "names.txt", "--classes", "a, b", "--base", "weights"]
     assert cli.main(["init", "--data", ".", *flags]) == 1
     assert seen["classes"] == ["red, dark", "blue", "a", "b"]

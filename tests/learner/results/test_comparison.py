@@ -10,8 +10,8 @@ from sklearn.metrics import log_loss, roc_auc_score
 from sklearn.model_selection import GridSearchCV
 
 import gossipd
-from cli.results.verdict import comparison
 from gossipd.inputs.model_file import METADATA
+from gossipd_study.commands.verdict import comparison
 from learner.data import dataset as data
 from learner.errors import LearnerError
 from learner.job.settings import Data, Job, Model, Optimizer, Partition, Privacy, Training

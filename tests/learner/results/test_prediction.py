@@ -9,8 +9,8 @@ from pyarrow import parquet
 
 import gossipd
 from benchmarks.tables.variants import workbook
-from cli.results.answer_file import unnamed_file, write_csv
-from cli.results.prediction_text import answers as shown_answers
+from gossipd_study.commands.answer_file import unnamed_file, write_csv
+from gossipd_study.commands.prediction_text import answers as shown_answers
 from learner.data.tables.files import reading, sizes, text_form
 from learner.errors import LearnerError
 from learner.job.reading import job_from_table

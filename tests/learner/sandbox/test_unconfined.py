@@ -6,11 +6,11 @@ import pytest
 import trio
 
 from cli import transfers
-from cli.results import model_code
 from daemon.control.errors import RpcError
 from daemon.job.posting.board import JobBoard
 from daemon.results.stored_runs import StoredRuns
 from gossipd.client import ControlError, Target
+from gossipd_study.commands import model_code
 from learner.job.brought_code import code_hash
 from learner.job.settings import Job, Model
 from learner.sandbox import confinement

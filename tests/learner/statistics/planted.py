@@ -11,7 +11,7 @@ import random
 import re
 from dataclasses import dataclass
 
-from cli.results.study import shown
+from gossipd_study.commands.results import shown
 from learner.job.reading import job_from_table
 
 LIMIT = 10  # the default of share.least_records

@@ -5,7 +5,7 @@ from dataclasses import asdict, astuple
 import numpy as np
 import pytest
 
-from cli.results.study import shown
+from gossipd_study.commands.results import shown
 from gossipd_study.report.codebook import with_codebook
 from learner.metadata.in_short import cautions, of_study
 from learner.schema import SchemaError

@@ -39,7 +39,7 @@ def answers(daemon, train_status, monkeypatch):
     def refuse(target):
         raise ControlError(REFUSED, "no learner is ready")
 
-    monkeypatch.setattr("cli.results.comparison.joint_figures", refuse)
+    monkeypatch.setattr("gossipd_study.commands.comparison.joint_figures", refuse)
     job = {
         "version": 3, "digest": RUN[2:], "run": RUN, "refused": "", "author": None, "name": "ward",
         "unapproved": "", "job": table(training=Training(rounds=40, local_steps=7)),
@@ -182,7 +182,7 @@ def test_a_model_that_was_not_compared_is_measured_now(answers, report, monkeypa
     now = compared()
     del now["models"]["alone"]
     now["models"]["last"]["figures"]["auroc"]["value"] = 0.876
-    monkeypatch.setattr("cli.results.comparison.joint_figures", lambda target: now)
+    monkeypatch.setattr("gossipd_study.commands.comparison.joint_figures", lambda target: now)
     answers.results["job.record"]["comparison"] = kept
     answers.results["train.status"] |= {"round": 40, "earlier_rounds": 0}
     found = sections(report())

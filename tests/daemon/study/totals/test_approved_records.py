@@ -9,8 +9,7 @@ import numpy as np
 import pytest
 import trio
 
-from cli.control.study import repeated
-from cli.results.study import shown
+from cli.control.runs import repeated
 from daemon.catalogue import Terms
 from daemon.control.errors import RpcError
 from daemon.job.training.data_use import CHANGED
@@ -18,6 +17,7 @@ from daemon.storage import audit
 from daemon.study.extension import study_run
 from daemon.study.totals import record_states
 from daemon.study.totals.record_states import FOLDER, RecordStates
+from gossipd_study.commands.results import shown
 from learner.job.reading import job_from_table
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from cli.results.study import shown
+from gossipd_study.commands.results import shown
 from gossipd_study.report.provenance import earlier_runs
 from tests.daemon.study.totals.test_approved_records import (
     answered,

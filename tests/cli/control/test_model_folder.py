@@ -2,8 +2,8 @@
 
 import pytest
 
-from cli.results import model_folder
-from cli.results.model_folder import export_folder, is_folder
+from cli.control import model_folder
+from cli.control.model_folder import export_folder, is_folder
 from gossipd.client import REFUSED, ControlError
 
 FILES = {"config.json": "{}", "model.safetensors": "new"}

@@ -9,15 +9,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from cli.control.command import Arguments, Commands, present
-from cli.peer.data import add_notation, next_start, own_table
-from cli.results.prediction_text import SHOWN, answers, remarks
 from gossipd.client import REFUSED, USAGE, ControlError, Target
 from gossipd.inputs.preparation import WHOLE
 from gossipd.messages import Message
+from gossipd_study.commands.data import add_notation, next_start, own_table
+from gossipd_study.commands.prediction_text import SHOWN, answers, remarks
 
 if TYPE_CHECKING:
-    from cli.results.model_code import Network
     from gossipd.api.model_use import RecordAnswer
+    from gossipd_study.commands.model_code import Network
     from learner.protocol.model_questions import UsedModel
 
 # The arguments that would have no effect on the record of --value.
@@ -119,7 +119,9 @@ def _add_model_flags(command: argparse.ArgumentParser) -> None:
 
 
 def _predict(target: Target, arguments: Arguments) -> None:
-    from cli.results.model_code import chosen_network  # imported here: few commands need them
+    from gossipd_study.commands.model_code import (
+        chosen_network,  # imported here: few commands need them
+    )
     from learner.schema import SchemaError
 
     if arguments.value:
@@ -183,8 +185,8 @@ def own_table_for(arguments: Arguments) -> dict[str, Any]:
     """What the owner says of the table, in the flags and in the file that the daemon reads, with
     the matching for the model's job. Older models get the file that their release read, because
     another one's factors would change their answers. Raises SchemaError."""
-    from cli.results.model_code import facts_in  # imported here: few commands need them
     from daemon.config.loading import load_config
+    from gossipd_study.commands.model_code import facts_in  # imported here: few commands need them
 
     facts = facts_in(arguments.file)
     job = facts.get("job")
@@ -200,9 +202,9 @@ def own_table_for(arguments: Arguments) -> dict[str, Any]:
 def _base_folder(arguments: Arguments) -> str:
     """The checked files of the model's base, '' if none is needed. They are found here, because the
     process that answers may be confined, and shows no progress. Raises ControlError."""
-    from cli.results.model_code import facts_in  # imported here: few commands need them
     from gossipd.bases.pin import BaseError
     from gossipd.exports.finding import Search
+    from gossipd_study.commands.model_code import facts_in  # imported here: few commands need them
 
     facts = facts_in(arguments.file)
     if arguments.base and facts and "base" not in facts:
@@ -229,7 +231,7 @@ def _answers(
     from dataclasses import replace  # imported here: few commands need them
 
     from cli.programs import ask
-    from cli.results.answer_file import unnamed_file, write_csv
+    from gossipd_study.commands.answer_file import unnamed_file, write_csv
     from learner.questions import Predict
 
     question = Predict(

@@ -1,7 +1,7 @@
 import pytest
 
-from cli.results.sites import keep, sites
 from gossipd.client import ControlError
+from gossipd_study.commands.sites import keep, sites
 
 
 def test_the_table_of_sites_says_whose_figures_are_private():
@@ -51,7 +51,7 @@ def test_an_older_daemon_keeps_the_part_that_it_knows(monkeypatch):
         kept.append(params["result"])
         return {}
 
-    monkeypatch.setattr("cli.results.sites.call", call)
+    monkeypatch.setattr("gossipd_study.commands.sites.call", call)
     result = {"figure": "loss", "records": 40, "round": 9}
     keep(None, {**result, "all": {"at home": {"mean": 1}}, "models": {}})
     assert kept == [{**result, "at_home": {"mean": 1}}]

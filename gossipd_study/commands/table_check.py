@@ -6,8 +6,11 @@ import argparse
 import sys
 from typing import Any
 
-from cli.peer import data
-from cli.peer.matching import (
+from cli.printable import printable
+from daemon.config.remembered import Start
+from gossipd.inputs.proposal import Proposal
+from gossipd_study.commands import data
+from gossipd_study.commands.matching import (
     FORMS,
     accept,
     confirmation,
@@ -16,9 +19,6 @@ from cli.peer.matching import (
     warnings,
     with_reading,
 )
-from cli.printable import printable
-from daemon.config.remembered import Start
-from gossipd.inputs.proposal import Proposal
 from learner.job.proposal import (
     ALL_PARTS,
     PARTS,

@@ -5,8 +5,8 @@ import pytest
 import torch
 from safetensors.torch import save_file
 
-from cli.results.verdict import interval, verdict
 from gossipd.client import ControlError
+from gossipd_study.commands.verdict import interval, verdict
 from learner.errors import LearnerError
 from learner.results.comparison.scripts import compared_script
 
@@ -93,10 +93,10 @@ def daemon(monkeypatch):
     for module in ("comparison", "own_models", "sites", "models"):
         monkeypatch.setattr(f"cli.results.{module}.call", call)
     monkeypatch.setattr(
-        "cli.results.own_models.export_model",
+        "gossipd_study.commands.own_models.export_model",
         lambda _, path, **__: save_file({"w": torch.tensor([3.0, 0.0])}, path),
     )
-    monkeypatch.setattr("cli.results.comparison.studied", studied)
+    monkeypatch.setattr("gossipd_study.commands.comparison.studied", studied)
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     return answers
 

@@ -9,10 +9,9 @@ from pathlib import Path
 import pytest
 
 from cli import gossipd
-from cli.peer import data
-from cli.results import prediction
 from daemon.config.matchings import with_matching
 from daemon.config.remembered import recall, remember
+from gossipd_study.commands import data, prediction
 from learner.data.tables.matching import fit
 from learner.data.tables.source import opened
 from learner.job import columns
@@ -154,7 +153,9 @@ def test_a_list_of_labels_is_shown_and_matched(check):
 @pytest.mark.usefixtures("check")
 @pytest.mark.parametrize(("version", "missing"), [(4, {"weight": [999]}), (3, {})])
 def test_predict_reads_the_file_of_the_last_start_for_new_models(monkeypatch, version, missing):
-    monkeypatch.setattr("cli.results.model_code.facts_in", lambda _: {"preparation": version})
+    monkeypatch.setattr(
+        "gossipd_study.commands.model_code.facts_in", lambda _: {"preparation": version}
+    )
     (file := Path("a.toml")).write_text("[data.missing]\nweight = [999]\n")
     start().config.data_dir.mkdir(parents=True)
     remember(start(file))

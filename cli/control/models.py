@@ -19,14 +19,14 @@ from cli.control.command import (
     shows,
     takes_run,
 )
-from cli.results.model_folder import export_folder, is_folder
-from cli.results.own_models import export_own
+from cli.control.model_folder import export_folder, is_folder
 from cli.tables import moment, size, table
 from cli.transfers import export_model, import_model, write_errors
 from cli.without_daemon import also_without_daemon
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
 from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES
 from gossipd.tasks import metrics
+from gossipd_study.commands.own_models import export_own
 from learner.metadata.checkpoint_facts import PREFIX_BYTES, read_metadata
 from learner.metadata.model_figures import BEST, EXPORTED, LAST, about_export
 

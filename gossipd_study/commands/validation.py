@@ -6,13 +6,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from cli.control.command import Arguments, Commands, present
-from cli.peer.data import add_notation
 from cli.printable import printable_answer
-from cli.results.prediction import check_output, own_table_for, used_model
-from cli.results.study import sections_text
 from cli.transfers import write_errors
 from cli.whole_files import written
 from gossipd.client import USAGE, ControlError, Target, data_dir_of
+from gossipd_study.commands.data import add_notation
+from gossipd_study.commands.prediction import check_output, own_table_for, used_model
+from gossipd_study.commands.results import sections_text
 
 if TYPE_CHECKING:
     from gossipd.api.model_use import Validation
@@ -46,9 +46,9 @@ def add_commands(commands: Commands) -> None:
 def _validate(target: Target, arguments: Arguments) -> None:
     # Imported here: other commands do not need them.
     from cli.programs import ask
-    from cli.results.model_code import facts_in
     from daemon.home.directories import data_directories
     from daemon.results.model_origin import provenance_of
+    from gossipd_study.commands.model_code import facts_in
     from gossipd_study.report import page
     from gossipd_study.report.validation import validation_report
     from learner.protocol.model_questions import Validate

@@ -5,8 +5,8 @@ import io
 
 import pytest
 
-from cli.results import metric_export
-from cli.results.metric_export import (
+from cli.control import metric_export
+from cli.control.metric_export import (
     MAX_NAME,
     all_rounds,
     mlflow_names,

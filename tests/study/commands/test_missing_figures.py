@@ -3,8 +3,8 @@
 import json
 from pathlib import Path
 
+from cli.control.history import metrics
 from cli.control.training import status
-from cli.results.history import metrics
 from daemon.job.state.round_result import RoundResult
 
 EXAMPLES = Path(__file__).parents[2] / "docs" / "answers.json"

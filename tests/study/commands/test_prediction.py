@@ -9,10 +9,10 @@ import torch
 from safetensors.torch import save_file
 
 from cli import gossipctl
-from cli.results.answer_file import as_text, write_csv
-from cli.results.model_code import chosen_network
-from cli.results.prediction_text import about, answers
 from gossipd.client import ControlError
+from gossipd_study.commands.answer_file import as_text, write_csv
+from gossipd_study.commands.model_code import chosen_network
+from gossipd_study.commands.prediction_text import about, answers
 from learner.job.brought_code import code_hash
 from learner.sandbox.confinement import not_prevented
 

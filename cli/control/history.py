@@ -75,7 +75,7 @@ def _metrics(target: Target, arguments: Arguments) -> None:
 
 
 def _export(target: Target, arguments: Arguments) -> None:
-    from cli.results import metric_export  # imported here: other commands do not need it
+    from cli.control import metric_export
 
     rows = metric_export.all_rounds(target, arguments.since, **chosen_run(arguments))
     if not rows:

@@ -13,8 +13,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from cli.control.command import Arguments, Commands, present
-from cli.results.models import say_if_unfinished
-from cli.results.own_models import (
+from cli.control.models import say_if_unfinished
+from cli.transfers import write_errors
+from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
+from gossipd_study.commands.own_models import (
     LIMIT_S,
     copy_model,
     export_joint,
@@ -23,10 +25,8 @@ from cli.results.own_models import (
     history_of,
     studied,
 )
-from cli.results.sites import keep
-from cli.results.verdict import comparison
-from cli.transfers import write_errors
-from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
+from gossipd_study.commands.sites import keep
+from gossipd_study.commands.verdict import comparison
 
 if TYPE_CHECKING:
     from gossipd.api.comparison import ModelComparison

@@ -9,10 +9,10 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from cli.peer.data import add_codebook, add_notation
-from cli.peer.plan_flags import add_plan, check_plan
 from gossipd.bases.pin import is_folder
 from gossipd.tasks.withholding import MIN_RECORDS
+from gossipd_study.commands.data import add_codebook, add_notation
+from gossipd_study.commands.plan_flags import add_plan, check_plan
 from learner.job.choices import CHOSEN_KINDS, MAX_EPSILON, MIN_EPSILON, sites_needed
 
 MAX_RECORDS = 10**12  # as training.rows

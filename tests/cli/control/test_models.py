@@ -3,8 +3,8 @@
 import pytest
 
 from cli import gossipctl
-from cli.results import models
-from cli.results.models import evaluated
+from cli.control import models
+from cli.control.models import evaluated
 
 MODEL = (2).to_bytes(8, "little") + b"{}"
 

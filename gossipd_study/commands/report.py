@@ -68,8 +68,8 @@ def _report(target: Target, arguments: Arguments) -> None:
 def _compared(target: Target, facts: Facts) -> Facts:
     """The facts with the last comparison, if the joint model is still the one that it had. If not,
     the joint model is measured now, without training another. Raises ControlError."""
-    from cli.results.comparison import joint_figures
-    from cli.results.verdict import picked, verdict
+    from gossipd_study.commands.comparison import joint_figures
+    from gossipd_study.commands.verdict import picked, verdict
 
     if not facts.trains:
         return facts

@@ -216,7 +216,7 @@ def _compare(arguments: argparse.Namespace, source: str, job: Job | None, start:
         note = f"{file} is not read, but {start.config.file}; to use it, give {flag}"
         print(f"gossipd: {printable(note)} here and at gossipd start", file=sys.stderr)
     if job is not None and job.data.columns and kind == "csv":
-        from cli.peer.table_check import check_table  # few commands need it
+        from gossipd_study.commands.table_check import check_table  # few commands need it
 
         return check_table(arguments, source, job, start)
     if arguments.accept or arguments.match or arguments.factor or arguments.codebook:
@@ -229,9 +229,9 @@ def _compare(arguments: argparse.Namespace, source: str, job: Job | None, start:
 
 def _check_invited(arguments: argparse.Namespace, source: str, start: Start) -> int:
     """Compare the data with the job that the inviting member shows."""
-    from cli.peer.invited_job import invited_job  # only --join needs the network
     from gossipd.bases.libraries import lacking
     from gossipd.client import ControlError
+    from gossipd_study.commands.invited_job import invited_job  # only --join needs the network
 
     try:
         job, others = invited_job(arguments.join, arguments.job or "")

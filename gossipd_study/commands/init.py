@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any
 
 from cli.arguments import described
-from cli.peer.data import look, own_table
-from cli.peer.init_flags import add_flags, settle
-from cli.peer.plan_flags import plan_of
 from gossipd.printable import printable
 from gossipd.system.shell import quote
 from gossipd.tasks.withholding import MIN_RECORDS
+from gossipd_study.commands.data import look, own_table
+from gossipd_study.commands.init_flags import add_flags, settle
+from gossipd_study.commands.plan_flags import plan_of
 from learner.job.choices import Choices
 from learner.questions import Drafted, DraftJob
 

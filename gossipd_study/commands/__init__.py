@@ -1,0 +1,1 @@
+"""The study's commands of gossipd and gossipctl. `cli.subjects` lists them."""
