@@ -36,7 +36,6 @@ import trio
 
 from daemon.api import methods
 from daemon.api.catalogue import named
-from daemon.api.dashboard import Dashboard
 from daemon.catalogue import LEFT
 from daemon.config.remembered import recall
 from daemon.config.settings import Config
@@ -61,6 +60,7 @@ from daemon.storage.store import Store, StoreFailed
 from gossipd.messages import Message
 from gossipd.system.console import wait_for_input
 from gossipd.system.files import link_or_copy
+from gossipd_study.api.dashboard import Dashboard
 from learner.job.data_sources import DOWNLOAD
 from learner.metadata.checkpoint_facts import read_meaning
 from learner.schema import SchemaError

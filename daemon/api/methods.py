@@ -10,7 +10,6 @@ from dataclasses import replace
 from typing import Any
 
 from daemon import api
-from daemon.api.dashboard import Dashboard
 from daemon.control.auditing import Auditor
 from daemon.control.declaring import DECLARED, about, method, subjects_of
 from daemon.control.errors import RpcError
@@ -22,6 +21,7 @@ from daemon.node import Node, meaning
 from daemon.version import VERSION
 from gossipd.api.node import OpenRpcDocument
 from gossipd.messages import Message
+from gossipd_study.api.dashboard import Dashboard
 
 
 @functools.cache

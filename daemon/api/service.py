@@ -9,7 +9,6 @@ import trio
 
 from daemon.api import average, methods, prometheus
 from daemon.api.catalogue import named
-from daemon.api.dashboard import Dashboard
 from daemon.config.settings import Config
 from daemon.control.access import Access, access_over_tcp, read_tokens
 from daemon.control.app import ControlApp, Gate
@@ -29,6 +28,7 @@ from daemon.page.methods import PageService
 from daemon.page.sessions import Sessions
 from daemon.page.steps.uploads import Uploads
 from daemon.page.transfers import PageTransfers
+from gossipd_study.api.dashboard import Dashboard
 from overlay.addresses import joined_address, split_address
 
 

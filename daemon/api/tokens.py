@@ -7,7 +7,6 @@ import re
 from collections.abc import Iterator
 from typing import Annotated
 
-from daemon.api.dashboard import Dashboard
 from daemon.control.access import NAMED
 from daemon.control.auditing import WHO
 from daemon.control.declaring import method
@@ -15,6 +14,7 @@ from daemon.control.errors import Code, RpcError
 from daemon.control.named_tokens import NamedTokens
 from daemon.node import Node
 from gossipd.api.tokens import IssuedToken, ListedToken, RevokedToken
+from gossipd_study.api.dashboard import Dashboard
 
 NO_PORT = "tokens are for the TCP port, which this daemon lacks: start it with --control-tcp"
 

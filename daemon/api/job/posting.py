@@ -16,7 +16,6 @@ from daemon.advice.budgets import of_new_run, unlimited
 from daemon.advice.consent import on_threshold
 from daemon.advice.finding import as_sentences
 from daemon.advice.withdrawals import STILL_OUT
-from daemon.api.job.amended_columns import check_matched
 from daemon.config.settings import Config
 from daemon.control.auditing import note_run
 from daemon.control.declaring import method
@@ -41,6 +40,7 @@ from gossipd.api.approval import Approval, BroughtCode, NoJob, ShownJob
 from gossipd.api.jobs import JobOrder, SubmittedJob
 from gossipd.api.parameters import JobTable, JobToml, RunName
 from gossipd.messages import Message, Remedy
+from gossipd_study.api.amended_columns import check_matched
 from learner.job.analysis import why_too_many_terms
 from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness

@@ -11,7 +11,6 @@ from cli import gossipctl
 from cli.control.command import plain
 from cli.local.daemons import local_peer
 from daemon.api.methods import declared
-from daemon.api.steps.data import Correction, Reading
 from daemon.config.settings import PrivacySettings
 from daemon.control.errors import Code
 from daemon.job.record.statements import Signed
@@ -23,6 +22,7 @@ from gossipd.api.metrics import RoundFigures, RoundMetrics
 from gossipd.api.sites import SiteResult
 from gossipd.events import follow
 from gossipd.tasks.metrics import METRICS
+from gossipd_study.api.steps.data import Correction, Reading
 from learner.job.settings import Privacy
 from learner.metadata import descriptions, statistics, study_evaluation
 from learner.protocol.messages import Evaluated, Scores

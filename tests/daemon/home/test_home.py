@@ -11,7 +11,6 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from daemon.api.methods import declared
-from daemon.api.steps.joining_errors import FINAL, TEMPORARY, not_joined
 from daemon.catalogue import Terms
 from daemon.config.loading import load_config
 from daemon.config.remembered import recall, remember
@@ -27,6 +26,7 @@ from daemon.page.sessions import Opening, Sessions
 from daemon.page.steps.state import Chosen, Steps
 from daemon.study.totals.record_states import RecordStates
 from gossipd.client import ControlError
+from gossipd_study.api.steps.joining_errors import FINAL, TEMPORARY, not_joined
 from overlay.enrolment.tickets import SECRET_BYTES, Ticket, write_ticket
 from overlay.identity.ids import new_id
 

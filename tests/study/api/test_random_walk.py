@@ -19,8 +19,8 @@ import trio
 from daemon.control.errors import RpcError
 from daemon.home import deletion
 from daemon.home.daemons import Directory
-from tests.daemon.api.page_sites import PLAN, SETTLE_S, open_study_fixture, ward  # noqa: F401
-from tests.daemon.api.test_steps import COMMAND
+from tests.study.api.page_sites import PLAN, SETTLE_S, open_study_fixture, ward  # noqa: F401
+from tests.study.api.test_steps import COMMAND
 
 pytestmark = pytest.mark.long
 

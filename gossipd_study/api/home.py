@@ -12,7 +12,6 @@ from typing import Annotated, TypeVar
 
 import trio
 
-from daemon.api.dashboard import Dashboard, PagePort, PageUser
 from daemon.control.access import HAS_HOME, Right
 from daemon.control.auditing import WHO
 from daemon.control.declaring import method
@@ -26,6 +25,7 @@ from gossipd.api.home import DeletedDirectory, DeletionPlan, ExportedText, HomeD
 from gossipd.api.tokens import DashboardLink
 from gossipd.client import ControlError
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
+from gossipd_study.api.dashboard import Dashboard, PagePort, PageUser
 from learner.schema import SchemaError
 
 Result = TypeVar("Result")

@@ -12,10 +12,8 @@ from typing import Annotated
 from daemon.address_watch import NAMED, own_addresses
 from daemon.advice.invitation import mail
 from daemon.api import tickets
+from daemon.api.job import repeating as study
 from daemon.api.job.posting import post
-from daemon.api.steps.status import state_of, unused_invitations
-from daemon.api.steps.working import errors_at, working, wrong
-from daemon.api.study import study
 from daemon.config.settings import DEFAULT_PORT
 from daemon.control.declaring import method
 from daemon.control.errors import Code, refused
@@ -31,6 +29,8 @@ from gossipd.api.network import NewTicket
 from gossipd.api.parameters import AbsentSites, AddedSites
 from gossipd.api.steps import PageInvitation, StepState
 from gossipd.messages import Message
+from gossipd_study.api.steps.status import state_of, unused_invitations
+from gossipd_study.api.steps.working import errors_at, working, wrong
 from learner.job.sections.study import site_name
 from learner.job.settings import Job
 from learner.schema import as_table

@@ -15,27 +15,7 @@ import trio
 
 from daemon.advice.budgets import of_new_run
 from daemon.advice.secure_sums import described_draft
-from daemon.api.job.amended_columns import kept_conversions
 from daemon.api.job.posting import checked_job, post, unposted
-from daemon.api.steps.approval import view_of
-from daemon.api.steps.data import (
-    check_answered,
-    check_further_study,
-    chosen_data,
-    settings_of,
-    settle,
-    source_for,
-    use_data,
-    without_upload_paths,
-)
-from daemon.api.steps.next_version import (
-    as_next_version,
-    consequences,
-    require_secure_aggregation,
-    submit_amendment,
-)
-from daemon.api.steps.status import state_of
-from daemon.api.steps.working import changed, errors_at, look, working, wrong
 from daemon.control.declaring import method
 from daemon.control.errors import Code
 from daemon.node import Node
@@ -46,6 +26,26 @@ from daemon.study.totals.other_groups import sites_that_differ
 from gossipd.api.parameters import FormChanges
 from gossipd.api.steps import ReviewedTerms, StepState
 from gossipd.inputs.columns import one_line
+from gossipd_study.api.amended_columns import kept_conversions
+from gossipd_study.api.steps.approval import view_of
+from gossipd_study.api.steps.data import (
+    check_answered,
+    check_further_study,
+    chosen_data,
+    settings_of,
+    settle,
+    source_for,
+    use_data,
+    without_upload_paths,
+)
+from gossipd_study.api.steps.next_version import (
+    as_next_version,
+    consequences,
+    require_secure_aggregation,
+    submit_amendment,
+)
+from gossipd_study.api.steps.status import state_of
+from gossipd_study.api.steps.working import changed, errors_at, look, working, wrong
 from learner.job.choices import (
     CHOSEN_KINDS,
     MAX_EPSILON,

@@ -17,17 +17,7 @@ from typing import Annotated, Any, Literal
 import trio
 
 from daemon.advice.invitation import inviter_in, site_in
-from daemon.api.job.amended_columns import (
-    NOT_ARRIVED,
-    ask_again,
-    matched_meanings,
-    without_outdated,
-)
 from daemon.api.overlay import join
-from daemon.api.steps.joining_errors import not_joined
-from daemon.api.steps.offers import is_summing, takes_data
-from daemon.api.steps.status import state_of, study_of
-from daemon.api.steps.working import changed, look, renewed, working, wrong
 from daemon.config.remembered import OF_UPLOAD, remember_also
 from daemon.config.settings import DataSettings
 from daemon.control.declaring import method
@@ -42,6 +32,16 @@ from daemon.previews import ATTACHMENTS_S
 from daemon.study.changes import columns_to_match
 from gossipd.api.steps import ColumnCorrection, ReadingCorrection, StepState
 from gossipd.messages import ASK_OPERATOR, Message
+from gossipd_study.api.amended_columns import (
+    NOT_ARRIVED,
+    ask_again,
+    matched_meanings,
+    without_outdated,
+)
+from gossipd_study.api.steps.joining_errors import not_joined
+from gossipd_study.api.steps.offers import is_summing, takes_data
+from gossipd_study.api.steps.status import state_of, study_of
+from gossipd_study.api.steps.working import changed, look, renewed, working, wrong
 from learner.job.data_sources import TABLES, parquet_parts, path_of, upload_with
 from learner.job.proposal import (
     PARTS,

@@ -15,13 +15,9 @@ from daemon.advice.finding import Headline
 from daemon.advice.headline import headline
 from daemon.advice.job_checks import data_cautions
 from daemon.advice.network_checks import lost_relays
-from daemon.api.job.amended_columns import unmatched_columns
+from daemon.api.job.copies import find_copies
 from daemon.api.job.posting import show
-from daemon.api.steps import offers
-from daemon.api.steps.approval import view_of
-from daemon.api.steps.offers import is_summing, takes_data
-from daemon.api.study.copies import find_copies
-from daemon.api.study.study import excluded_sites, may_post_again
+from daemon.api.job.repeating import excluded_sites, may_post_again
 from daemon.config.settings import DEFAULT_PORT
 from daemon.control.declaring import method
 from daemon.control.errors import Code, refused
@@ -46,6 +42,10 @@ from gossipd.api.steps import (
     TermsToApprove,
 )
 from gossipd.messages import Message
+from gossipd_study.api.amended_columns import unmatched_columns
+from gossipd_study.api.steps import offers
+from gossipd_study.api.steps.approval import view_of
+from gossipd_study.api.steps.offers import is_summing, takes_data
 from learner.job.choices import KINDS
 from learner.job.data_sources import OWN, missing_path, path_of
 from learner.job.settings import Job

@@ -19,9 +19,6 @@ from typing import Annotated, Any, cast
 import msgspec
 import trio
 
-from daemon.api.steps.data import source_for, without_upload_paths
-from daemon.api.steps.working import errors_at, look, wrong
-from daemon.api.study.results import results
 from daemon.control.access import HAS_HOME, NotAdmitted
 from daemon.control.declaring import method
 from daemon.control.errors import Code
@@ -33,7 +30,6 @@ from daemon.page.downloads import Downloads
 from daemon.page.drawing import DrawAnswer, DrawValidation
 from daemon.page.steps.state import Chosen
 from daemon.page.steps.uploads import without_paths
-from daemon.results.model_origin import provenance_of
 from gossipd.api.model_use import (
     AnswerPicture,
     DescribedModel,
@@ -44,6 +40,10 @@ from gossipd.api.model_use import (
 )
 from gossipd.api.parameters import RunName
 from gossipd.system.private import make_private_folder
+from gossipd_study.api.results import results
+from gossipd_study.api.steps.data import source_for, without_upload_paths
+from gossipd_study.api.steps.working import errors_at, look, wrong
+from gossipd_study.model_origin import provenance_of
 from learner.job.columns import OwnTable, check_own
 from learner.job.data_sources import path_of
 from learner.programs import ProgramFailed

@@ -10,20 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
-from daemon.api.job.amended_columns import matched_meanings
 from daemon.api.overlay import join
-from daemon.api.steps.data import (
-    READING,
-    data_in_use,
-    for_headings,
-    read_chosen,
-    settle,
-    study_to_fit,
-)
-from daemon.api.steps.founding import draft, save
-from daemon.api.steps.offers import may_amend, may_rematch
-from daemon.api.steps.status import state_of
-from daemon.api.steps.working import changed, working, wrong
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
@@ -32,6 +19,19 @@ from daemon.page.steps import doubts
 from daemon.page.steps.state import Chosen
 from gossipd.api.parameters import FormChanges
 from gossipd.api.steps import StepState
+from gossipd_study.api.amended_columns import matched_meanings
+from gossipd_study.api.steps.data import (
+    READING,
+    data_in_use,
+    for_headings,
+    read_chosen,
+    settle,
+    study_to_fit,
+)
+from gossipd_study.api.steps.founding import draft, save
+from gossipd_study.api.steps.offers import may_amend, may_rematch
+from gossipd_study.api.steps.status import state_of
+from gossipd_study.api.steps.working import changed, working, wrong
 from learner.job.data_sources import path_of
 from learner.job.proposal import unconfirmed, without
 from overlay.enrolment.tickets import read_ticket, write_ticket

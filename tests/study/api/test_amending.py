@@ -6,10 +6,10 @@ import pytest
 import trio
 
 from cli.control.runs import runs
-from daemon.api.steps import next_version
 from daemon.config.settings import default_config_file
 from daemon.control.errors import RpcError, refused
-from tests.daemon.api.page_sites import SETTLE_S, open_study_fixture, ward  # noqa: F401
+from gossipd_study.api.steps import next_version
+from tests.study.api.page_sites import SETTLE_S, open_study_fixture, ward  # noqa: F401
 
 
 async def test_a_discarded_amendment_changes_nothing(open_study):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from daemon.api.steps.status import status
-from daemon.api.steps.working import working
 from daemon.control.declaring import method
 from daemon.control.errors import Code, refused
 from daemon.job.local_job import LocalJob
@@ -12,6 +10,8 @@ from daemon.node import Node, meaning
 from daemon.page.steps.state import Form
 from gossipd.api.home import NetworkStudies, PlannedStudy, StudySummary
 from gossipd.messages import Message
+from gossipd_study.api.steps.status import status
+from gossipd_study.api.steps.working import working
 
 # The steps at which the owner has nothing to do, and those at which they have.
 STATES = {"wait": "Waiting", "train": "Running", "answer": "Finished", "withdrawn": "Withdrawn"}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from daemon.advice.secure_sums import LEAVING
-from daemon.api.study.copies import delete_copies, find_copies
+from daemon.api.job.copies import delete_copies, find_copies
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, job_invalid
 from daemon.job.local_job import LocalJob

@@ -10,12 +10,12 @@ import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from daemon.api.job.posting import checked_job
-from daemon.api.steps import data, founding, working
 from daemon.identity import credentials
+from gossipd_study.api.steps import data, founding, working
 from learner import programs
 from overlay.enrolment.protocol import Enrolled
 from overlay.machine.events import Join
-from tests.daemon.api.test_steps import next_start, place
+from tests.study.api.test_steps import next_start, place
 
 PLAN = {"outcome": "disease", "title": "Hearts", "pretrained": False}
 SETTLE_S = 10.0  # virtual, for news to reach all sites

@@ -15,9 +15,6 @@ import trio
 
 from daemon.address_watch import NAMED, own_addresses
 from daemon.api import relays
-from daemon.api.steps.sites import listening_at, planned_port, write_invitations
-from daemon.api.steps.status import unused_invitations
-from daemon.api.steps.working import working, wrong
 from daemon.api.tickets import ticket_addresses
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
@@ -25,6 +22,9 @@ from daemon.identity.relays import relay_addresses
 from daemon.node import Node
 from gossipd.api.reach import Reachability
 from gossipd.messages import Message
+from gossipd_study.api.steps.sites import listening_at, planned_port, write_invitations
+from gossipd_study.api.steps.status import unused_invitations
+from gossipd_study.api.steps.working import working, wrong
 from overlay.addresses import NOWHERE, is_loopback, is_private, split_address
 from overlay.enrolment.dialling import FAILURES, LIMIT_S, connect
 from overlay.enrolment.tickets import read_ticket

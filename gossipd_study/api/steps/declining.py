@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import trio
 
-from daemon.api.steps.data import join_as_partner, settle
-from daemon.api.steps.status import state_of
-from daemon.api.steps.working import errors_at, renewed, working
-from daemon.api.study import withdrawal
+from daemon.api.job import withdrawal
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.node import FIRST_LINK_S, Node
 from gossipd.api.parameters import DeletesCopies
 from gossipd.api.steps import StepState
+from gossipd_study.api.steps.data import join_as_partner, settle
+from gossipd_study.api.steps.status import state_of
+from gossipd_study.api.steps.working import errors_at, renewed, working
 from learner.job.reasons import DECLINED
 
 

@@ -3,7 +3,7 @@
 Rules kept here:
 - it is posted like any other version, so each site's approval, privacy budget and comparison of
   records apply as they do to a repeat;
-- it has another seed and starts from fresh weights, for the reasons in `daemon.api.study.study`;
+- it has another seed and starts from fresh weights, for the reasons in `daemon.api.job.repeating`;
 - once a site is invited the job keeps its name, under which the sites store their matchings;
 - a dropped site's invitation is cancelled, and no repeat takes that site back unasked;
 - the current run keeps its upload until the amendment is posted, and gets it back otherwise;
@@ -15,10 +15,7 @@ from __future__ import annotations
 from dataclasses import asdict, replace
 
 from daemon.api.job.posting import post
-from daemon.api.steps.data import data_in_use, restore_data, use_data
-from daemon.api.steps.offers import is_summing
-from daemon.api.steps.working import wrong
-from daemon.api.study.study import exclude_sites, next_seed
+from daemon.api.job.repeating import exclude_sites, next_seed
 from daemon.config.remembered import forget_setting, remember_also
 from daemon.config.settings import DataSettings
 from daemon.control.errors import refused
@@ -29,6 +26,9 @@ from daemon.node import Node
 from daemon.page.steps.state import Replaced
 from daemon.study.extension import study_run
 from gossipd.messages import ASK_OPERATOR, Message
+from gossipd_study.api.steps.data import data_in_use, restore_data, use_data
+from gossipd_study.api.steps.offers import is_summing
+from gossipd_study.api.steps.working import wrong
 from learner.job.settings import Job
 
 MASKS = "privacy.secure_aggregation"

@@ -13,13 +13,13 @@ from daemon.job.privacy.ledger import uncounted
 from daemon.job.state.spent import declared
 from daemon.job.training.failed_epsilon import failed_runs, notice
 from daemon.results.contributions import contributions
-from daemon.results.earlier_runs import earlier_runs
 from daemon.results.run_record import read_history
 from daemon.results.stored_runs import StoredRuns
 from daemon.storage.sent import TICKET
 from daemon.study.comparisons import whole_result
 from gossipd.api.parameters import RunName
 from gossipd.api.record import RunRecord
+from gossipd_study.api.earlier_runs import earlier_runs
 
 
 @method("job.record", read_only=True, errors=[Code.UNKNOWN_RUN])
