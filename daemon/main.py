@@ -26,7 +26,6 @@ from daemon.config.settings import Config
 from daemon.control.auditing import note, note_policy
 from daemon.deputies import take_appointment
 from daemon.events import EventLog
-from daemon.home.erasing import begin_anew
 from daemon.identity.credentials import Credentials
 from daemon.identity.joining import CannotJoin, join_network
 from daemon.identity.renewal import keep_certificate
@@ -50,6 +49,7 @@ from daemon.storage.store import Store, StoreFailed
 from daemon.unused_bases import keep_bases_tidy
 from daemon.version import VERSION
 from gossipd.system.signals import ignore_scheduler_warning
+from gossipd_study.home.erasing import begin_anew
 from learner.job.settings import Job
 from learner.protocol.shared_memory import Pools
 from learner.sandbox.confinement import Reach

@@ -21,12 +21,12 @@ from daemon.identity.invitations import Registrar
 from daemon.identity.renewal import take_site
 from daemon.job.local_job import LocalJob
 from daemon.job.training.launcher import StartLearner
-from daemon.page.steps.state import Steps
 from daemon.port_mapping.keeper import PortMapping
 from daemon.previews import preview
 from daemon.site_tickets import SiteTickets
 from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store
+from gossipd_study.page.steps.state import Steps
 from learner.schema import SchemaError
 from overlay.membership.signatures import MemberSigner
 from overlay.runtime import Overlay

@@ -51,7 +51,6 @@ from daemon.identity.credentials import Credentials
 from daemon.job.local_job import LocalJob
 from daemon.migration import KEPT, VERSION, DirectoryTooNew, open_store
 from daemon.node import Node
-from daemon.page.sessions import Sessions
 from daemon.results.run_record import read_record
 from daemon.results.stored_runs import StoredRuns
 from daemon.storage.backup import DATABASE
@@ -61,6 +60,7 @@ from gossipd.messages import Message
 from gossipd.system.console import wait_for_input
 from gossipd.system.files import link_or_copy
 from gossipd_study.api.dashboard import Dashboard
+from gossipd_study.page.sessions import Sessions
 from learner.job.data_sources import DOWNLOAD
 from learner.metadata.checkpoint_facts import read_meaning
 from learner.schema import SchemaError

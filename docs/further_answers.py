@@ -21,9 +21,9 @@ from home_answers import call_home
 
 import gossipd
 from cli.local.daemons import LocalPeer, end_process, local_peer, wait_until
-from daemon.page.steps.uploads import Uploads
 from gossipd.events import Websocket
 from gossipd.launch import module_command
+from gossipd_study.page.steps.uploads import Uploads
 from learner.imports import torchvision
 
 FORM = {

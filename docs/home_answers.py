@@ -13,8 +13,8 @@ from typing import Any
 from unittest import mock
 
 from cli.local.daemons import LocalPeer, local_peer
-from daemon.home.directories import directory_id, register
-from daemon.page.steps.state import Steps
+from gossipd_study.home.directories import directory_id, register
+from gossipd_study.page.steps.state import Steps
 
 
 def call_home(call: Callable[..., Any], founder: LocalPeer) -> None:

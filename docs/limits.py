@@ -12,13 +12,13 @@ from daemon.control import bodies, jsonrpc, listener, responses, transfers
 from daemon.job.posting import notice_table, notice_transfer, notices
 from daemon.job.record.statements import MAX_SIGNED_SITES
 from daemon.job.state import local_peer, sites
-from daemon.page.steps import uploads
 from daemon.results import run_record
 from daemon.storage import backup
 from gossipd.inputs import limits, networks, pictures
 from gossipd.inputs.limits import amount
 from gossipd.inputs.picture_files import dicom
 from gossipd.tasks import classification
+from gossipd_study.page.steps import uploads
 from learner import schema
 from learner.data.disk import array_headers, zip_files
 from learner.data.tables.files import json_lines, sizes, statistics, text_form, workbooks

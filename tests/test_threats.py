@@ -145,7 +145,7 @@ PROOFS = {
             test_who_reads_nothing_does_not_keep_the_daemon_from_leaving
     """,
     "Others open the dashboard": """
-        daemon/page/test_page.py
+        gossipd_study/page/test_page.py
         system/test_dashboard.py
             test_a_wrong_token_and_a_foreign_page_are_refused
     """,

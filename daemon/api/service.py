@@ -22,13 +22,13 @@ from daemon.control.transfers import Transfers
 from daemon.events import EventLog
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
-from daemon.page.app import DashboardApp, PageGate
-from daemon.page.downloads import Downloads
-from daemon.page.methods import PageService
-from daemon.page.sessions import Sessions
-from daemon.page.steps.uploads import Uploads
-from daemon.page.transfers import PageTransfers
 from gossipd_study.api.dashboard import Dashboard
+from gossipd_study.page.app import DashboardApp, PageGate
+from gossipd_study.page.downloads import Downloads
+from gossipd_study.page.methods import PageService
+from gossipd_study.page.sessions import Sessions
+from gossipd_study.page.steps.uploads import Uploads
+from gossipd_study.page.transfers import PageTransfers
 from overlay.addresses import joined_address, split_address
 
 

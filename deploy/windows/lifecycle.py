@@ -34,10 +34,10 @@ import win32process
 from distlib.scripts import ScriptMaker
 
 from daemon.config.remembered import recall
-from daemon.home.directories import data_directories
 from gossipd.client import ControlError, Target, call
 from gossipd.launch import module_command
 from gossipd.system.private import is_private, make_private
+from gossipd_study.home.directories import data_directories
 from learner.schema import SchemaError
 
 INSTALLATION = Path(__file__).resolve().parents[1]

@@ -10,8 +10,8 @@ from daemon.control.access import Right
 from daemon.control.auditing import WHO
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
-from daemon.page.sessions import LINK_S, Sessions
 from gossipd.api.tokens import DashboardLink
+from gossipd_study.page.sessions import LINK_S, Sessions
 
 # Serves the dashboard at a loopback port (0: any) and returns its address, http://127.0.0.1:PORT.
 Serve = Callable[[int], Awaitable[str]]

@@ -16,16 +16,16 @@ from daemon.control.access import HAS_HOME, Right
 from daemon.control.auditing import WHO
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, refused
-from daemon.home import deletion, studies
-from daemon.home.daemons import Directory
-from daemon.home.studies import Home
 from daemon.node import Node
-from daemon.page.sessions import LINK_S, Opening
 from gossipd.api.home import DeletedDirectory, DeletionPlan, ExportedText, HomeDirectory
 from gossipd.api.tokens import DashboardLink
 from gossipd.client import ControlError
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from gossipd_study.api.dashboard import Dashboard, PagePort, PageUser
+from gossipd_study.home import deletion, studies
+from gossipd_study.home.daemons import Directory
+from gossipd_study.home.studies import Home
+from gossipd_study.page.sessions import LINK_S, Opening
 from learner.schema import SchemaError
 
 Result = TypeVar("Result")

@@ -15,11 +15,11 @@ from gossipd.client import REFUSED, USAGE, ControlError, Target, data_dir_of
 from gossipd.system import shell
 from gossipd.system.users import browser_user
 
-# `daemon.home` is imported where it is used: --help should not wait for it.
+# `gossipd_study.home` is imported where it is used: --help should not wait for it.
 if TYPE_CHECKING:
-    from daemon.home.daemons import Directory
-    from daemon.home.studies import Home
     from gossipd.api.home import DeletedDirectory, DeletionPlan, HomeDirectory
+    from gossipd_study.home.daemons import Directory
+    from gossipd_study.home.studies import Home
 
 
 def add_commands(commands: Commands) -> None:
@@ -69,7 +69,7 @@ def add_commands(commands: Commands) -> None:
 def _at_home(act: Callable[[Home, Arguments], None]) -> Run:
     def run(target: Target, arguments: Arguments) -> None:
         from daemon.config.remembered import recall
-        from daemon.home.studies import Home
+        from gossipd_study.home.studies import Home
         from learner.schema import SchemaError
 
         if target.url:
@@ -116,7 +116,7 @@ def _join(home: Home, arguments: Arguments) -> None:
 
 
 def _new(home: Home, arguments: Arguments) -> None:
-    from daemon.home.studies import add_study
+    from gossipd_study.home.studies import add_study
 
     if arguments.same_sites:
         directory = home.find(arguments.same_sites)
@@ -126,13 +126,13 @@ def _new(home: Home, arguments: Arguments) -> None:
 
 
 def _print_link(directory: Directory, job: str, arguments: Arguments) -> None:
-    from daemon.home.studies import enter
+    from gossipd_study.home.studies import enter
 
     present(lambda: enter(directory, job, browser_user()), link, arguments)
 
 
 def _delete(home: Home, arguments: Arguments) -> None:
-    from daemon.home import deletion
+    from gossipd_study.home import deletion
 
     directory = home.find(arguments.directory)
     if not arguments.yes:
@@ -148,7 +148,7 @@ def _delete(home: Home, arguments: Arguments) -> None:
 
 
 def _discard(home: Home, arguments: Arguments) -> None:
-    from daemon.home import deletion
+    from gossipd_study.home import deletion
 
     deletion.discard(home.find(arguments.directory))
     _list(home, arguments)

@@ -81,8 +81,8 @@ def _home_link(target: Target, config: Config, arguments: argparse.Namespace) ->
 
     It leads there if the user has several data directories and has named none."""
     from cli.control.pages import new_link
-    from daemon.home.directories import data_directories, register
     from gossipd.system.users import browser_user
+    from gossipd_study.home.directories import data_directories, register
 
     has_several = False
     try:

@@ -46,8 +46,8 @@ def add_commands(commands: Commands) -> None:
 def _validate(target: Target, arguments: Arguments) -> None:
     # Imported here: other commands do not need them.
     from cli.programs import ask
-    from daemon.home.directories import data_directories
     from gossipd_study.commands.model_code import facts_in
+    from gossipd_study.home.directories import data_directories
     from gossipd_study.model_origin import provenance_of
     from gossipd_study.report import page
     from gossipd_study.report.validation import validation_report

@@ -6,8 +6,8 @@ from dataclasses import replace
 from typing import cast
 
 from cli.printable import printable_answer
-from daemon.page.drawing import DrawAnswer, DrawValidation
 from gossipd.api.study import StudyResults
+from gossipd_study.page.drawing import DrawAnswer, DrawValidation
 from gossipd_study.report import page
 from gossipd_study.report.document import Block, Document, Paragraph, Plot, Section, Survival, Table
 from gossipd_study.report.study import findings

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from daemon.home.directories import directory_id
 from gossipd.launch import module_command
+from gossipd_study.home.directories import directory_id
 from tests.system.browser import browser
 from tests.system.changes_of_mind import home
 from tests.system.owner import owner

@@ -9,9 +9,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from daemon.home.directories import register
 from gossipd.client import ControlError
 from gossipd.launch import module_command
+from gossipd_study.home.directories import register
 from tests.system.browser import browser
 from tests.system.changes_of_mind.home import check
 from tests.system.owner import LIMIT_S, owner

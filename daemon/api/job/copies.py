@@ -20,10 +20,10 @@ from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.job.processes.reach import features_folder
 from daemon.node import Node
-from daemon.page.steps.state import State, Steps
-from daemon.page.steps.uploads import ID
 from gossipd.messages import Message
 from gossipd.system.files import remove_tree
+from gossipd_study.page.steps.state import State, Steps
+from gossipd_study.page.steps.uploads import ID
 from learner.job.bases.feature_folders import FEATURES, FEATURES_NAME
 from learner.job.data_sources import path_of
 

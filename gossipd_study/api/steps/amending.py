@@ -15,8 +15,6 @@ from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
-from daemon.page.steps import doubts
-from daemon.page.steps.state import Chosen
 from gossipd.api.parameters import FormChanges
 from gossipd.api.steps import StepState
 from gossipd_study.api.amended_columns import matched_meanings
@@ -32,6 +30,8 @@ from gossipd_study.api.steps.founding import draft, save
 from gossipd_study.api.steps.offers import may_amend, may_rematch
 from gossipd_study.api.steps.status import state_of
 from gossipd_study.api.steps.working import changed, working, wrong
+from gossipd_study.page.steps import doubts
+from gossipd_study.page.steps.state import Chosen
 from learner.job.data_sources import path_of
 from learner.job.proposal import unconfirmed, without
 from overlay.enrolment.tickets import read_ticket, write_ticket

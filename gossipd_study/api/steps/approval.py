@@ -6,10 +6,10 @@ The functions take an answer of `job.show`.
 from __future__ import annotations
 
 from daemon.advice import consent, consent_summary
-from daemon.page.steps.uploads import without_paths
 from gossipd.api.approval import ShownJob
 from gossipd.api.steps import StudyTerms
 from gossipd.printable import printable_answer, printable_lines
+from gossipd_study.page.steps.uploads import without_paths
 
 
 def view_of(answer: ShownJob, neighbours: int, *, is_whole: bool = True) -> StudyTerms:

@@ -22,12 +22,8 @@ from daemon.config.remembered import OF_UPLOAD, remember_also
 from daemon.config.settings import DataSettings
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
-from daemon.home.studies import NO_TICKET
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
-from daemon.page.steps import doubts
-from daemon.page.steps.state import Chosen, Form, Invited, State, View
-from daemon.page.steps.uploads import leaves_upload, page_text, without_paths
 from daemon.previews import ATTACHMENTS_S
 from daemon.study.changes import columns_to_match
 from gossipd.api.steps import ColumnCorrection, ReadingCorrection, StepState
@@ -42,6 +38,10 @@ from gossipd_study.api.steps.joining_errors import not_joined
 from gossipd_study.api.steps.offers import is_summing, takes_data
 from gossipd_study.api.steps.status import state_of, study_of
 from gossipd_study.api.steps.working import changed, look, renewed, working, wrong
+from gossipd_study.home.studies import NO_TICKET
+from gossipd_study.page.steps import doubts
+from gossipd_study.page.steps.state import Chosen, Form, Invited, State, View
+from gossipd_study.page.steps.uploads import leaves_upload, page_text, without_paths
 from learner.job.data_sources import TABLES, parquet_parts, path_of, upload_with
 from learner.job.proposal import (
     PARTS,

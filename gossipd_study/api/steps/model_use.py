@@ -22,14 +22,9 @@ import trio
 from daemon.control.access import HAS_HOME, NotAdmitted
 from daemon.control.declaring import method
 from daemon.control.errors import Code
-from daemon.home.directories import data_directories
 from daemon.job.local_job import LocalJob
 from daemon.job.processes.programs import ask
 from daemon.node import Node
-from daemon.page.downloads import Downloads
-from daemon.page.drawing import DrawAnswer, DrawValidation
-from daemon.page.steps.state import Chosen
-from daemon.page.steps.uploads import without_paths
 from gossipd.api.model_use import (
     AnswerPicture,
     DescribedModel,
@@ -43,7 +38,12 @@ from gossipd.system.private import make_private_folder
 from gossipd_study.api.results import results
 from gossipd_study.api.steps.data import source_for, without_upload_paths
 from gossipd_study.api.steps.working import errors_at, look, wrong
+from gossipd_study.home.directories import data_directories
 from gossipd_study.model_origin import provenance_of
+from gossipd_study.page.downloads import Downloads
+from gossipd_study.page.drawing import DrawAnswer, DrawValidation
+from gossipd_study.page.steps.state import Chosen
+from gossipd_study.page.steps.uploads import without_paths
 from learner.job.columns import OwnTable, check_own
 from learner.job.data_sources import path_of
 from learner.programs import ProgramFailed

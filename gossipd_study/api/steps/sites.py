@@ -17,20 +17,20 @@ from daemon.api.job.posting import post
 from daemon.config.settings import DEFAULT_PORT
 from daemon.control.declaring import method
 from daemon.control.errors import Code, refused
-from daemon.home.directories import directory_id, studies_folder
 from daemon.identity.invitations import InvitationRefused
 from daemon.identity.relays import relay_addresses
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing
 from daemon.node import Node
-from daemon.page.steps.state import View
-from daemon.page.steps.uploads import page_text
 from gossipd.api.network import NewTicket
 from gossipd.api.parameters import AbsentSites, AddedSites
 from gossipd.api.steps import PageInvitation, StepState
 from gossipd.messages import Message
 from gossipd_study.api.steps.status import state_of, unused_invitations
 from gossipd_study.api.steps.working import errors_at, working, wrong
+from gossipd_study.home.directories import directory_id, studies_folder
+from gossipd_study.page.steps.state import View
+from gossipd_study.page.steps.uploads import page_text
 from learner.job.sections.study import site_name
 from learner.job.settings import Job
 from learner.schema import as_table

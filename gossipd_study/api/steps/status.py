@@ -24,11 +24,6 @@ from daemon.control.errors import Code, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing, in_words, missing
 from daemon.node import Node
-from daemon.page.steps import doubts
-from daemon.page.steps.answer import beside_answer
-from daemon.page.steps.site_list import site_list
-from daemon.page.steps.state import Chosen
-from daemon.page.steps.uploads import page_text, without_paths
 from daemon.study.changes import changes_in_words
 from daemon.study.extension import study_run
 from gossipd.api.previews import DataMatch, FilePreview, StudyDraft
@@ -46,6 +41,11 @@ from gossipd_study.api.amended_columns import unmatched_columns
 from gossipd_study.api.steps import offers
 from gossipd_study.api.steps.approval import view_of
 from gossipd_study.api.steps.offers import is_summing, takes_data
+from gossipd_study.page.steps import doubts
+from gossipd_study.page.steps.answer import beside_answer
+from gossipd_study.page.steps.site_list import site_list
+from gossipd_study.page.steps.state import Chosen
+from gossipd_study.page.steps.uploads import page_text, without_paths
 from learner.job.choices import KINDS
 from learner.job.data_sources import OWN, missing_path, path_of
 from learner.job.settings import Job

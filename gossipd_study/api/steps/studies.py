@@ -7,11 +7,11 @@ from daemon.control.errors import Code, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import JobRejected
 from daemon.node import Node, meaning
-from daemon.page.steps.state import Form
 from gossipd.api.home import NetworkStudies, PlannedStudy, StudySummary
 from gossipd.messages import Message
 from gossipd_study.api.steps.status import status
 from gossipd_study.api.steps.working import working
+from gossipd_study.page.steps.state import Form
 
 # The steps at which the owner has nothing to do, and those at which they have.
 STATES = {"wait": "Waiting", "train": "Running", "answer": "Finished", "withdrawn": "Withdrawn"}

@@ -18,8 +18,8 @@ import trio
 from daemon.control.errors import Code, RpcError
 from daemon.job.processes.programs import ask
 from daemon.node import Node
-from daemon.page.steps.uploads import NoUpload, page_text
 from gossipd.messages import Message
+from gossipd_study.page.steps.uploads import NoUpload, page_text
 from learner.programs import ProgramFailed
 from learner.protocol.libraries import NO_TORCH, lacks_torch
 from learner.questions import Answer, Question

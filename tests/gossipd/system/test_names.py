@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
-from daemon.page.steps.uploads import NoUpload, Uploads, without_paths
 from daemon.storage.backup import DATABASE, BackupFailed, back_up, restore
 from gossipd.system import names
+from gossipd_study.page.steps.uploads import NoUpload, Uploads, without_paths
 from learner.job.data_sources import upload_with
 
 NOWHERE = ["", ".", "..", "a/b", "a\0"]

@@ -11,8 +11,8 @@ from safetensors.torch import save_file
 from sklearn import metrics
 
 import gossipd
-from daemon.page.drawing import DrawValidation
 from gossipd.tasks.scoring import Predictions
+from gossipd_study.page.drawing import DrawValidation
 from gossipd_study.report.pictures import draw_validation
 from learner.data import sources
 from learner.data.held_out import history

@@ -17,8 +17,8 @@ import pytest
 import trio
 
 from daemon.control.errors import RpcError
-from daemon.home import deletion
-from daemon.home.daemons import Directory
+from gossipd_study.home import deletion
+from gossipd_study.home.daemons import Directory
 from tests.study.api.page_sites import PLAN, SETTLE_S, open_study_fixture, ward  # noqa: F401
 from tests.study.api.test_steps import COMMAND
 

@@ -16,11 +16,11 @@ from cli.control.approval import consent
 from daemon.api.methods import declared
 from daemon.config.remembered import recall, remember, remember_also
 from daemon.control.errors import RpcError
-from daemon.page.steps.answer import beside_answer
-from daemon.page.steps.state import Steps
 from daemon.previews import preview
 from daemon.study.extension import study_run
 from gossipd_study.api.steps import data, working
+from gossipd_study.page.steps.answer import beside_answer
+from gossipd_study.page.steps.state import Steps
 from learner import programs
 from learner.data.tables.picture_paths import Finder
 

@@ -34,10 +34,10 @@ from daemon.control.access import (
 from daemon.control.app import ControlApp
 from daemon.control.listener import Clock
 from daemon.control.responses import Header, Receive, Send, read_body, refuse, reply
-from daemon.page import manual
-from daemon.page.sessions import Sessions
-from daemon.page.transfers import PATHS, PageTransfers
 from gossipd.system.users import user_of
+from gossipd_study.page import manual
+from gossipd_study.page.sessions import Sessions
+from gossipd_study.page.transfers import PATHS, PageTransfers
 from overlay.addresses import is_loopback
 
 FILES = Path(__file__).parent / "files"

@@ -18,9 +18,9 @@ from typing import Any, Literal
 import msgspec
 import trio
 
-from daemon.page.steps.uploads import ID, Uploads
 from daemon.storage import audit
 from gossipd.system.private import make_private_folder
+from gossipd_study.page.steps.uploads import ID, Uploads
 from learner.job.data_sources import missing_path, path_of, upload_with
 from learner.questions import DraftJob
 from overlay.identity.keys import write_secret

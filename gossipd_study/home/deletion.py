@@ -16,20 +16,20 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict
 
-from daemon.home import forgetting
-from daemon.home.contents import LOCK, contents_of, is_link, model_folders
-from daemon.home.daemons import BUSY, WORK_S, Directory, run_program
-from daemon.home.directories import unregister
-from daemon.home.erasing import erase
-from daemon.home.studies import has_lost_studies
-from daemon.page.steps.state import Form, Steps
-from daemon.page.steps.uploads import ID
 from daemon.storage import audit
 from daemon.storage.lock import AlreadyRunning, Unusable, locked
 from gossipd.api.home import DeletionPlan, ExportedText, NetworkStudies, OfferedReport, StudySummary
 from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target, call
 from gossipd.messages import Message, Remedy
 from gossipd.system import files
+from gossipd_study.home import forgetting
+from gossipd_study.home.contents import LOCK, contents_of, is_link, model_folders
+from gossipd_study.home.daemons import BUSY, WORK_S, Directory, run_program
+from gossipd_study.home.directories import unregister
+from gossipd_study.home.erasing import erase
+from gossipd_study.home.studies import has_lost_studies
+from gossipd_study.page.steps.state import Form, Steps
+from gossipd_study.page.steps.uploads import ID
 from learner.job.reasons import DECLINED
 
 LINK_S = 10.0  # for a daemon's first link after its start

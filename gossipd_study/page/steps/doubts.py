@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from daemon.page.steps.state import Chosen, State
 from gossipd.api.previews import CellDoubt
+from gossipd_study.page.steps.state import Chosen, State
 
 ONLY_TWO = "No further spelling can be joined. Replace “{cell}” in your file, and choose it again."
 

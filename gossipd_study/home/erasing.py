@@ -14,11 +14,11 @@ from pathlib import Path
 
 from daemon.config.remembered import recall, remember
 from daemon.config.settings import Config
-from daemon.home import inheritance
-from daemon.home.contents import OF_DAEMON, contents_of, is_link
 from daemon.storage import audit
 from daemon.storage.backup import DATABASE
 from gossipd.system import files
+from gossipd_study.home import inheritance
+from gossipd_study.home.contents import OF_DAEMON, contents_of, is_link
 
 LAST = ("withdrawal", f"{DATABASE}-wal", DATABASE)  # without the first, the study would go on
 

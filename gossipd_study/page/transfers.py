@@ -25,11 +25,11 @@ from daemon.control.bodies import Upload, content_length, send_parts
 from daemon.control.errors import RpcError
 from daemon.control.responses import Receive, Send, reply
 from daemon.control.transfers import REFUSED, TransferFailed, Transfers, disk_errors
-from daemon.page.downloads import Downloads, NotMade
-from daemon.page.steps.state import Steps
-from daemon.page.steps.uploads import NoUpload, Uploads
 from gossipd.system import files
 from gossipd.system.private import make_private_folder
+from gossipd_study.page.downloads import Downloads, NotMade
+from gossipd_study.page.steps.state import Steps
+from gossipd_study.page.steps.uploads import NoUpload, Uploads
 
 PATHS = ("uploads", "downloads")
 NO_ROOM = "The disk of gossipd's computer has no room for a copy. Free some space, and try again."

@@ -6,8 +6,8 @@ import time
 
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Site, Standing
-from daemon.page.steps.uploads import page_text
 from gossipd.api.steps import PageSite
+from gossipd_study.page.steps.uploads import page_text
 
 UNKNOWN = "not known"  # in place of "away", while this site reaches no other
 

@@ -17,14 +17,14 @@ from daemon.control.jsonrpc import Method, answer
 from daemon.control.listener import serve
 from daemon.control.transfers import Transfers
 from daemon.events import EventLog
-from daemon.page.app import DashboardApp, PageGate
-from daemon.page.downloads import Downloads
-from daemon.page.methods import PageService
-from daemon.page.sessions import LINK_S, MAX_TOKENS, Sessions
-from daemon.page.steps.state import Steps
-from daemon.page.steps.uploads import Uploads
-from daemon.page.transfers import PageTransfers
 from gossipd.system.private import is_private
+from gossipd_study.page.app import DashboardApp, PageGate
+from gossipd_study.page.downloads import Downloads
+from gossipd_study.page.methods import PageService
+from gossipd_study.page.sessions import LINK_S, MAX_TOKENS, Sessions
+from gossipd_study.page.steps.state import Steps
+from gossipd_study.page.steps.uploads import Uploads
+from gossipd_study.page.transfers import PageTransfers
 from tests.daemon.control_server import RESULT, STATUS, Served, Server, read, status, stop
 
 ALICE, BOB, ROOT = 1000, 1001, 0

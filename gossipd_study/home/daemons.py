@@ -12,14 +12,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from daemon.config.remembered import FILE as REMEMBERED
-from daemon.home import inheritance
-from daemon.home.directories import directory_id
 from daemon.reader_process import open_reader_process
 from daemon.storage.lock import AlreadyRunning, reading
 from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target, call
 from gossipd.launch import module_command
 from gossipd.messages import ASK_OPERATOR, Message
 from gossipd.system import processes
+from gossipd_study.home import inheritance
+from gossipd_study.home.directories import directory_id
 
 ANSWER_S = 10.0  # one daemon that hangs must not keep the others off the list for long
 WORK_S = 600.0  # for a start, a report, or the last checkpoint of a large model

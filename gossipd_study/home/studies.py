@@ -11,22 +11,22 @@ from urllib.parse import urlencode
 
 from daemon.config.remembered import recall
 from daemon.config.settings import Config
-from daemon.home import inheritance
-from daemon.home.contents import model_folders
-from daemon.home.daemons import Directory
-from daemon.home.directories import (
+from daemon.storage.backup import DATABASE
+from gossipd.api.home import HomeDirectory, NetworkStudies
+from gossipd.api.tokens import DashboardLink
+from gossipd.client import REFUSED, USAGE, ControlError, call
+from gossipd.messages import Message, Remedy
+from gossipd_study.home import inheritance
+from gossipd_study.home.contents import model_folders
+from gossipd_study.home.daemons import Directory
+from gossipd_study.home.directories import (
     choosing_directory,
     data_directories,
     directory_id,
     new_directory,
     studies_folder,
 )
-from daemon.page.steps.state import Steps
-from daemon.storage.backup import DATABASE
-from gossipd.api.home import HomeDirectory, NetworkStudies
-from gossipd.api.tokens import DashboardLink
-from gossipd.client import REFUSED, USAGE, ControlError, call
-from gossipd.messages import Message, Remedy
+from gossipd_study.page.steps.state import Steps
 from learner.schema import SchemaError
 from overlay.enrolment.tickets import Ticket, is_ticket, read_ticket
 
