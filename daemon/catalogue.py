@@ -51,8 +51,8 @@ from daemon.member_names import MemberNames
 from daemon.results.run_record import keep_record
 from daemon.storage.sent import SentLog
 from daemon.storage.store import Store
-from daemon.study.comparisons import follow_changes
-from daemon.study.extension import StudyExtension
+from gossipd_study.extension import StudyExtension
+from gossipd_study.site_figures.comparisons import follow_changes
 from learner.job.settings import Job
 from overlay.runtime import Overlay
 from overlay.transfer.data_link import Blob, FetchFailed

@@ -27,9 +27,9 @@ from daemon.job.local_job import LocalJob
 from daemon.job.state.closed_group import OUTSIDE
 from daemon.job_commands import with_job
 from daemon.node import Node
-from daemon.study.extension import study_run
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from gossipd.system import shell
+from gossipd_study.extension import study_run
 from learner.job.reasons import NO_BASE, TURN
 
 # Findings of the doctor that concern the owner also while training goes on.

@@ -20,8 +20,8 @@ from daemon.job.state.progress import Progress
 from daemon.job.training.preparation import difference
 from daemon.job_commands import with_job
 from daemon.node import Node
-from daemon.study.extension import study_run
 from gossipd.messages import Message, Remedy
+from gossipd_study.extension import study_run
 from learner.job.analysis import why_too_many_terms
 from learner.job.proposal import unconfirmed
 from learner.job.reasons import NO_BASE, UNMASKED

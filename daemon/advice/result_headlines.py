@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from daemon.advice.beyond_totals import beyond_totals
 from daemon.advice.finding import Headline, as_sentence, as_sentences
 from daemon.job.local_job import LocalJob
 from daemon.job.state.progress import Progress
-from daemon.study.beyond_totals import beyond_totals
-from daemon.study.extension import study_run
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
+from gossipd_study.extension import study_run
 from learner.job.merging import why_models_differ
 from learner.metadata.in_short import of_one_site, of_study, study_message
 

@@ -25,9 +25,9 @@ from daemon.events import Event
 from daemon.job.local_job import LocalJob
 from daemon.job.state.contribution import events_key
 from daemon.storage.job_store import JobStore
-from daemon.study.sites import all_together, table
 from daemon.version import VERSION
 from gossipd.api.record import RecordedEvent, RunHistory
+from gossipd_study.site_figures.sites import all_together, table
 from overlay.wire.messages import PROTOCOL_VERSION
 
 LOOK_S = 5.0

@@ -18,10 +18,10 @@ from daemon.job.processes.reach import reach_of, written_for
 from daemon.job.state.contribution import data_digest, read_tally
 from daemon.job.training import preparation
 from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir, saved_runs
-from daemon.study.totals.study_run import job_key
 from gossipd.api.models import ExportedModel, ModelEvaluation
 from gossipd.messages import Message
 from gossipd.system import shell
+from gossipd_study.totals.study_run import job_key
 from learner.job.reading import job_from_json
 from learner.job.references import is_code_reference
 from learner.job.settings import Job

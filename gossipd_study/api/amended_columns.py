@@ -15,8 +15,8 @@ from daemon.control.errors import refused
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from daemon.previews import ATTACHMENTS_S
-from daemon.study.changes import Columns, columns_to_match, meanings_of, units_and_labels
 from gossipd.messages import Message, Remedy
+from gossipd_study.changes import Columns, columns_to_match, meanings_of, units_and_labels
 from gossipd_study.page.steps.state import Chosen, View
 from learner.job.data_sources import missing_path
 from learner.job.proposal import without

@@ -8,8 +8,8 @@ from daemon.control.errors import RpcError
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import is_run_name
 from daemon.results.stored_runs import StoredRuns
-from daemon.study.totals.study_run import stored_answer
 from gossipd.api.record import EarlierRun
+from gossipd_study.totals.study_run import stored_answer
 from learner.schema import as_table, flat
 
 OF_EVERY_REPEAT = {"seed", "training.start"}

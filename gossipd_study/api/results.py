@@ -7,17 +7,13 @@ from typing import Annotated, Any, cast
 
 import trio
 
+from daemon.advice.beyond_totals import beyond_totals
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.training.data_use import record_change, record_use
 from daemon.results.stored_runs import StoredRuns
-from daemon.study.beyond_totals import beyond_totals
-from daemon.study.extension import study_run
-from daemon.study.totals.integers import WORD, TotalFailed
-from daemon.study.totals.signatures import signatures_of
-from daemon.study.totals.study_run import OUTSIDE, Stage, StudyRun, stored_answer, stored_proof
 from gossipd.api.parameters import RunName
 from gossipd.api.study import (
     EndedTotals,
@@ -28,6 +24,10 @@ from gossipd.api.study import (
     StudyResults,
 )
 from gossipd.messages import Message
+from gossipd_study.extension import study_run
+from gossipd_study.totals.integers import WORD, TotalFailed
+from gossipd_study.totals.signatures import signatures_of
+from gossipd_study.totals.study_run import OUTSIDE, Stage, StudyRun, stored_answer, stored_proof
 from learner.metadata.answer import PAGE_WORDING
 from learner.metadata.in_short import InShort, of_one_site, of_study, question
 from learner.schema import as_table

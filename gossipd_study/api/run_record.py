@@ -16,10 +16,10 @@ from daemon.results.contributions import contributions
 from daemon.results.run_record import read_history
 from daemon.results.stored_runs import StoredRuns
 from daemon.storage.sent import TICKET
-from daemon.study.comparisons import whole_result
 from gossipd.api.parameters import RunName
 from gossipd.api.record import RunRecord
 from gossipd_study.api.earlier_runs import earlier_runs
+from gossipd_study.site_figures.comparisons import whole_result
 
 
 @method("job.record", read_only=True, errors=[Code.UNKNOWN_RUN])

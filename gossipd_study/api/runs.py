@@ -13,10 +13,10 @@ from daemon.job.training.checkpoint_folders import SavedRun
 from daemon.node import Node
 from daemon.results.run_record import read_record
 from daemon.results.stored_runs import StoredRuns
-from daemon.study.changes import changes_in_words
-from daemon.study.totals.study_run import answer_times, job_key, stored_answer
 from gossipd.api.runs import DescribedRun, DescribedRuns
 from gossipd_study.api.earlier_runs import version_of
+from gossipd_study.changes import changes_in_words
+from gossipd_study.totals.study_run import answer_times, job_key, stored_answer
 from learner.job.settings import Job
 from learner.metadata.answer import has_totals
 from learner.metadata.in_short import cautions, of_one_site, of_study, question

@@ -9,11 +9,11 @@ from daemon.advice.withdrawals import STILL_OUT
 from daemon.control.declaring import method
 from daemon.control.errors import Code, job_invalid
 from daemon.job.local_job import LocalJob
-from daemon.study import comparisons
-from daemon.study.sites import all_together, table
-from daemon.study.sites_in_words import in_words
 from gossipd.api.comparison import ModelComparison
 from gossipd.api.sites import KeptComparison, ShownComparison, SiteTable, WordedSiteTable
+from gossipd_study.site_figures import comparisons
+from gossipd_study.site_figures.sites import all_together, table
+from gossipd_study.site_figures.sites_in_words import in_words
 
 
 @method("model.compared", errors=[Code.JOB_INVALID])

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 from cli.control.command import Arguments, Commands, shows
 from cli.printable import printable
 from cli.tables import table
-from daemon.study.sites_in_words import in_words
 from gossipd.client import ControlError, Target, call
+from gossipd_study.site_figures.sites_in_words import in_words
 
 if TYPE_CHECKING:
     from gossipd.api.comparison import ModelComparison

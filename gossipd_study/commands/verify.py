@@ -43,7 +43,7 @@ def _verify(target: Target, arguments: Arguments) -> None:
 def checked(path: Path) -> dict[str, Any]:
     """What a file has proved. Raises ControlError."""
     from daemon.job.record.sealing import UNSIGNED, NotVerified, verify  # loads cryptography
-    from daemon.study.totals.signatures import verify_answer
+    from gossipd_study.totals.signatures import verify_answer
 
     try:
         if text := _json_in(path):

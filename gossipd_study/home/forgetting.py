@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from daemon.study.totals.record_states import RecordStates
 from gossipd.api.privacy import PrivacyStatus
+from gossipd_study.totals.record_states import RecordStates
 from learner import programs
 from learner.questions import SpentEpsilon
 

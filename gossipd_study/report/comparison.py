@@ -13,10 +13,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from daemon.study.sites_in_words import difference, estimate
 from gossipd.tasks.metrics import title_of
 from gossipd_study.report.document import Block, Paragraph, Plot, Table
 from gossipd_study.report.facts import Facts
+from gossipd_study.site_figures.sites_in_words import difference, estimate
 
 if TYPE_CHECKING:
     from gossipd.api.comparison import CalibrationBin, RecordCounts

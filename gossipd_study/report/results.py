@@ -18,11 +18,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, cast
 
 from cli.tables import number
-from daemon.study.sites_in_words import in_words
 from gossipd.tasks.metrics import METRICS, shown, title_of
 from gossipd_study.report.comparison import JOINT, comparison_tables, metric_title
 from gossipd_study.report.document import Block, Chart, Paragraph, Table
 from gossipd_study.report.facts import Facts
+from gossipd_study.site_figures.sites_in_words import in_words
 
 if TYPE_CHECKING:
     from gossipd.api.metrics import StoredRound

@@ -1,6 +1,6 @@
 """Hash the records behind a site's totals, and count how they differ from earlier ones.
 
-The daemon stores the hashes of each approval (`daemon.study.totals.approved_records`).
+The daemon stores the hashes of each approval (`gossipd_study.totals.approved_records`).
 
 Rules kept here:
 - a row's hash covers the cells that the job uses, as the owner's table has them, without its codes

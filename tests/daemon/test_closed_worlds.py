@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from daemon.job.state.messages import JobOffer, JobRequest, JobState, Notice
-from daemon.study.extension import study_run
+from gossipd_study.extension import study_run
 from learner.job.settings import Gossip, Partition, Privacy, Study
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]

@@ -9,10 +9,10 @@ from daemon.advice.job_checks import training
 from daemon.catalogue import Terms
 from daemon.control.errors import RpcError
 from daemon.storage.backup import back_up, restore
-from daemon.study.extension import study_run
-from daemon.study.totals.study_run import OUTSIDE
+from gossipd_study.extension import study_run
+from gossipd_study.totals.study_run import OUTSIDE
 from overlay.enrolment.messages import Denied
-from tests.daemon.study.totals.test_approved_records import (
+from tests.study.totals.test_approved_records import (
     answered,
     first_run,
     question,

@@ -10,12 +10,12 @@ import pytest
 import trio
 
 from cli.control import runs as study
+from daemon.advice.beyond_totals import beyond_totals
 from daemon.catalogue import Terms
 from daemon.control.errors import RpcError
 from daemon.job.posting import withdrawals
 from daemon.migration import VERSION
 from daemon.reader import open_reader
-from daemon.study.beyond_totals import beyond_totals
 from learner.job.settings import Partition, Privacy, Study
 from learner.statistics.study import StudyCommands
 from overlay.transfer.data_link import FetchFailed

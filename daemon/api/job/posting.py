@@ -32,15 +32,15 @@ from daemon.job.training.defaults import MAX_REASON, in_words
 from daemon.job_commands import text_with_job
 from daemon.node import Node, meaning
 from daemon.results.stored_runs import StoredRuns
-from daemon.study.changes import changes_in_words
-from daemon.study.extension import study_run
-from daemon.study.totals import threshold
-from daemon.study.totals.other_groups import sites_that_differ
 from gossipd.api.approval import Approval, BroughtCode, NoJob, ShownJob
 from gossipd.api.jobs import JobOrder, SubmittedJob
 from gossipd.api.parameters import JobTable, JobToml, RunName
 from gossipd.messages import Message, Remedy
 from gossipd_study.api.amended_columns import check_matched
+from gossipd_study.changes import changes_in_words
+from gossipd_study.extension import study_run
+from gossipd_study.totals import threshold
+from gossipd_study.totals.other_groups import sites_that_differ
 from learner.job.analysis import why_too_many_terms
 from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness

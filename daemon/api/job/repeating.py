@@ -9,7 +9,7 @@ Rules kept here:
   left to one;
 - an author's own job needs no approval, so only a job that may run here can be posted again. An
   author who has withdrawn can still do so for the others, and stays withdrawn;
-- a repeat is its author's approval of today's records (`daemon.study.totals.approved_records`). It
+- a repeat is its author's approval of today's records (`gossipd_study.totals.approved_records`). It
   stays one if it begins without some sites;
 - a repeat need not wait for a question about changed records. Its run reads them again, and asks
   again if only a few differ.
@@ -30,10 +30,10 @@ from daemon.control.errors import Code, job_invalid, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import PostedJob
 from daemon.job.state.roster import Standing, fewest_sites, missing
-from daemon.study.extension import study_run
 from gossipd.api.jobs import BegunStudy, RepeatedJob, ResubmittedJob
 from gossipd.api.parameters import AbsentSites, AddedSites
 from gossipd.messages import Message, Remedy
+from gossipd_study.extension import study_run
 from learner.job.sections.study import Study, check_study, site_name
 from learner.job.secure_sums import MAX_MEMBERS, whole_rounds
 from learner.job.settings import Job

@@ -218,7 +218,7 @@ class JobBoard:
         self.smallest_before = 0  # `smallest_group` of the last job that could run here
         self.recipients_before: tuple[str, ...] = ()  # that job's `Study.recipients`
         self.approval = Approval()
-        # By run: why its data need an approval (`daemon.study.totals.approved_records`).
+        # By run: why its data need an approval (`gossipd_study.totals.approved_records`).
         self.changed_records: dict[str, str] = {}
         self.withdrawal = ""  # its kind, if the owner has declined or withdrawn (`withdrawals`)
         self.is_restored = False  # from a backup, and the owner has not approved the job since

@@ -25,7 +25,6 @@ from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from daemon.previews import ATTACHMENTS_S
-from daemon.study.changes import columns_to_match
 from gossipd.api.steps import ColumnCorrection, ReadingCorrection, StepState
 from gossipd.messages import ASK_OPERATOR, Message
 from gossipd_study.api.amended_columns import (
@@ -38,6 +37,7 @@ from gossipd_study.api.steps.joining_errors import not_joined
 from gossipd_study.api.steps.offers import is_summing, takes_data
 from gossipd_study.api.steps.status import state_of, study_of
 from gossipd_study.api.steps.working import changed, look, renewed, working, wrong
+from gossipd_study.changes import columns_to_match
 from gossipd_study.home.studies import NO_TICKET
 from gossipd_study.page.steps import doubts
 from gossipd_study.page.steps.state import Chosen, Form, Invited, State, View

@@ -19,8 +19,6 @@ from daemon.api.job.posting import checked_job, post, unposted
 from daemon.control.declaring import method
 from daemon.control.errors import Code
 from daemon.node import Node
-from daemon.study.changes import changes_in_words, meanings_of
-from daemon.study.totals.other_groups import sites_that_differ
 from gossipd.api.parameters import FormChanges
 from gossipd.api.steps import ReviewedTerms, StepState
 from gossipd.inputs.columns import one_line
@@ -44,8 +42,10 @@ from gossipd_study.api.steps.next_version import (
 )
 from gossipd_study.api.steps.status import state_of
 from gossipd_study.api.steps.working import changed, errors_at, look, working, wrong
+from gossipd_study.changes import changes_in_words, meanings_of
 from gossipd_study.page.steps.state import Form, View
 from gossipd_study.page.steps.uploads import page_text
+from gossipd_study.totals.other_groups import sites_that_differ
 from learner.job.choices import (
     CHOSEN_KINDS,
     MAX_EPSILON,

@@ -23,11 +23,11 @@ from daemon.identity.renewal import take_site
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import JobRejected
 from daemon.node import Node
-from daemon.study.extension import study_run
 from gossipd.messages import ASK_OPERATOR, Message
 from gossipd_study.api.steps.data import data_in_use, restore_data, use_data
 from gossipd_study.api.steps.offers import is_summing
 from gossipd_study.api.steps.working import wrong
+from gossipd_study.extension import study_run
 from gossipd_study.page.steps.state import Replaced
 from learner.job.settings import Job
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing
 from daemon.node import Node
-from daemon.study.extension import study_run
+from gossipd_study.extension import study_run
 from learner.job.data_sources import missing_path
 
 LOST = (Standing.AWAY, Standing.WITHDRAWN, Standing.DECLINED)

@@ -24,8 +24,6 @@ from daemon.control.errors import Code, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing, in_words, missing
 from daemon.node import Node
-from daemon.study.changes import changes_in_words
-from daemon.study.extension import study_run
 from gossipd.api.previews import DataMatch, FilePreview, StudyDraft
 from gossipd.api.steps import (
     PageForm,
@@ -41,6 +39,8 @@ from gossipd_study.api.amended_columns import unmatched_columns
 from gossipd_study.api.steps import offers
 from gossipd_study.api.steps.approval import view_of
 from gossipd_study.api.steps.offers import is_summing, takes_data
+from gossipd_study.changes import changes_in_words
+from gossipd_study.extension import study_run
 from gossipd_study.page.steps import doubts
 from gossipd_study.page.steps.answer import beside_answer
 from gossipd_study.page.steps.site_list import site_list

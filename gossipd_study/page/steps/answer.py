@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from daemon.advice.beyond_totals import beyond_totals
 from daemon.job.local_job import LocalJob
-from daemon.study.beyond_totals import beyond_totals
-from daemon.study.extension import study_run
 from gossipd.api.steps import AnswerWording
+from gossipd_study.extension import study_run
 from learner.metadata.in_short import cautions, of_study, on_within, regression_failure
 from learner.metadata.study_evaluation import ALONE, NEW_SITE
 

@@ -16,13 +16,13 @@ from daemon.control.errors import Code
 from daemon.job.record.statements import Signed
 from daemon.job.state.messages import STATES
 from daemon.job.state.round_result import IN_STATUS, STORED
-from daemon.study.shown_figures import Main, Result
 from gossipd.api.metrics import RoundFigures, RoundMetrics
 from gossipd.api.sites import SiteResult
 from gossipd.events import follow
 from gossipd.tasks.metrics import METRICS
 from gossipd_study.api.steps.data import Correction, Reading
 from gossipd_study.page.steps.state import Form
+from gossipd_study.site_figures.shown_figures import Main, Result
 from learner.job.settings import Privacy
 from learner.metadata import descriptions, statistics, study_evaluation
 from learner.protocol.messages import Evaluated, Scores

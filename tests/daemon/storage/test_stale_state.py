@@ -17,7 +17,7 @@ from daemon.storage.job_store import PrefixedStore
 from daemon.storage.kept import keep
 from daemon.storage.stale_state import EPSILON_UNKNOWN, WITHDRAWAL_UNKNOWN, are_totals_unknown
 from daemon.storage.store import Invitation, Store
-from daemon.study.totals.approved_records import APPROVED_KEY
+from gossipd_study.totals.approved_records import APPROVED_KEY
 
 TICKET = "a" * 64
 JOINED, OTHER = "1" * 16, "2" * 16

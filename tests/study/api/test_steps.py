@@ -17,8 +17,8 @@ from daemon.api.methods import declared
 from daemon.config.remembered import recall, remember, remember_also
 from daemon.control.errors import RpcError
 from daemon.previews import preview
-from daemon.study.extension import study_run
 from gossipd_study.api.steps import data, working
+from gossipd_study.extension import study_run
 from gossipd_study.page.steps.answer import beside_answer
 from gossipd_study.page.steps.state import Steps
 from learner import programs

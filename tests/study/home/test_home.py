@@ -19,7 +19,6 @@ from daemon.control.errors import Code, RpcError
 from daemon.control.transfers import Transfers
 from daemon.job.state.spent import DECLARED
 from daemon.migration import open_store
-from daemon.study.totals.record_states import RecordStates
 from gossipd.client import ControlError
 from gossipd_study.api.steps.joining_errors import FINAL, TEMPORARY, not_joined
 from gossipd_study.home import deletion, directories, erasing, inheritance
@@ -27,6 +26,7 @@ from gossipd_study.home.daemons import Directory
 from gossipd_study.home.studies import Home
 from gossipd_study.page.sessions import Opening, Sessions
 from gossipd_study.page.steps.state import Chosen, Steps
+from gossipd_study.totals.record_states import RecordStates
 from overlay.enrolment.tickets import SECRET_BYTES, Ticket, write_ticket
 from overlay.identity.ids import new_id
 

@@ -16,7 +16,7 @@ from daemon.job.state.gate import ANY_JOB, AllowedMessages, Gate
 from daemon.job.state.messages import Announce, MergeStep, Notice, Proof
 from daemon.job.state.sum_notes import GroupTerms, SumState
 from daemon.job.sums.exchange import SumExchange
-from daemon.study.totals.exchange import WAYS as OF_TOTALS
+from gossipd_study.totals.exchange import WAYS as OF_TOTALS
 from overlay.transfer.data_link import FetchFailed
 from tests.daemon.job.training.test_joint_model import members, secure
 

@@ -14,9 +14,9 @@ from __future__ import annotations
 from daemon.job.posting.board import PostedJob
 from daemon.job.posting.spreading import LOWERED_KEY
 from daemon.job.state.local_peer import LocalPeer
-from daemon.study.totals.integers import TotalFailed
 from gossipd.api.approval import LowerThreshold
 from gossipd.messages import Message, Remedy
+from gossipd_study.totals.integers import TotalFailed
 from learner.job.settings import Job
 from learner.metadata.answer import asked_threshold, revealed_by_threshold
 

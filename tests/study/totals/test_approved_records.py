@@ -14,10 +14,10 @@ from daemon.catalogue import Terms
 from daemon.control.errors import RpcError
 from daemon.job.training.data_use import CHANGED
 from daemon.storage import audit
-from daemon.study.extension import study_run
-from daemon.study.totals import record_states
-from daemon.study.totals.record_states import FOLDER, RecordStates
 from gossipd_study.commands.results import shown
+from gossipd_study.extension import study_run
+from gossipd_study.totals import record_states
+from gossipd_study.totals.record_states import FOLDER, RecordStates
 from learner.job.reading import job_from_table
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]

@@ -15,11 +15,11 @@ import msgspec
 
 from daemon.job.local_job import LocalJob
 from daemon.job.state.topics import RESULTS
-from daemon.study import comparisons
-from daemon.study.shown_figures import Main, Result
-from daemon.study.site_mean import Estimate, Part, total
 from gossipd.api.metrics import Interval
 from gossipd.api.sites import SiteFigures, SiteResult, SitesTotal
+from gossipd_study.site_figures import comparisons
+from gossipd_study.site_figures.shown_figures import Main, Result
+from gossipd_study.site_figures.site_mean import Estimate, Part, total
 
 
 def table(job: LocalJob) -> list[SiteFigures]:

@@ -31,14 +31,14 @@ from daemon.job.training.extension import OpenTable
 from daemon.storage.job_store import JobStore
 from daemon.storage.stale_state import are_totals_unknown
 from daemon.storage.store import StoreFailed
-from daemon.study.totals.approved_records import ApprovedRecords
-from daemon.study.totals.exchange import Totals
-from daemon.study.totals.group import LAST_GROUP, FixedGroup
-from daemon.study.totals.integers import REPEAT, TotalFailed
-from daemon.study.totals.journal import Journal
-from daemon.study.totals.signatures import Proof, fingerprint_of
-from daemon.study.totals.threshold import threshold_for_totals
 from gossipd.messages import NO_MESSAGE, Message, Remedy
+from gossipd_study.totals.approved_records import ApprovedRecords
+from gossipd_study.totals.exchange import Totals
+from gossipd_study.totals.group import LAST_GROUP, FixedGroup
+from gossipd_study.totals.integers import REPEAT, TotalFailed
+from gossipd_study.totals.journal import Journal
+from gossipd_study.totals.signatures import Proof, fingerprint_of
+from gossipd_study.totals.threshold import threshold_for_totals
 from learner.metadata.answer import has_answer, has_totals
 from learner.protocol.messages import Compute, Computed, TakeTotal
 from overlay.topology.mixing_graph import Choice

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from daemon.study.totals import integers
+from gossipd_study.totals import integers
 
 
 def shares(terms, names):

@@ -3,7 +3,7 @@ import math
 import numpy
 import pytest
 
-from daemon.study.site_mean import Estimate, Part, total
+from gossipd_study.site_figures.site_mean import Estimate, Part, total
 
 
 def wilson(right, records, z=1.96):

@@ -31,9 +31,9 @@ from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFa
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training.extension import OpenTable
 from daemon.storage.stale_state import are_totals_unknown, totals_approved
-from daemon.study.totals.record_states import RecordStates, State
 from gossipd.api.approval import DataChange
 from gossipd.quantities import counted
+from gossipd_study.totals.record_states import RecordStates, State
 from learner.protocol.records import CompareRecords, Difference, RecordsCompared
 
 # Table 1 has sums and sums of squares by outcome, from which the values of two records follow.

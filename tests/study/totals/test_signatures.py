@@ -9,9 +9,9 @@ import pytest
 from daemon.job.record.sealing import NotVerified
 from daemon.job.record.statements import NOTICE, Signed
 from daemon.job.state.topics import TOTALS
-from daemon.study.totals.group import SiteState
-from daemon.study.totals.signatures import Proof, fingerprint_of, signatures_of, verify_answer
 from gossipd_study.report.signatures import who_signed
+from gossipd_study.totals.group import SiteState
+from gossipd_study.totals.signatures import Proof, fingerprint_of, signatures_of, verify_answer
 from overlay.membership.signatures import MemberSigner
 from tests.overlay.authorities import Authority
 

@@ -6,7 +6,7 @@ import pytest
 
 from gossipd_study.commands.results import shown
 from gossipd_study.report.provenance import earlier_runs
-from tests.daemon.study.totals.test_approved_records import (
+from tests.study.totals.test_approved_records import (
     answered,
     first_run,
     study_job,

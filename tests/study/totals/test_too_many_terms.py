@@ -8,7 +8,7 @@ import tomlkit
 from cli import gossipd
 from cli.local.daemons import local_peer, wait_until
 from daemon.advice.consent_summary import warnings
-from daemon.study.extension import study_run
+from gossipd_study.extension import study_run
 from learner.job.analysis import MAX_TERMS, why_too_many_terms
 from learner.job.reading import job_from_table
 from learner.metadata.answer import revealed

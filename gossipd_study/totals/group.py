@@ -24,10 +24,10 @@ from daemon.job.posting.notices import Notices
 from daemon.job.record.statements import Signed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.topics import TOTALS
-from daemon.study.totals.integers import REPEAT, SAME_PROGRAM, TotalFailed, cut
-from daemon.study.totals.journal import Journal
-from daemon.study.totals.signatures import Fingerprint
 from gossipd.messages import Message, Remedy
+from gossipd_study.totals.integers import REPEAT, SAME_PROGRAM, TotalFailed, cut
+from gossipd_study.totals.journal import Journal
+from gossipd_study.totals.signatures import Fingerprint
 from learner.protocol.sums import KEY_BYTES
 
 LAST_GROUP = "totals_with"  # in the store: the sites of the last group, with commas

@@ -5,7 +5,7 @@ import random
 import pytest
 import trio
 
-from daemon.study.extension import study_run
+from gossipd_study.extension import study_run
 from tests.learner.statistics import planted
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]

@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from daemon.study.site_mean import Estimate
+from gossipd_study.site_figures.site_mean import Estimate
 
 
 class Figure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -13,11 +13,11 @@ from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training.data_use import record_change
 from daemon.job.training.extension import OpenTable
-from daemon.study.totals.approved_records import ApprovedRecords
-from daemon.study.totals.exchange import WAYS
-from daemon.study.totals.group import LAST_GROUP
-from daemon.study.totals.record_states import RecordStates
-from daemon.study.totals.study_run import StudyRun
+from gossipd_study.totals.approved_records import ApprovedRecords
+from gossipd_study.totals.exchange import WAYS
+from gossipd_study.totals.group import LAST_GROUP
+from gossipd_study.totals.record_states import RecordStates
+from gossipd_study.totals.study_run import StudyRun
 from learner.metadata.answer import has_totals
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Want

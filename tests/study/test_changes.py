@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from daemon.study.changes import changes_in_words
+from gossipd_study.changes import changes_in_words
 from learner.job.settings import Job
 
 

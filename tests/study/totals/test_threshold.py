@@ -7,9 +7,9 @@ from cli.control.approval import ask_about_threshold
 from daemon.advice.consent import what_was_read
 from daemon.control.errors import RpcError
 from daemon.storage import audit
-from daemon.study.totals.integers import TotalFailed
-from daemon.study.totals.threshold import threshold_for_totals
-from tests.daemon.study.totals.test_approved_records import (
+from gossipd_study.totals.integers import TotalFailed
+from gossipd_study.totals.threshold import threshold_for_totals
+from tests.study.totals.test_approved_records import (
     answered,
     question,
     study_job,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from daemon.storage.store import Store
-from daemon.study.totals.group import LAST_GROUP
+from gossipd_study.totals.group import LAST_GROUP
 from learner.job.settings import Job
 from learner.metadata.answer import has_totals
 

@@ -27,11 +27,11 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.topics import TOTALS
-from daemon.study.totals import integers
-from daemon.study.totals.group import FixedGroup
-from daemon.study.totals.integers import REPEAT, SAME_PROGRAM, TotalFailed
-from daemon.study.totals.journal import Journal
 from gossipd.messages import Message, Remedy
+from gossipd_study.totals import integers
+from gossipd_study.totals.group import FixedGroup
+from gossipd_study.totals.integers import REPEAT, SAME_PROGRAM, TotalFailed
+from gossipd_study.totals.journal import Journal
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.transport.websocket import open_unwrapping_nursery
 from overlay.wire.messages import Offer, Want

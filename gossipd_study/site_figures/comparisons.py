@@ -24,11 +24,11 @@ import msgspec
 from daemon.job.local_job import LocalJob
 from daemon.job.state.topics import RESULTS
 from daemon.storage.job_store import JobStore
-from daemon.study.shown_figures import Main, Result
-from daemon.study.site_mean import Estimate
 from gossipd.api.comparison import ModelComparison
 from gossipd.tasks.metrics import title_of
 from gossipd.tasks.withholding import SETTING, why_withheld
+from gossipd_study.site_figures.shown_figures import Main, Result
+from gossipd_study.site_figures.site_mean import Estimate
 
 COMPARED, SHOWN_BEFORE = "compared", "shown_before"  # in the store
 MAX_REMEMBERED = 100  # states of the data; overflow rule: the oldest is forgotten

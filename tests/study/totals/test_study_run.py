@@ -7,11 +7,11 @@ import pytest
 import trio
 
 from daemon.job.posting.board import JobBoard, kind_of
-from daemon.study.extension import study_run
-from daemon.study.totals.exchange import Totals
-from daemon.study.totals.study_run import StudyRun
 from gossipd.messages import Message
+from gossipd_study.extension import study_run
 from gossipd_study.page.steps.answer import beside_answer
+from gossipd_study.totals.exchange import Totals
+from gossipd_study.totals.study_run import StudyRun
 from learner.job.settings import Gossip, Partition, Study
 from learner.metadata.answer import PAGE_WORDING
 from learner.statistics.study import StudyCommands

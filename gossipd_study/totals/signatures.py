@@ -5,7 +5,7 @@ So a site signs a `Fingerprint`: the hash of its exact answer, and hashes of its
 Two close numbers can still round apart, so the figures are rounded on several shifted grids.
 Answers are the same if they agree on one grid, and then no figure differs by more than a step.
 
-The fingerprint is in the notice with which a site ends its totals (`daemon.study.totals.group`).
+The fingerprint is in the notice with which a site ends its totals (`gossipd_study.totals.group`).
 Sites of 0.3.0 pass it on, and sign none themselves.
 """
 
