@@ -26,9 +26,9 @@ from benchmarks.pretrained.__main__ import CASES, OWNERS, TEXTS, TOPIC, Case, cl
 from benchmarks.real_tables import baselines, joint
 from benchmarks.real_tables.__main__ import folder_of
 from benchmarks.real_tables.tables import TABLES, TEST, Table, site_files
+from gossipd_study.drafts.drafted_job import draft_job
+from gossipd_study.drafts.options import NO_BASE
 from learner.data.dataset import load_job
-from learner.drafts.drafted_job import draft_job
-from learner.drafts.options import NO_BASE
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
 from learner.job.settings import Job

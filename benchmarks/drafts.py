@@ -31,9 +31,9 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from gossipd_study.drafts.drafted_job import draft_job
 from learner.data import dataset, partition
 from learner.data.dataset import Dataset
-from learner.drafts.drafted_job import draft_job
 from learner.exchange.wire_format import WireFormat
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml

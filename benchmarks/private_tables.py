@@ -32,7 +32,7 @@ from benchmarks.real_tables.__main__ import folder_of, mean_of
 from benchmarks.real_tables.baselines import LOG_LOSS, Figures
 from benchmarks.real_tables.tables import INJURIES, TABLES, TEST, Table, site_files
 from cli.tables import table as text_table
-from learner.drafts.drafted_job import draft_job
+from gossipd_study.drafts.drafted_job import draft_job
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml

@@ -35,8 +35,8 @@ from benchmarks.rounds.network import LIMIT_S, job_of, open_daemons
 from benchmarks.rounds.secure import SECURE
 from cli.local.daemons import LocalPeer, PeerFailed, interrupt_on_sigterm, wait_until
 from gossipd.client import ControlError
+from gossipd_study.drafts.drafted_job import draft_job
 from learner.data import dataset
-from learner.drafts.drafted_job import draft_job
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_table, job_from_toml

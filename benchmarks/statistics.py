@@ -31,10 +31,10 @@ import statsmodels.api as sm
 from benchmarks.helpers.processes import tree_cpu_s
 from cli.local.daemons import LocalPeer, PeerFailed, interrupt_on_sigterm, local_peer, wait_until
 from cli.tables import table
-from learner.drafts.drafted_job import draft_job
-from learner.job.choices import Plan
+from gossipd_study.choices import Plan
+from gossipd_study.drafts.drafted_job import draft_job
+from gossipd_study.statistics.regression import INFINITE, INTERCEPT
 from learner.job.columns import OwnTable
-from learner.statistics.regression import INFINITE, INTERCEPT
 
 NAMES = ("heart", "cancer", "counts", "large")
 LIMIT_S = 900.0

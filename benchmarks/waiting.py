@@ -40,9 +40,9 @@ from benchmarks.helpers.processes import tree_cpu_s
 from benchmarks.hospitals import have_finished
 from cli.local.daemons import local_peer, wait_until
 from gossipd.inputs.preparation import NEWEST, WHOLE
+from gossipd_study.drafts.drafted_job import draft_job
 from learner.data.disk.folders import Look
 from learner.data.features.frozen import mark_of
-from learner.drafts.drafted_job import draft_job
 from learner.job.columns import OwnTable
 from learner.results.prediction import answered
 

@@ -19,6 +19,8 @@ from gossipd.inputs.limits import amount
 from gossipd.inputs.picture_files import dicom
 from gossipd.tasks import classification
 from gossipd_study.page.steps import uploads
+from gossipd_study.statistics import categories, kaplan_meier
+from gossipd_study.statistics.evaluation import plan
 from learner import schema
 from learner.data.disk import array_headers, zip_files
 from learner.data.tables.files import json_lines, sizes, statistics, text_form, workbooks
@@ -28,8 +30,6 @@ from learner.job.sections.study import MAX_SITE_NAME, MAX_SITES, MAX_TEXTS
 from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 from learner.lab import experiment, weights
 from learner.metadata import checkpoint_facts
-from learner.statistics import categories, kaplan_meier
-from learner.statistics.evaluation import plan
 from overlay.enrolment import preview, tickets
 from overlay.links import forwarding, relays
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, get_args
 
+from gossipd_study.statistics.study import StudyCommands
 from learner.errors import LearnerError
 from learner.protocol import messages
 from learner.protocol.channel import Received
@@ -19,7 +20,6 @@ from learner.protocol.shared_memory import Pool
 from learner.protocol.sums import SumCommand
 from learner.replies import reply_to
 from learner.session import Answer, Pause, Session
-from learner.statistics.study import StudyCommands
 
 COMMANDS: dict[type[Any], Callable[[Session, Any, Received], Answer]] = {
     messages.RunLocal: Session.run_local,

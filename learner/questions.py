@@ -47,7 +47,7 @@ class Checked:
 class CheckData(Question[Checked]):
     """What a model will see of data, and whether they fit the `job`, if there is one."""
 
-    answered_by = "learner.drafts.answers:answer_check"
+    answered_by = "gossipd_study.drafts.answers:answer_check"
     tells_progress = True
 
     source: str
@@ -59,7 +59,7 @@ class CheckData(Question[Checked]):
 class ProposeMatching(Question[Proposal]):
     """How the columns, values and units of a table may correspond to the job's."""
 
-    answered_by = "learner.drafts.proposals:answer"
+    answered_by = "gossipd_study.drafts.proposals:answer"
 
     source: str
     job: str
@@ -77,9 +77,9 @@ class Drafted:
 
 @dataclass(frozen=True)
 class DraftJob(Question[Drafted]):
-    """A job for these data; `learner.drafts.options.DraftOptions` explains the fields."""
+    """A job for these data; `gossipd_study.drafts.options.DraftOptions` explains the fields."""
 
-    answered_by = "learner.drafts.answers:answer_draft"
+    answered_by = "gossipd_study.drafts.answers:answer_draft"
     tells_progress = True
 
     source: str
@@ -107,7 +107,7 @@ class DraftJob(Question[Drafted]):
 class ShowDraft(Question[tuple[str, Table]]):
     """The text of a drafted job, and the `draft` of the method steps.state."""
 
-    answered_by = "learner.drafts.proposals.previews:show_draft"
+    answered_by = "gossipd_study.drafts.proposals.previews:show_draft"
 
     draft: DraftJob
 
@@ -127,7 +127,7 @@ class Shown:
 class ShowData(Question[Shown]):
     """The first rows of data, and how they fit the `job` with the proposed matching."""
 
-    answered_by = "learner.drafts.proposals.previews:show_data"
+    answered_by = "gossipd_study.drafts.proposals.previews:show_data"
 
     source: str
     job: str
@@ -138,7 +138,7 @@ class ShowData(Question[Shown]):
 class ColumnFigures(Question[Table]):
     """The rounded means and spreads of a table that fits the job."""
 
-    answered_by = "learner.drafts.answers:column_figures"
+    answered_by = "gossipd_study.drafts.answers:column_figures"
 
     source: str
     job: str

@@ -57,8 +57,8 @@ def main() -> int:
 
 def _serve_statistics(channel: Channel) -> None:
     """A job without a model needs no PyTorch, whose import takes longer than most statistics."""
+    from gossipd_study.statistics.study import StudyCommands
     from learner.replies import reply_to
-    from learner.statistics.study import StudyCommands
 
     study = StudyCommands()
     with contextlib.suppress(ChannelClosed):

@@ -26,9 +26,9 @@ from daemon.job.monitors.choice import Choice
 from daemon.job.state.round_result import RoundResult
 from gossipd.inputs.columns import inputs_of, read_columns, width
 from gossipd.tasks.amounts import KNEE
+from gossipd_study.drafts.drafted_job import draft_job
 from learner.data.held_out.history import FILE
 from learner.data.tables.encoding import write_inputs
-from learner.drafts.drafted_job import draft_job
 from learner.job.columns import Column, OwnTable
 from learner.job.reading import job_from_toml
 from learner.job.settings import Job, Model, Optimizer

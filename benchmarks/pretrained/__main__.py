@@ -42,10 +42,10 @@ from benchmarks.real_tables.joint import trained_on
 from cli.local.daemons import PeerFailed, interrupt_on_sigterm
 from cli.tables import table
 from gossipd.bases.storage import BASES
+from gossipd_study.drafts.bases import FAST
+from gossipd_study.drafts.options import NO_BASE
 from learner.data.augmentation import Augmented
 from learner.data.dataset import Dataset, load_job
-from learner.drafts.bases import FAST
-from learner.drafts.options import NO_BASE
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.data_sources import source_of

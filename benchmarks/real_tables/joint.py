@@ -15,9 +15,9 @@ import torch
 import gossipd
 from benchmarks.real_tables.tables import TEST, Table, site_files
 from gossipd.inputs.columns import folded, yes_or_no
+from gossipd_study.drafts.drafted_job import draft_job
 from learner.data import dataset
 from learner.data.dataset import Dataset
-from learner.drafts.drafted_job import draft_job
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
 from learner.job.settings import Job

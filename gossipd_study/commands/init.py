@@ -13,10 +13,10 @@ from cli.arguments import described
 from gossipd.printable import printable
 from gossipd.system.shell import quote
 from gossipd.tasks.withholding import MIN_RECORDS
+from gossipd_study.choices import Choices
 from gossipd_study.commands.data import look, own_table
 from gossipd_study.commands.init_flags import add_flags, settle
 from gossipd_study.commands.plan_flags import plan_of
-from learner.job.choices import Choices
 from learner.questions import Drafted, DraftJob
 
 

@@ -11,9 +11,9 @@ from typing import Any
 
 from gossipd.bases.pin import is_folder
 from gossipd.tasks.withholding import MIN_RECORDS
+from gossipd_study.choices import CHOSEN_KINDS, MAX_EPSILON, MIN_EPSILON, sites_needed
 from gossipd_study.commands.data import add_codebook, add_notation
 from gossipd_study.commands.plan_flags import add_plan, check_plan
-from learner.job.choices import CHOSEN_KINDS, MAX_EPSILON, MIN_EPSILON, sites_needed
 
 MAX_RECORDS = 10**12  # as training.rows
 

@@ -6,7 +6,7 @@ import argparse
 import sys
 from dataclasses import replace
 
-from learner.job.choices import NO_COLUMN, Plan
+from gossipd_study.choices import NO_COLUMN, Plan
 
 MAX_ASKED_RECORDS = 1_000_000  # as statistics.least_records
 

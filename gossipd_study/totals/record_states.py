@@ -1,7 +1,7 @@
 """The files with the hashes of a site's records, one for each state that its owner has approved.
 
 All jobs of a peer share them. Only learners understand their content
-(`learner.statistics.record_hashes`). All methods may raise OSError.
+(`gossipd_study.statistics.record_hashes`). All methods may raise OSError.
 """
 
 from __future__ import annotations

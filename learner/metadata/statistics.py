@@ -118,7 +118,7 @@ class StudyStatistics:
     curves: Curves | None = None
     notes: list[str] = field(default_factory=list)
     page_wording: dict[str, str] = field(default_factory=dict)  # see `learner.metadata.answer`
-    are_parts_checked: bool = False  # see `learner.statistics.disclosure`; not beside 0.3.0
+    are_parts_checked: bool = False  # see `gossipd_study.statistics.disclosure`; not beside 0.3.0
     asked_least_records: int = 0  # the job's statistics.least_records
 
 

@@ -1,6 +1,6 @@
 """The evaluation of a study's model on all sites' records, and what people are told about it.
 
-`learner.statistics.evaluation` computes it. It is the same at every site. No numpy, no torch.
+`gossipd_study.statistics.evaluation` computes it. It is the same at every site. No numpy, no torch.
 """
 
 from __future__ import annotations

@@ -17,8 +17,8 @@ from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES
 from gossipd.inputs.preparation import UNNAMED
 from gossipd.inputs.value_labels import with_label
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
-from learner.drafts.proposals.match_view import classes_view
-from learner.drafts.proposals.previews import folder_view, show_table
+from gossipd_study.drafts.proposals.match_view import classes_view
+from gossipd_study.drafts.proposals.previews import folder_view, show_table
 from learner.errors import LearnerError
 from learner.job.brought_code import is_brought
 from learner.job.columns import OwnTable, read

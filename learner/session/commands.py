@@ -17,6 +17,7 @@ import torch
 from gossipd.messages import NO_MESSAGE, Message
 from gossipd.private import Secret
 from gossipd.script import frozen
+from gossipd_study.statistics.computation import Computation, Group
 from learner import algorithms
 from learner.algorithms.ahead import run_ahead
 from learner.algorithms.base import is_built_in
@@ -51,7 +52,6 @@ from learner.session.held_out import RunData
 from learner.session.joining import Joining
 from learner.session.local_model import LocalModel, accuracy_and_loss
 from learner.session.pauses import Pause, Pauses
-from learner.statistics.computation import Computation, Group
 from learner.sums.exchange import SumExchange
 from learner.training import assembly
 from learner.training.device import missing_gpu
@@ -330,7 +330,7 @@ class Session:
 
     def evaluate_with(self, group: Group) -> Computation[StudyEvaluation]:
         """Evaluate the current model together with a study's other sites."""
-        from learner.statistics.evaluation import evaluate  # slow, and most jobs have none
+        from gossipd_study.statistics.evaluation import evaluate  # slow, and most jobs have none
 
         return evaluate(self._job, self._data, self._trainer.module(), group)
 

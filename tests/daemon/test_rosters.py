@@ -15,7 +15,7 @@ from daemon.control.errors import RpcError
 from daemon.job.posting import member_versions, readiness
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.training.checkpoint_folders import saved_runs
-from learner.drafts.drafted_job import draft_job
+from gossipd_study.drafts.drafted_job import draft_job
 from learner.job import reasons
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml

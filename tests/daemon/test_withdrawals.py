@@ -16,8 +16,8 @@ from daemon.control.errors import RpcError
 from daemon.job.posting import withdrawals
 from daemon.migration import VERSION
 from daemon.reader import open_reader
+from gossipd_study.statistics.study import StudyCommands
 from learner.job.settings import Partition, Privacy, Study
-from learner.statistics.study import StudyCommands
 from overlay.transfer.data_link import FetchFailed
 
 pytestmark = pytest.mark.usefixtures("seldom_heartbeats")

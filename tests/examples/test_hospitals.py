@@ -6,8 +6,8 @@ import math
 import pytest
 
 from examples.hospitals import make_sites
+from gossipd_study.drafts.drafted_job import draft_job
 from learner.data.dataset import load
-from learner.drafts.drafted_job import draft_job
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
 

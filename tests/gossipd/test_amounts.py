@@ -7,8 +7,8 @@ from sklearn.metrics import mean_poisson_deviance, r2_score
 from gossipd.tasks import task_named
 from gossipd.tasks.amounts import KNEE
 from gossipd.tasks.scoring import Predictions, Scoring
+from gossipd_study.drafts.drafted_job import draft_job
 from learner.data.tables.source import by_columns
-from learner.drafts.drafted_job import draft_job
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml

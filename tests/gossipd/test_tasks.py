@@ -18,9 +18,9 @@ from gossipd.tasks.scoring import Scoring
 from gossipd_study.commands.answer_file import write_csv
 from gossipd_study.commands.prediction_text import answers
 from gossipd_study.commands.verdict import comparison
+from gossipd_study.drafts.drafted_job import draft_job
 from learner import lab
 from learner.data import dataset
-from learner.drafts.drafted_job import draft_job
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_table, job_from_toml

@@ -15,10 +15,10 @@ from gossipd.tasks.scoring import Predictions
 from gossipd_study.commands.answer_file import write_csv
 from gossipd_study.commands.prediction_text import answers
 from gossipd_study.commands.verdict import comparison
+from gossipd_study.drafts.drafted_job import draft_job
 from learner import algorithms, lab
 from learner.data.dataset import Dataset, load
 from learner.data.held_out.choosing import choosing
-from learner.drafts.drafted_job import draft_job
 from learner.exchange.influence import Influence
 from learner.exchange.peer import GossipExchange
 from learner.job.columns import OwnTable

@@ -14,9 +14,9 @@ import pytest
 
 from cli.local.daemons import end_process, wait_until
 from gossipd.launch import module_command
-from tests.learner.statistics.planted import World, patients
 from tests.releases.programs import RELEASES, TODAY
 from tests.releases.test_studies import LIMIT_S, SITES, Sites, differences, prefix_of
+from tests.study.statistics.planted import World, patients
 from tests.system.swarm import links
 
 pytestmark = pytest.mark.long

@@ -6,9 +6,9 @@ import random
 import pytest
 
 from cli.local.daemons import wait_until
-from tests.learner.statistics.planted import World, patients
 from tests.releases.programs import TODAY
 from tests.releases.test_studies import LIMIT_S, Sites
+from tests.study.statistics.planted import World, patients
 
 pytestmark = pytest.mark.long
 

@@ -10,7 +10,7 @@ from safetensors.numpy import load_file
 
 import gossipd
 from benchmarks.honesty.scenarios import TARGET, Scenario, save
-from learner.drafts.drafted_job import draft_job
+from gossipd_study.drafts.drafted_job import draft_job
 from learner.job.columns import OwnTable
 from tests.system.waiting import wait_until
 

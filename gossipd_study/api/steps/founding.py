@@ -43,10 +43,7 @@ from gossipd_study.api.steps.next_version import (
 from gossipd_study.api.steps.status import state_of
 from gossipd_study.api.steps.working import changed, errors_at, look, working, wrong
 from gossipd_study.changes import changes_in_words, meanings_of
-from gossipd_study.page.steps.state import Form, View
-from gossipd_study.page.steps.uploads import page_text
-from gossipd_study.totals.other_groups import sites_that_differ
-from learner.job.choices import (
+from gossipd_study.choices import (
     CHOSEN_KINDS,
     MAX_EPSILON,
     MIN_EPSILON,
@@ -54,6 +51,9 @@ from learner.job.choices import (
     Plan,
     sites_needed,
 )
+from gossipd_study.page.steps.state import Form, View
+from gossipd_study.page.steps.uploads import page_text
+from gossipd_study.totals.other_groups import sites_that_differ
 from learner.job.sections.study import MAX_TEXTS, Study, check_study, site_name
 from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 from learner.job.settings import Job

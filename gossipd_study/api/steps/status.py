@@ -40,13 +40,13 @@ from gossipd_study.api.steps import offers
 from gossipd_study.api.steps.approval import view_of
 from gossipd_study.api.steps.offers import is_summing, takes_data
 from gossipd_study.changes import changes_in_words
+from gossipd_study.choices import KINDS
 from gossipd_study.extension import study_run
 from gossipd_study.page.steps import doubts
 from gossipd_study.page.steps.answer import beside_answer
 from gossipd_study.page.steps.site_list import site_list
 from gossipd_study.page.steps.state import Chosen
 from gossipd_study.page.steps.uploads import page_text, without_paths
-from learner.job.choices import KINDS
 from learner.job.data_sources import OWN, missing_path, path_of
 from learner.job.settings import Job
 from learner.metadata.answer import has_totals

@@ -1,4 +1,4 @@
-"""The owner's answers to doubts about a table (`learner.drafts.proposals.doubts`).
+"""The owner's answers to doubts about a table (`gossipd_study.drafts.proposals.doubts`).
 
 Yes becomes a setting under [data], which ends the doubt. No holds for the chosen file alone.
 """

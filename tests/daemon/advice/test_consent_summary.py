@@ -9,7 +9,7 @@ from cli.control.approval import in_short
 from daemon.advice.invitation import mail
 from daemon.advice.secure_sums import promises
 from gossipd_study.api.steps.approval import view_of
-from learner.drafts.drafted_job import draft_job
+from gossipd_study.drafts.drafted_job import draft_job
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
 from learner.job.settings import Privacy

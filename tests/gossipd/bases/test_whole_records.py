@@ -9,9 +9,9 @@ from PIL import Image
 
 from gossipd.bases import pinning, storage
 from gossipd.bases.encoder import Cut, Encoder
+from gossipd_study.drafts import unread
 from learner.data.account import Account
 from learner.data.tables.files.cells import of_texts
-from learner.drafts import unread
 from tests import tiny_bases
 
 pytestmark = pytest.mark.long

@@ -6,10 +6,10 @@ import numpy
 import pytest
 
 from gossipd.inputs.picture_files.dicom import Ids
+from gossipd_study.drafts.check import check
 from learner.data import dataset
 from learner.data.disk import folders
 from learner.data.disk.picture_groups import groups_of
-from learner.drafts.check import check
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.settings import Data

@@ -12,11 +12,11 @@ from sklearn import metrics
 
 import gossipd
 from gossipd.tasks.scoring import Predictions
+from gossipd_study.drafts.proposals.previews import show_data
 from gossipd_study.page.drawing import DrawValidation
 from gossipd_study.report.pictures import draw_validation
 from learner.data import sources
 from learner.data.held_out import history
-from learner.drafts.proposals.previews import show_data
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_table

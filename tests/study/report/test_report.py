@@ -14,7 +14,7 @@ from learner.job.settings import Job, Privacy, Training
 from learner.metadata.study_evaluation import Figure, StudyEvaluation
 from learner.schema import as_table
 from tests import tiny_bases
-from tests.learner.statistics import site_tables
+from tests.study.statistics import site_tables
 
 RUN, PEER, OTHER = "3-0123456789abcdef", "a" * 52, "b" * 52
 FIRST = "Question and answer"

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from gossipd_study.extension import study_run
-from tests.learner.statistics import planted
+from tests.study.statistics import planted
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]
 

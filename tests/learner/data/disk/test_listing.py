@@ -6,8 +6,8 @@ import sys
 import pytest
 from PIL import Image
 
+from gossipd_study.drafts.check import check
 from learner.data.disk import folders, left_out
-from learner.drafts.check import check
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.programs import ask

@@ -14,11 +14,11 @@ from PIL import Image, PngImagePlugin
 from gossipd.bases import storage
 from gossipd.inputs import columns as rules
 from gossipd.system.private import is_private
+from gossipd_study.drafts.check import check
 from learner import lab
 from learner.data import dataset
 from learner.data.features import rows, store
 from learner.data.features.bases import Setting
-from learner.drafts.check import check
 from learner.errors import LearnerError
 from learner.job.bases import feature_folders
 from learner.job.columns import OwnTable

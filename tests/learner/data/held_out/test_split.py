@@ -195,7 +195,7 @@ def test_a_large_dataset_is_split_by_its_ids_or_groups_or_its_owner_is_told(monk
 )
 @pytest.mark.parametrize("in_memory", [1 << 30, 0])
 def test_the_pictures_of_a_patient_stay_together(tmp_path, monkeypatch, path, pattern, in_memory):
-    from learner.drafts.drafted_job import draft_job
+    from gossipd_study.drafts.drafted_job import draft_job
 
     monkeypatch.setattr(readers, "IN_MEMORY_BYTES", in_memory)
     for patient, view in numpy.ndindex(16, 2):

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from gossipd_study.drafts.check import check
+from gossipd_study.drafts.drafted_job import draft_job
 from learner.data.dataset import load
 from learner.data.tables.source import by_columns
-from learner.drafts.check import check
-from learner.drafts.drafted_job import draft_job
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml

@@ -5,11 +5,11 @@ from dataclasses import replace
 import numpy
 import pytest
 
+from gossipd_study.drafts.drafting import draft
 from learner.data.tables.files.cells import Cells, of_texts
 from learner.data.tables.files.reading import read
 from learner.data.tables.forms import for_column
 from learner.data.tables.matching import fit
-from learner.drafts.drafting import draft
 from learner.job.columns import Column
 
 

@@ -3,10 +3,10 @@ import pytest
 import torch
 
 from gossipd.inputs import columns as rules
+from gossipd_study.drafts import table_report
+from gossipd_study.drafts.drafting import draft
 from learner.data import dataset, partition
 from learner.data.tables.files.reading import read
-from learner.drafts import table_report
-from learner.drafts.drafting import draft
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_table

@@ -7,14 +7,14 @@ import tomllib
 import numpy as np
 import pytest
 
+from gossipd_study.drafts.column_draft import as_toml
+from gossipd_study.drafts.columns import drafted_columns
+from gossipd_study.drafts.drafting import draft
+from gossipd_study.drafts.rare_values import figures
+from gossipd_study.drafts.table_report import describe
 from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit, samples
 from learner.data.tables.suspicions import missing_codes
-from learner.drafts.column_draft import as_toml
-from learner.drafts.columns import drafted_columns
-from learner.drafts.drafting import draft
-from learner.drafts.rare_values import figures
-from learner.drafts.table_report import describe
 from learner.job import columns
 from learner.job.columns import OwnTable, check_own
 from learner.job.scales import agreed, as_table

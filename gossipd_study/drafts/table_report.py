@@ -1,0 +1,197 @@
+"""What `gossipd data check` says about a table: alone (`describe`), or with a job (`compare`)."""
+
+from __future__ import annotations
+
+import datetime
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+import numpy
+
+from gossipd.inputs.columns import ORIGIN, SHEET_ERROR, days
+from gossipd.inputs.value_labels import with_label
+from gossipd.messages import Message
+from gossipd_study.drafts import meanings
+from gossipd_study.drafts.codebook import codebook_of
+from gossipd_study.drafts.column_draft import Draft
+from gossipd_study.drafts.columns import account_of
+from gossipd_study.drafts.drafting import draft
+from gossipd_study.drafts.measurements import read_numbers
+from gossipd_study.drafts.personal_columns import leave_out_identifiers
+from gossipd_study.drafts.report import Report
+from gossipd_study.drafts.shares import far_shares
+from learner.data.account import Account
+from learner.data.held_out import digests
+from learner.data.messages import asks_for_setting, suffixed
+from learner.data.tables.converting import Problem
+from learner.data.tables.events import time_and_event
+from learner.data.tables.files.cells import Numbers, number_text
+from learner.data.tables.files.notation import named
+from learner.data.tables.files.reading import Table, missing
+from learner.data.tables.forms import as_codes
+from learner.data.tables.matching import Samples, fit, samples
+from learner.data.tables.own_codes import as_meant, unknown_columns
+from learner.job.columns import Column, OwnTable
+from learner.job.reasons import NO_COLUMN
+
+SHOWN_VALUES = 6
+SHOWN_COLUMNS = 60  # more than anybody reads
+MAX_HEADING_WIDTH = 30
+SAMPLED_ODD_CELLS = 1000
+
+
+def describe(table: Table, file_name: str, own: OwnTable | None = None) -> Report:
+    """Report each column's heading, the kind that a draft would give it, and its values."""
+    own = own or OwnTable()
+    report = Report(_title(table, file_name))
+    # The settings of a daemon may be for another table.
+    report.add_findings(
+        suffixed(message, " here") for message in unknown_columns(table.columns, own)
+    )
+    table = replace(table, columns=as_meant(table.columns, own))
+    drafts = draft(table, predict=(), least=1)  # only the owner reads this, so nothing is withheld
+    leave_out_identifiers(drafts, table, codebook_of(table, own))
+    by_heading = {drafted.heading: drafted for drafted in drafts.values()}
+
+    shown = list(table.named_columns())[:SHOWN_COLUMNS]
+    width = min(MAX_HEADING_WIDTH, max(map(len, shown)))
+    for heading in shown:
+        drafted = by_heading[heading]
+        label = " ".join(heading.split())
+        facts = "; ".join(_column_facts(table, drafted))
+        report.add_fact(f"{label:{width}}  {drafted.column.kind:8}  {facts}")
+    if len(table.columns) > len(shown):
+        report.add_fact(f"and {len(table.columns) - len(shown)} more columns")
+    report.account = account_of(table, drafts)
+    return report
+
+
+def _title(table: Table, file_name: str) -> str:
+    return "; ".join([f"{file_name}: {len(table)} rows", *table.notes])
+
+
+def _column_facts(table: Table, drafted: Draft) -> list[str]:
+    """Describe a column's values, the draft's comment, and its empty cells."""
+    column = drafted.column
+    cells = table.columns[drafted.heading]
+    is_empty = missing(cells)
+    if column.values:  # "none" may be a value of a category
+        is_empty = is_empty & ~cells.rows_with(column.values)
+    if is_empty.all():
+        return ["empty"]
+
+    facts = []
+    if column.kind in ("number", "date"):
+        # A date such as 20240321 is stored as a number, which is no count of days.
+        values = cells.converted(days) if column.kind == "date" else read_numbers(cells, column)
+        facts.append(_range_text(values[numpy.isfinite(values)], column))
+        is_odd = numpy.isnan(values) & ~is_empty
+        if is_odd.any():
+            odd_cells = cells.only(numpy.flatnonzero(is_odd)[:SAMPLED_ODD_CELLS])
+            examples = named(list(dict.fromkeys(odd_cells)), 3)
+            facts.append(f"{int(is_odd.sum())} other cells: {examples} ({table.places(is_odd)})")
+    elif column.kind in ("category", "yes/no"):
+        spelled = as_codes(cells) if column.exact else cells
+        counts = Counter(meanings.without_missing(spelled.counts))
+        facts.append(
+            named([f"{text} ({count})" for text, count in counts.most_common()], SHOWN_VALUES)
+        )
+    if drafted.why:
+        facts.append(str(drafted.why))
+    if errors := [text for text in cells.texts if SHEET_ERROR.fullmatch(text)]:
+        facts.append(
+            f"spreadsheet errors: {named(errors)} ({table.places(cells.rows_with(errors))})"
+        )
+    elif is_empty.any():
+        facts.append(f"{int(is_empty.sum())} missing ({table.places(is_empty)})")
+    return facts
+
+
+def _range_text(values: Numbers, column: Column) -> str:
+    """Return a text such as '29 … 77; typical 54 ± 9'."""
+    ends = [float(values.min()), float(values.max())]
+    if column.kind == "date":
+        return " … ".join(str(ORIGIN + datetime.timedelta(days=end)) for end in ends)
+    span = " … ".join(number_text(float(f"{end:.6g}")) for end in ends)
+    if column.log_around:
+        return f"{span}; median about {number_text(column.log_around)}"
+    return f"{span}; typical {number_text(column.typical)} ± {number_text(column.spread)}"
+
+
+def compare(
+    table: Table,
+    file_name: str,
+    columns: Mapping[str, Column],
+    own: OwnTable,
+    *,
+    is_strict: bool = True,
+    other_losses: Account | None = None,
+) -> Report:
+    """Report why a table does not fit the job's columns, or else what the model will see.
+
+    Without `is_strict`, findings that jobs of earlier releases tolerate are only notes (see `fit`).
+    `other_losses` counts data that were dropped elsewhere, such as the ends of long texts. They are
+    added to `report.account`, the tally of the data that the model will not see."""
+    report = Report(_title(table, file_name))
+    own_with_matching = own.for_table(table.columns)
+    fitted = fit(table, columns, own_with_matching, is_strict=is_strict)
+    fitted.notes += far_shares(fitted)
+    if fitted.problems:
+        report.fits = False
+        _add_problems(report, fitted.problems, own)
+    else:
+        try:
+            usable = samples(fitted)
+        except ValueError as error:  # no row is usable
+            report.fits = False
+            report.add_findings([Message.of(error)])
+            return report
+        _add_samples(report, usable, columns)
+
+    for name, own_words in sorted(own_with_matching.values.items()):
+        if name in columns:
+            pairs = ", ".join(f"your {word} is {value}" for value, word in own_words.items())
+            report.add_fact(f"{name}: {pairs or 'your values are taken as they are'}")
+    report.add_findings(note.with_column() for note in fitted.notes)
+    report.account = fitted.account
+    if other_losses is not None:
+        report.account.losses += other_losses.losses
+    return report
+
+
+def _add_problems(report: Report, problems: Sequence[Problem], own: OwnTable) -> None:
+    """Add the problems, and where the owner can follow their remedies."""
+    report.add_findings(problem.with_column() for problem in problems)
+    if any(asks_for_setting(problem.message) for problem in problems):
+        where = f"these settings are in {own.file}"
+        if own.matching:
+            where += "; what data.matchings has for a column goes first"
+        report.add_fact(where)
+    if any(problem.code == NO_COLUMN for problem in problems):
+        report.add_fact("to name your column for one of the job's: data check --match COLUMN=YOURS")
+
+
+def _add_samples(report: Report, usable: Samples, columns: Mapping[str, Column]) -> None:
+    """Add the numbers of samples and groups, and of events or of the rows in each class."""
+    report.add_fact(f"fits the job: {len(usable.x)} samples with {usable.x.shape[1]} inputs")
+    records = usable.records
+    if records.groups is not None:
+        count = len(digests.different(records.groups))
+        report.add_fact(f"{records.grouped_by}: {count} groups, each on one side of the split")
+    if survival := time_and_event(columns):
+        time, status = survival
+        times, has_event = usable.y.T
+        report.add_fact(
+            f"{status}: {int(has_event.sum())} events ({named(columns[status].events)}); {time}:"
+            f" {times.min():g} … {times.max():g}"
+        )
+    elif usable.y.ndim == 1:  # class numbers
+        name = next(name for name, column in columns.items() if column.predict)
+        outcome = columns[name]
+        counts = numpy.bincount(usable.y, minlength=len(outcome.classes)).tolist()
+        classes = [
+            f"{with_label(value, outcome.labels)} ({count})"
+            for value, count in zip(outcome.classes, counts, strict=True)
+        ]
+        report.add_fact(f"{name}: {', '.join(classes)}")

@@ -1,0 +1,33 @@
+"""Evaluates a study's model on the records of all sites (the setting `study.evaluation`).
+
+Records and predictions stay at their sites, which exchange only sums
+(`gossipd_study.statistics.computation`). The modules, in the order of their use:
+- `plan` chooses between cross-validation and held-out records, by what the sites can afford;
+- `training` trains the models for that;
+- `answers` lets each model predict records that it has not seen;
+- `ratios` writes each metric as a ratio of sums over records;
+- `pooled` has the metrics and plots that compare records of different sites, which `bins` ranks;
+- `figures` sums all of this over the sites, and `intervals` adds confidence intervals.
+"""
+
+from __future__ import annotations
+
+from torch import nn
+
+from gossipd_study.statistics.computation import Computation, Group
+from gossipd_study.statistics.evaluation.answers import answers_of
+from gossipd_study.statistics.evaluation.figures import figures_of
+from learner.data.dataset import Dataset
+from learner.job.settings import Job
+from learner.metadata.study_evaluation import StudyEvaluation
+from learner.training.evaluation import scoring_of
+
+
+def evaluate(
+    job: Job, data: Dataset, model: nn.Module, group: Group
+) -> Computation[StudyEvaluation]:
+    """Evaluate the final joint `model`, together with the other sites of the `group`.
+
+    `data` are this site's. What cannot be computed is named in the result's notes."""
+    answers = yield from answers_of(job, data, model, group)
+    return (yield from figures_of(answers, scoring_of(job, data), job, group))

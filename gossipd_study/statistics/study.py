@@ -1,0 +1,173 @@
+"""Computes a study's answer in the learner process, one step for each command of the daemon.
+
+The answer is the job's statistics and the evaluation of its model. Both are generators that yield
+this site's terms, and need their total over all sites to go on (see `computation`). The learner has
+the data and the daemon has the network, so they take turns:
+
+- `ReadRows` loads the site's table;
+- `CompareRecords` counts how the site's records differ from those that its owner has approved,
+  and notes how they are read;
+- `Compute` starts the generator. The reply's payload is its first terms, as little-endian int64;
+- each further command brings the total of the last terms, and is answered with the next terms;
+- when the generator ends, the reply has the answer as JSON.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+from collections.abc import Callable
+from dataclasses import asdict
+from typing import Any
+
+import numpy as np
+
+from gossipd import messages
+from gossipd_study.statistics.computation import Computation, Group
+from gossipd_study.statistics.record_hashes import RecordHashes, SiteRecords
+from gossipd_study.statistics.rows import Rows, read_rows
+from gossipd_study.statistics.site_notes import SiteNote, add_site_notes, notes_on
+from gossipd_study.statistics.site_table import SiteTable
+from learner.data.held_out.records import Records
+from learner.errors import LearnerError
+from learner.job import reasons
+from learner.job.columns import OwnTable
+from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
+from learner.job.settings import Job
+from learner.metadata.answer import PAGE_WORDING
+from learner.metadata.in_short import standing
+from learner.metadata.study_evaluation import StudyEvaluation
+from learner.protocol.channel import Received
+from learner.protocol.messages import Compute, Computed, Message, ReadRows, RowsRead
+from learner.protocol.records import CompareRecords, RecordsCompared
+
+Evaluate = Callable[[Group], Computation[StudyEvaluation]]
+
+
+NOT_EVALUATED = (
+    "The model is not evaluated over all sites: that would reveal the outcomes of the records in no"
+    " shown arm. For an evaluation, remove those records and repeat the study."
+)
+
+
+class StudyCommands:
+    """Handles the daemon's commands for one site's part in a study."""
+
+    def __init__(
+        self,
+        table: ReadRows | None = None,
+        evaluate: Evaluate | None = None,
+        records: Callable[[], Records | None] = lambda: None,
+    ) -> None:
+        """For a job with a model, `table` says what to read, `evaluate` judges the model, and
+        `records` returns those of its data set. A job without a model sends `ReadRows` instead."""
+        self._table = table
+        self._evaluate = evaluate
+        self._records = records
+        self._computation: Computation[dict[str, Any]] | None = None
+        self._rows: Rows | None = None
+        self._site_notes: list[SiteNote] = []
+
+    def answer(
+        self, command: Message, payload: Received
+    ) -> tuple[RowsRead | RecordsCompared | Computed, memoryview]:
+        """Carry out one command, and return the reply with its payload. Raises LearnerError."""
+        if isinstance(command, ReadRows):
+            self._table = command
+            self._read_rows()
+            return RowsRead(), memoryview(b"")
+        if isinstance(command, CompareRecords):
+            assert not isinstance(payload, tuple)
+            return self._compare(command, io.BytesIO(payload))
+        try:
+            if isinstance(command, Compute):
+                group = Group(
+                    command.sites,
+                    command.own,
+                    command.least_records,
+                    command.checks_parts,
+                    earlier_tables=command.earlier_tables,
+                )
+                self._computation = self._answer(group)
+                terms = next(self._computation)
+            else:  # the payload is the total of the last terms
+                assert self._computation is not None
+                assert not isinstance(payload, tuple)
+                terms = self._computation.send(np.frombuffer(payload, "<i8").copy())
+        except StopIteration as end:
+            self._rows = None
+            return Computed(json.dumps(end.value, allow_nan=False)), memoryview(b"")
+        return Computed(), memoryview(terms.astype("<i8", casting="safe").tobytes())
+
+    def _read_rows(self) -> None:
+        """Read the rows for the job's statistics, once."""
+        assert self._table is not None
+        if self._rows is None and _job_of(self._table).has_statistics:
+            self._rows = _rows_of(self._table)
+
+    def _compare(
+        self, command: CompareRecords, payload: io.BytesIO
+    ) -> tuple[RecordsCompared, memoryview]:
+        """Compare the records with earlier ones. Later changes of the file reach no total."""
+        assert self._table is not None
+        self._read_rows()
+        job = _job_of(self._table)
+        kind, _, path = (self._table.source or job.data.source).partition(":")
+        if kind == "csv" and job.data.columns:
+            table = SiteTable.read(job, path, OwnTable(**self._table.own))
+            site = SiteRecords.of_table(job, table)
+            self._site_notes = notes_on(table, command.least_records)
+        elif (records := self._records()) is not None:
+            site = SiteRecords.of_dataset(records)
+        else:
+            raise LearnerError("data", "there are no records to compare", reasons.NO_DATA)
+        earlier = [RecordHashes.from_bytes(payload.read(size)) for size in command.sizes_bytes]
+        reply = RecordsCompared(site.hashes.digest, tuple(site.differences(earlier)))
+        return reply, memoryview(site.hashes.to_bytes())
+
+    def _answer(self, group: Group) -> Computation[dict[str, Any]]:
+        """Compute the statistics and then the evaluation, as one JSON object."""
+        if self._table is None:
+            raise LearnerError("job", "Compute came before Configure")
+        job = _job_of(self._table)
+        answer: dict[str, Any] = {}
+        evaluates = job.study.evaluation != "none"
+        if job.has_statistics:
+            from gossipd_study.statistics.analysis import statistics  # loads scipy
+
+            rows = _rows_of(self._table) if self._rows is None else self._rows
+            result = yield from statistics(job, rows, group)
+            answer = asdict(result)
+            if not result.page_wording:
+                del answer[PAGE_WORDING]
+            if evaluates and job.statistics.compare:
+                (records,) = yield np.array([len(rows)], np.int64)
+                if records > result.records:
+                    evaluates = False
+                    answer["notes"].append(NOT_EVALUATED)
+        if self._evaluate is not None and evaluates:
+            evaluation = yield from self._evaluate(group)
+            answer.setdefault("records", evaluation.records)
+            answer["evaluation"] = evaluation.to_json()
+            if evaluation.main in evaluation.figures:
+                answer["standing"] = standing(evaluation)  # whether it beats a constant prediction
+        if job.data.columns:
+            yield from add_site_notes(answer, self._site_notes, group)
+        return answer
+
+
+def _job_of(table: ReadRows) -> Job:
+    return job_from_json(table.job, source="job", limit=MAX_WHOLE_JOB_BYTES)
+
+
+def _rows_of(table: ReadRows) -> Rows:
+    """Read the site's table. Raises LearnerError if its data source is no table."""
+    job = _job_of(table)
+    kind, _, path = (table.source or job.data.source).partition(":")
+    if kind != "csv":
+        remedy = messages.Remedy(
+            "name yours: gossipd start --data FILE", page="choose a file", field="upload"
+        )
+        message = messages.Message("statistics need a table", remedy)
+        raise LearnerError("data", message, reasons.NO_DATA)
+    return read_rows(job, path, OwnTable(**table.own))
