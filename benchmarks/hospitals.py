@@ -42,11 +42,11 @@ from cli.tables import table
 from gossipd.tasks.metrics import is_larger_better, shown, title_of
 from gossipd_study.commands.comparison import FILES
 from gossipd_study.commands.verdict import comparison, interval
+from gossipd_study.results.prediction import answered
 from learner.data.dataset import load
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
 from learner.model import checkpoint
-from learner.results.prediction import answered
 from learner.session.files import meaning_of
 
 TEST, SITE, LABORATORY = "test.csv", "site", "laboratory.safetensors"

@@ -31,7 +31,7 @@ from statsmodels.stats.proportion import confint_proportions_2indep, proportion_
 
 from cli.local.daemons import LocalPeer, PeerFailed, interrupt_on_sigterm, local_peer, wait_until
 from cli.tables import table
-from learner.metadata.statistics import KINDS
+from gossipd_study.answer.statistics import KINDS
 
 LIMIT_S = 600.0
 MAX_DISTANCE = 1e-5  # five digits, as in benchmarks.statistics

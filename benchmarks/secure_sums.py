@@ -36,6 +36,7 @@ from benchmarks.rounds.secure import SECURE
 from cli.local.daemons import LocalPeer, PeerFailed, interrupt_on_sigterm, wait_until
 from gossipd.client import ControlError
 from gossipd_study.drafts.drafted_job import draft_job
+from gossipd_study.results.prediction import answered
 from learner.data import dataset
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
@@ -47,7 +48,6 @@ from learner.lab import build
 from learner.lab.run import torch_threads
 from learner.lab.sums import MaskedSums
 from learner.model import checkpoint
-from learner.results.prediction import answered
 from learner.session.files import meaning_of
 
 WIRES = {32: "fp32", 16: "bf16"}

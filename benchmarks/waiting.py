@@ -41,10 +41,10 @@ from benchmarks.hospitals import have_finished
 from cli.local.daemons import local_peer, wait_until
 from gossipd.inputs.preparation import NEWEST, WHOLE
 from gossipd_study.drafts.drafted_job import draft_job
+from gossipd_study.results.prediction import answered
 from learner.data.disk.folders import Look
 from learner.data.features.frozen import mark_of
 from learner.job.columns import OwnTable
-from learner.results.prediction import answered
 
 BOUNDS, MAX_MB = {"job": 2.5, "predict": 1.0, "photo": 0.33}, 500
 LIMIT_S = 3600.0

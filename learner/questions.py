@@ -190,7 +190,7 @@ class SavedModel(Question[Table]):
     version of the preparation matters, '' if the job has it. The others are this peer's data, as in
     `messages.Configure`."""
 
-    answered_by = "learner.results.saved_model:answer"
+    answered_by = "learner.saved_model:answer"
 
     folder: str
     job: str
@@ -219,7 +219,7 @@ class Predict(Question[Table]):
     """What the model in `file` says of the `records`: a table, an archive of arrays, a picture or a
     folder of pictures. Without records (''), the answer has the `facts` about the model."""
 
-    answered_by = "learner.results.prediction:answer"
+    answered_by = "gossipd_study.results.prediction:answer"
 
     file: str
     records: str
@@ -248,7 +248,7 @@ class Compare(Question[Table]):
     (None: all), which train for `seconds` at most. With `export`, they are written to the folder.
     If it `is_script`, the folder has the outputs of a script instead."""
 
-    answered_by = "learner.results.comparison.answers:answer"
+    answered_by = "gossipd_study.results.comparison.answers:answer"
 
     folder: str
     seconds: float = 0.0

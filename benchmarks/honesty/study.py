@@ -22,6 +22,7 @@ from torch import nn
 
 from benchmarks.honesty.scenarios import TARGET, TRUE_GAIN, Scenario, save
 from benchmarks.honesty.trials import Trial, as_arrays, truth
+from gossipd_study.answer.study_evaluation import ALONE, CONSTANT, CROSS_VALIDATION, StudyEvaluation
 from gossipd_study.drafts.drafted_job import draft_job
 from gossipd_study.statistics.computation import Computation, Group, run_together
 from gossipd_study.statistics.evaluation.answers import Answers, cross_validated
@@ -32,7 +33,6 @@ from learner.data.dataset import Dataset, load_job
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
 from learner.job.settings import Job
-from learner.metadata.study_evaluation import ALONE, CONSTANT, CROSS_VALIDATION, StudyEvaluation
 from learner.training.assembly import one_peer_on
 from learner.training.evaluation import scoring_of
 

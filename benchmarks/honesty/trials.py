@@ -27,6 +27,7 @@ from daemon.job.state.round_result import RoundResult
 from gossipd.inputs.columns import inputs_of, read_columns, width
 from gossipd.tasks.amounts import KNEE
 from gossipd_study.drafts.drafted_job import draft_job
+from gossipd_study.results.comparison import compared
 from learner.data.held_out.history import FILE
 from learner.data.tables.encoding import write_inputs
 from learner.job.columns import Column, OwnTable
@@ -34,7 +35,6 @@ from learner.job.reading import job_from_toml
 from learner.job.settings import Job, Model, Optimizer
 from learner.learner import Learner
 from learner.protocol import messages
-from learner.results.comparison import compared
 
 RUN = "1-0123456789abcdef"
 ROUNDS, STEPS, HIDDEN = 6, 6, 32  # smaller than in a drafted job, to be cheap

@@ -44,13 +44,13 @@ from cli.tables import table
 from gossipd.bases.storage import BASES
 from gossipd_study.drafts.bases import FAST
 from gossipd_study.drafts.options import NO_BASE
+from gossipd_study.results.new_records import portions
 from learner.data.augmentation import Augmented
 from learner.data.dataset import Dataset, load_job
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.data_sources import source_of
 from learner.job.settings import Job
-from learner.results.new_records import portions
 
 PHOTOS, TEXTS, TOPIC = "waste-photos", "banking-questions", "category"
 OWNERS = 4

@@ -16,6 +16,7 @@ import gossipd
 from benchmarks.real_tables.tables import TEST, Table, site_files
 from gossipd.inputs.columns import folded, yes_or_no
 from gossipd_study.drafts.drafted_job import draft_job
+from gossipd_study.results.new_records import portions
 from learner.data import dataset
 from learner.data.dataset import Dataset
 from learner.job.columns import OwnTable
@@ -26,7 +27,6 @@ from learner.lab.rounds import Lockstep
 from learner.lab.sums import MaskedSums
 from learner.lab.weights import Weights
 from learner.model import checkpoint
-from learner.results.new_records import portions
 from learner.session.files import meaning_of
 
 

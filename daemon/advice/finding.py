@@ -7,7 +7,7 @@ from typing import Literal
 
 from gossipd.api.node import DoctorFinding, StatusHeadline
 from gossipd.messages import Message, Remedy
-from learner.metadata.in_short import Tone
+from gossipd_study.answer.in_short import Tone
 
 State = Literal["ok", "note", "problem"]
 

@@ -21,11 +21,11 @@ from daemon.job.training.preparation import difference
 from daemon.job_commands import with_job
 from daemon.node import Node
 from gossipd.messages import Message, Remedy
+from gossipd_study.answer.in_short import regression_failure, study_message
 from gossipd_study.extension import study_run
 from learner.job.analysis import why_too_many_terms
 from learner.job.proposal import unconfirmed
 from learner.job.reasons import NO_BASE, UNMASKED
-from learner.metadata.in_short import regression_failure, study_message
 
 AT_REST = ("off", "idle", "stopped", "finished", "finished alone")  # no learner has work
 UPGRADE = "ask its owner to upgrade gossipd at {}"

@@ -7,9 +7,9 @@ from daemon.advice.finding import Headline, as_sentence, as_sentences
 from daemon.job.local_job import LocalJob
 from daemon.job.state.progress import Progress
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
+from gossipd_study.answer.in_short import of_one_site, of_study, study_message
 from gossipd_study.extension import study_run
 from learner.job.merging import why_models_differ
-from learner.metadata.in_short import of_one_site, of_study, study_message
 
 FEW_FOUND = 0.5  # a sensitivity below which the owner is told of the threshold
 BEST = "The best model is kept, too: gossipctl model export --best FILE."

@@ -1,6 +1,6 @@
 """The runs that this peer has stored: their jobs, and their models without a learner.
 
-A checkpoint is read by `learner.results.saved_model`, one process at a time: it needs the library
+A checkpoint is read by `learner.saved_model`, one process at a time: it needs the library
 torch, and the learner may be training another job, or there is none.
 """
 

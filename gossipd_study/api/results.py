@@ -24,12 +24,12 @@ from gossipd.api.study import (
     StudyResults,
 )
 from gossipd.messages import Message
+from gossipd_study.answer.in_short import InShort, of_one_site, of_study, question
 from gossipd_study.extension import study_run
 from gossipd_study.totals.integers import WORD, TotalFailed
 from gossipd_study.totals.signatures import signatures_of
 from gossipd_study.totals.study_run import OUTSIDE, Stage, StudyRun, stored_answer, stored_proof
 from learner.metadata.answer import PAGE_WORDING
-from learner.metadata.in_short import InShort, of_one_site, of_study, question
 from learner.schema import as_table
 
 WAIT_S = 2.0  # well below a client's timeout

@@ -14,12 +14,12 @@ from daemon.node import Node
 from daemon.results.run_record import read_record
 from daemon.results.stored_runs import StoredRuns
 from gossipd.api.runs import DescribedRun, DescribedRuns
+from gossipd_study.answer.in_short import cautions, of_one_site, of_study, question
 from gossipd_study.api.earlier_runs import version_of
 from gossipd_study.changes import changes_in_words
 from gossipd_study.totals.study_run import answer_times, job_key, stored_answer
 from learner.job.settings import Job
 from learner.metadata.answer import has_totals
-from learner.metadata.in_short import cautions, of_one_site, of_study, question
 from learner.schema import as_table
 
 SAME_PLAN = "The same plan, on the data that the sites have chosen for this run."

@@ -18,7 +18,7 @@ from gossipd_study.commands.prediction_text import SHOWN, answers, remarks
 if TYPE_CHECKING:
     from gossipd.api.model_use import RecordAnswer
     from gossipd_study.commands.model_code import Network
-    from learner.protocol.model_questions import UsedModel
+    from gossipd_study.model_questions import UsedModel
 
 # The arguments that would have no effect on the record of --value.
 ONLY_FOR_FILES = (
@@ -153,7 +153,7 @@ def _cell(text: str) -> tuple[str, str]:
 
 def _predict_record(arguments: Arguments) -> None:
     from cli.programs import ask  # imported here: few commands need them
-    from learner.protocol.model_questions import PredictRecord
+    from gossipd_study.model_questions import PredictRecord
 
     if any(getattr(arguments, name) for name in ONLY_FOR_FILES):
         raise ControlError(USAGE, "--value takes no file of records, and only --site and --base")
@@ -167,7 +167,7 @@ def _predict_record(arguments: Arguments) -> None:
 
 def used_model(arguments: Arguments) -> UsedModel:
     """Return the model that the arguments name."""
-    from learner.protocol.model_questions import UsedModel
+    from gossipd_study.model_questions import UsedModel
 
     data_dir = str(arguments.data_dir or "")
     return UsedModel(str(arguments.file), arguments.site, arguments.base, data_dir)

@@ -49,9 +49,9 @@ def _validate(target: Target, arguments: Arguments) -> None:
     from gossipd_study.commands.model_code import facts_in
     from gossipd_study.home.directories import data_directories
     from gossipd_study.model_origin import provenance_of
+    from gossipd_study.model_questions import Validate
     from gossipd_study.report import page
     from gossipd_study.report.validation import validation_report
-    from learner.protocol.model_questions import Validate
     from learner.schema import SchemaError
 
     check_output(arguments)

@@ -1,6 +1,6 @@
 """Lays out the comparison of a study's arms: their outcomes, and crude beside adjusted estimates.
 
-A `fit` is the JSON form of `learner.metadata.statistics.RegressionFit`, with a comparison.
+A `fit` is the JSON form of `gossipd_study.answer.statistics.RegressionFit`, with a comparison.
 """
 
 from __future__ import annotations
@@ -8,9 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from gossipd_study.report.document import Block, Paragraph, Table
-from gossipd_study.report.number_formats import WITHHELD, format_interval, format_number, format_p
-from learner.metadata.effects import (
+from gossipd_study.answer.effects import (
     ARMS_ARE_SITES,
     IGNORES_SITES,
     adjustments,
@@ -18,6 +16,8 @@ from learner.metadata.effects import (
     effect_title,
     percent,
 )
+from gossipd_study.report.document import Block, Paragraph, Table
+from gossipd_study.report.number_formats import WITHHELD, format_interval, format_number, format_p
 
 if TYPE_CHECKING:
     from gossipd.api.regression import (

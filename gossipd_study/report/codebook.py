@@ -2,7 +2,7 @@
 
 A job may give each column a description, and each of its values a label. With these, "sbp" becomes
 "Systolic blood pressure", and "sex=2" becomes "sex=female". The statistics are the JSON form of the
-classes in `learner.metadata.statistics`.
+classes in `gossipd_study.answer.statistics`.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 
-from learner.metadata.descriptions import FULL_DIGITS
+from gossipd_study.answer.descriptions import FULL_DIGITS
 
 WITHHELD = "*"
 ABOUT = "≈"

@@ -2,7 +2,7 @@
 
 The first has the study's question, its answer in a few sentences and figures, and the warnings that
 no reader may miss. The answer comes from the results over all sites (`Facts.answer`) or, for a
-model without those, from this site's held-out records. `learner.metadata.in_short` words it, so
+model without those, from this site's held-out records. `gossipd_study.answer.in_short` words it, so
 that it reads the same in the terminal and on the page.
 
 `Facts` holds the daemon's replies about one run (one execution of a job) as JSON: `settings` is the
@@ -16,12 +16,8 @@ import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from gossipd_study.report.contributions import warnings
-from gossipd_study.report.document import Answer, Block, Items, Paragraph
-from gossipd_study.report.facts import Facts
-from gossipd_study.report.study import no_results
-from learner.metadata.effects import effects_sentence
-from learner.metadata.in_short import (
+from gossipd_study.answer.effects import effects_sentence
+from gossipd_study.answer.in_short import (
     InShort,
     cautions,
     of_one_site,
@@ -29,6 +25,10 @@ from learner.metadata.in_short import (
     on_within,
     question,
 )
+from gossipd_study.report.contributions import warnings
+from gossipd_study.report.document import Answer, Block, Items, Paragraph
+from gossipd_study.report.facts import Facts
+from gossipd_study.report.study import no_results
 
 if TYPE_CHECKING:
     from gossipd.api.comparison import ComparedModel

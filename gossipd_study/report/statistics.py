@@ -1,7 +1,7 @@
 """Lays out a study's regression and survival curves, and describes the statistical methods.
 
 Both `gossipctl results` and the report show these blocks. An `answer` is a result of job.results:
-the JSON form of `learner.metadata.statistics.StudyStatistics`. A figure in it is None if the study
+the JSON form of `gossipd_study.answer.statistics.StudyStatistics`. A figure in it is None if the study
 withholds it, because it rests on fewer than "least_records" patients.
 """
 
@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from gossipd_study.answer.effects import contrast_of, effect_of, effect_title, outcome_name
+from gossipd_study.answer.statistics import KINDS, is_of_column
 from gossipd_study.report.arms import arm_blocks, arm_methods
 from gossipd_study.report.document import Block, Details, Forest, Paragraph, Section, Table
 from gossipd_study.report.number_formats import (
@@ -19,8 +21,6 @@ from gossipd_study.report.number_formats import (
     withheld_note,
 )
 from gossipd_study.report.survival import survival_sections
-from learner.metadata.effects import contrast_of, effect_of, effect_title, outcome_name
-from learner.metadata.statistics import KINDS, is_of_column
 
 if TYPE_CHECKING:
     from gossipd.api.regression import RegressionFit, RegressionTerm

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from gossipd_study.answer.study_evaluation import StudyEvaluation, method
 from gossipd_study.report import statistics, study_evaluation
 from gossipd_study.report.document import Block, Paragraph, Section
 from gossipd_study.report.table_one import table_one
-from learner.metadata.study_evaluation import StudyEvaluation, method
 
 if TYPE_CHECKING:
     from gossipd.api.study import StudyResults

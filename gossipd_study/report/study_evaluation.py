@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from gossipd.tasks.metrics import title_of
+from gossipd_study.answer.study_evaluation import JOINT, TITLES, Figure, StudyEvaluation, sentences
 from gossipd_study.report.document import Block, Details, Items, Paragraph, Plot, Table
-from learner.metadata.study_evaluation import JOINT, TITLES, Figure, StudyEvaluation, sentences
 
 if TYPE_CHECKING:
     from gossipd.api.study import PooledEvaluation

@@ -1,6 +1,6 @@
 """Lays out a study's survival curves, for `gossipctl results` and the report.
 
-The input is the JSON form of `learner.metadata.descriptions.Curves`. A figure in it is None if the
+The input is the JSON form of `gossipd_study.answer.descriptions.Curves`. A figure in it is None if the
 study withholds it.
 """
 

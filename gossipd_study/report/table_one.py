@@ -1,6 +1,6 @@
 """Lays out "Table 1" of a study, which describes the patients, for the terminal and the report.
 
-The input is the JSON form of `learner.metadata.descriptions.TableOne`. The table has a column for
+The input is the JSON form of `gossipd_study.answer.descriptions.TableOne`. The table has a column for
 each *group*: all records, and then each outcome or each arm. Every column of the data becomes a
 heading row with indented rows below it:
 
@@ -17,6 +17,12 @@ from copy import deepcopy
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from gossipd_study.answer.descriptions import (
+    FULL_DIGITS,
+    MAX_EXACT_DIGITS,
+    ROUNDED_DIGITS,
+    SUMMARY_DIGITS,
+)
 from gossipd_study.report.document import INDENT, Block, Table
 from gossipd_study.report.number_formats import (
     ABOUT,
@@ -26,12 +32,6 @@ from gossipd_study.report.number_formats import (
     format_number,
     format_p,
     withheld_note,
-)
-from learner.metadata.descriptions import (
-    FULL_DIGITS,
-    MAX_EXACT_DIGITS,
-    ROUNDED_DIGITS,
-    SUMMARY_DIGITS,
 )
 
 if TYPE_CHECKING:

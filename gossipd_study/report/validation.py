@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from gossipd.api.model_use import CalibrationGroup, ModelOrigin, ValidatedAnswer, Validation
 from gossipd.tasks.metrics import title_of
+from gossipd_study.answer.outcome_words import amount_text
+from gossipd_study.answer.study_evaluation import Figure
 from gossipd_study.report.document import (
     Block,
     Details,
@@ -15,8 +17,6 @@ from gossipd_study.report.document import (
     Table,
 )
 from gossipd_study.report.study_evaluation import INTERVALS
-from learner.metadata.outcome_words import amount_text
-from learner.metadata.study_evaluation import Figure
 
 THRESHOLD = "The model decides for the event if its probability is above 50 %."
 ANY_NAME = "Anybody can give a site any name, so compare this id with one of these sites."

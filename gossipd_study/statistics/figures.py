@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import numpy as np
 
+from gossipd_study.answer.descriptions import FULL_DIGITS
 from gossipd_study.statistics.computation import Integers
 from gossipd_study.statistics.rows import Mask
-from learner.metadata.descriptions import FULL_DIGITS
 
 NORMAL_95 = 1.959963984540054  # standard errors on each side of a 95 % interval
 

@@ -22,6 +22,7 @@ from dataclasses import replace
 import numpy as np
 
 from gossipd.messages import Message
+from gossipd_study.answer.descriptions import Curves
 from gossipd_study.statistics.computation import (
     Computation,
     Group,
@@ -38,7 +39,6 @@ from gossipd_study.statistics.pooling import no_pools, widen_pools
 from gossipd_study.statistics.rows import Mask, Rows, Variable
 from gossipd_study.statistics.shown_curves import Grid, Level, shown_curve
 from learner.job.analysis import Analysis
-from learner.metadata.descriptions import Curves
 
 MAX_CELLS = 1 << 19  # steps times curves; beyond it, the step is made longer
 MAX_TICKS = 12  # up to the last event; one more follows it

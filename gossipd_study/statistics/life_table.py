@@ -12,11 +12,11 @@ from dataclasses import dataclass
 import numpy as np
 from scipy import special
 
+from gossipd_study.answer.descriptions import LogRank
 from gossipd_study.statistics.computation import Integers
 from gossipd_study.statistics.elimination import solve
 from gossipd_study.statistics.figures import NORMAL_95, rounded
 from gossipd_study.statistics.fixed_point import Floats
-from learner.metadata.descriptions import LogRank
 
 TOLERANCE = 1e-12  # a product that should be 0.5 may be slightly more
 

@@ -28,6 +28,9 @@ from functools import partial
 import numpy as np
 
 from gossipd.messages import NO_MESSAGE, Message, Remedy
+from gossipd_study.answer.effects import ARMS_ARE_SITES
+from gossipd_study.answer.follow_up import follow_up_doubt
+from gossipd_study.answer.statistics import Comparison, RegressionFit, Term
 from gossipd_study.statistics import design, firth, regression_arms, uncertainty
 from gossipd_study.statistics.computation import Computation, Group
 from gossipd_study.statistics.cox import Cox
@@ -43,9 +46,6 @@ from gossipd_study.statistics.regression_sample import FEWER_TERMS, Sample
 from gossipd_study.statistics.rows import Mask
 from gossipd_study.statistics.summaries import Moments
 from learner.job.analysis import Analysis
-from learner.metadata.effects import ARMS_ARE_SITES
-from learner.metadata.follow_up import follow_up_doubt
-from learner.metadata.statistics import Comparison, RegressionFit, Term
 
 # The limit of a Newton step, in log odds or log rates per standard deviation, as in R's logistf.
 MAX_STEP = 5.0

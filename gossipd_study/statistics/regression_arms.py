@@ -13,6 +13,7 @@ from dataclasses import replace
 import numpy as np
 
 from gossipd.messages import Message, Remedy
+from gossipd_study.answer.statistics import Arm, Interval
 from gossipd_study.statistics.computation import Computation, Group, Integers
 from gossipd_study.statistics.disclosure import exposed, too_few
 from gossipd_study.statistics.figures import NORMAL_95, rounded
@@ -20,7 +21,6 @@ from gossipd_study.statistics.fixed_point import Floats, total_of_floats
 from gossipd_study.statistics.rows import OTHER, Rows
 from gossipd_study.statistics.small_sites import outcome_cells
 from learner.job.analysis import Analysis
-from learner.metadata.statistics import Arm, Interval
 
 MORE_RECORDS = Remedy(
     "Add records or sites, adjust for no column with a few missing values, or ask for a lower"

@@ -21,6 +21,8 @@ from dataclasses import replace
 import numpy as np
 
 from gossipd.messages import Message, Remedy
+from gossipd_study.answer.follow_up import likely_follow_up
+from gossipd_study.answer.statistics import RegressionFit
 from gossipd_study.statistics import design
 from gossipd_study.statistics.computation import Computation, Group, total_of_counts
 from gossipd_study.statistics.disclosure import MIN_MASKED_SITES, exposed
@@ -32,8 +34,6 @@ from gossipd_study.statistics.rows import Mask, Rows
 from gossipd_study.statistics.small_sites import gather_flags, informative_rows, outcome_cells
 from gossipd_study.statistics.summaries import Moments
 from learner.job.analysis import MAX_TERMS, Analysis
-from learner.metadata.follow_up import likely_follow_up
-from learner.metadata.statistics import RegressionFit
 
 # The complete rows that a site needs for each coefficient if at most two sites contribute, because
 # the totals then show each site's sums. The value is DataSHIELD's default.

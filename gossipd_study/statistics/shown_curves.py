@@ -14,12 +14,12 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from gossipd.messages import Message
+from gossipd_study.answer.descriptions import COARSE_DIGITS, FULL_DIGITS, Curve, Point
 from gossipd_study.statistics.computation import (
     Integers,
 )
 from gossipd_study.statistics.figures import is_small, rounded
 from gossipd_study.statistics.life_table import LifeTable
-from learner.metadata.descriptions import COARSE_DIGITS, FULL_DIGITS, Curve, Point
 
 POINTS_PER_TICK = 10  # into how many parts the points for drawing divide the gap between two ticks
 

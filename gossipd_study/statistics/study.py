@@ -23,6 +23,8 @@ from typing import Any
 import numpy as np
 
 from gossipd import messages
+from gossipd_study.answer.in_short import standing
+from gossipd_study.answer.study_evaluation import StudyEvaluation
 from gossipd_study.statistics.computation import Computation, Group
 from gossipd_study.statistics.record_hashes import RecordHashes, SiteRecords
 from gossipd_study.statistics.rows import Rows, read_rows
@@ -35,8 +37,6 @@ from learner.job.columns import OwnTable
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
 from learner.metadata.answer import PAGE_WORDING
-from learner.metadata.in_short import standing
-from learner.metadata.study_evaluation import StudyEvaluation
 from learner.protocol.channel import Received
 from learner.protocol.messages import Compute, Computed, Message, ReadRows, RowsRead
 from learner.protocol.records import CompareRecords, RecordsCompared

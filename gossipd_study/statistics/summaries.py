@@ -13,11 +13,11 @@ from decimal import Decimal
 
 import numpy as np
 
+from gossipd_study.answer.descriptions import MAX_EXACT_DIGITS, ROUNDED_DIGITS
 from gossipd_study.statistics.computation import Computation, total_of_counts
 from gossipd_study.statistics.figures import rounded
 from gossipd_study.statistics.fixed_point import Floats, total_of_floats
 from gossipd_study.statistics.rows import Variable
-from learner.metadata.descriptions import MAX_EXACT_DIGITS, ROUNDED_DIGITS
 
 QUARTILES = np.array([0.25, 0.5, 0.75])
 # The numbers next to a quartile are within so many deviations of the mean (Cantelli's inequality).

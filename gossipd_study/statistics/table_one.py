@@ -24,14 +24,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from gossipd.messages import Message
-from gossipd_study.statistics.computation import Computation, Group, Integers, total_of_counts
-from gossipd_study.statistics.disclosure import must_withhold, patients_behind, too_few
-from gossipd_study.statistics.figures import is_small, rounded, withheld_lines
-from gossipd_study.statistics.group_tests import compare_counts, compare_means
-from gossipd_study.statistics.pooling import count_lines, no_pools, widen_pools
-from gossipd_study.statistics.rows import OTHER, Mask, Rows, Variable
-from gossipd_study.statistics.summaries import Moments, Quartiles, moments, quartiles
-from learner.metadata.descriptions import (
+from gossipd_study.answer.descriptions import (
     COARSE_DIGITS,
     FULL_DIGITS,
     SUMMARY_DIGITS,
@@ -40,6 +33,13 @@ from learner.metadata.descriptions import (
     Summary,
     TableOne,
 )
+from gossipd_study.statistics.computation import Computation, Group, Integers, total_of_counts
+from gossipd_study.statistics.disclosure import must_withhold, patients_behind, too_few
+from gossipd_study.statistics.figures import is_small, rounded, withheld_lines
+from gossipd_study.statistics.group_tests import compare_counts, compare_means
+from gossipd_study.statistics.pooling import count_lines, no_pools, widen_pools
+from gossipd_study.statistics.rows import OTHER, Mask, Rows, Variable
+from gossipd_study.statistics.summaries import Moments, Quartiles, moments, quartiles
 
 ALL_ROWS = 0  # the index of the first group
 

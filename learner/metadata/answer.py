@@ -14,9 +14,9 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from gossipd.messages import Message
+from gossipd_study.answer import statistics, study_evaluation
+from gossipd_study.answer.descriptions import MIN_IN_NAMED_ARM
 from learner.job.settings import Job
-from learner.metadata import statistics, study_evaluation
-from learner.metadata.descriptions import MIN_IN_NAMED_ARM
 
 PAGE_WORDING = "page_wording"
 

@@ -17,6 +17,7 @@ import torch
 from gossipd.messages import NO_MESSAGE, Message
 from gossipd.private import Secret
 from gossipd.script import frozen
+from gossipd_study.answer.study_evaluation import StudyEvaluation
 from gossipd_study.statistics.computation import Computation, Group
 from learner import algorithms
 from learner.algorithms.ahead import run_ahead
@@ -34,7 +35,6 @@ from learner.exchange.peer import GossipExchange
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
-from learner.metadata.study_evaluation import StudyEvaluation
 from learner.model import checkpoint
 from learner.model.vector import Layout
 from learner.privacy import budget

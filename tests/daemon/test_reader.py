@@ -25,8 +25,8 @@ from daemon.results import stored_runs
 from daemon.storage import lock
 from daemon.storage.lock import AlreadyRunning, locked, reading
 from gossipd.system.private import make_private
+from learner import saved_model
 from learner.job.settings import Data
-from learner.results import saved_model
 
 HERE = Path(__file__).parent
 

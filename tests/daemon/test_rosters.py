@@ -16,12 +16,12 @@ from daemon.job.posting import member_versions, readiness
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.training.checkpoint_folders import saved_runs
 from gossipd_study.drafts.drafted_job import draft_job
+from gossipd_study.results.comparison.models import facts_in
 from learner.job import reasons
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
 from learner.job.settings import Gossip, Partition, Privacy, Study
 from learner.protocol.messages import Configure
-from learner.results.comparison.models import facts_in
 from overlay.enrolment.messages import Denied
 from overlay.enrolment.protocol import Enrolled
 from overlay.enrolment.tickets import read_ticket

@@ -19,6 +19,8 @@ from gossipd_study.commands.answer_file import write_csv
 from gossipd_study.commands.prediction_text import answers
 from gossipd_study.commands.verdict import comparison
 from gossipd_study.drafts.drafted_job import draft_job
+from gossipd_study.results.comparison import compared
+from gossipd_study.results.prediction import answered
 from learner import lab
 from learner.data import dataset
 from learner.errors import LearnerError
@@ -27,8 +29,6 @@ from learner.job.reading import job_from_table, job_from_toml
 from learner.learner import Learner
 from learner.model.vector import Layout
 from learner.protocol import messages
-from learner.results.comparison import compared
-from learner.results.prediction import answered
 from learner.schema import SchemaError
 from learner.training import evaluation
 from learner.training.gradients import ManyPeers

@@ -13,13 +13,13 @@ import gossipd
 from cli import gossipctl
 from gossipd.bases import storage
 from gossipd_study.commands.prediction_text import about
+from gossipd_study.model_questions import PredictRecord, UsedModel, Validate
+from gossipd_study.results import one_record
+from gossipd_study.results.prediction import answered
+from gossipd_study.results.validation.answer import validate
 from learner.errors import LearnerError
 from learner.job.reading import job_from_table
 from learner.protocol.messages import Configure, Export
-from learner.protocol.model_questions import PredictRecord, UsedModel, Validate
-from learner.results import one_record
-from learner.results.prediction import answered
-from learner.results.validation.answer import validate
 from learner.session import Session
 from tests import tiny_bases
 from tests.tiny_bases import own_caches  # noqa: F401

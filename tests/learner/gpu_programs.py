@@ -7,18 +7,18 @@ import pytest
 import torch
 
 from cli import gossipd
+from gossipd_study.results.comparison import answers, compared
+from gossipd_study.results.prediction import answered
 from learner import gpu_trial, lab, programs
 from learner.errors import LearnerError, explaining_gpu_memory
 from learner.lab.conditions import Conditions
 from learner.privacy import budget
 from learner.protocol.messages import Export
-from learner.results.comparison import answers, compared
-from learner.results.prediction import answered
 from learner.training.accelerated import Accelerated
 from tests.fake_gpu import NAME
 from tests.learner.gpu_training import PRIVATE, WIDE, job_of
-from tests.learner.results.test_comparison import gathered, joint_model
 from tests.learner.test_fine_tuning import case, session_of  # noqa: F401
+from tests.study.results.test_comparison import gathered, joint_model
 from tests.tiny_bases import model_table, own_caches  # noqa: F401
 
 THREE = {"model": {"name": "mlp"}, "partition": {"kind": "iid", "parts": 3}}

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 import torch
 
+from gossipd_study.results.comparison.candidates import for_alone
 from learner import algorithms
 from learner.algorithms.by_clock import RoundClock
 from learner.errors import LearnerError
@@ -15,7 +16,6 @@ from learner.job.settings import Job, Optimizer, Training
 from learner.lab.conditions import Conditions
 from learner.lab.run import build, run
 from learner.protocol import messages
-from learner.results.comparison.candidates import for_alone
 from learner.session import pauses
 from learner.training.trainer import Trainer
 from tests.learner.quadratics import Quadratics, begin, play_apart, ring

@@ -16,6 +16,9 @@ from gossipd_study.commands.answer_file import write_csv
 from gossipd_study.commands.prediction_text import answers
 from gossipd_study.commands.verdict import comparison
 from gossipd_study.drafts.drafted_job import draft_job
+from gossipd_study.results.comparison import compared
+from gossipd_study.results.comparison.models import facts_in
+from gossipd_study.results.prediction import answered
 from learner import algorithms, lab
 from learner.data.dataset import Dataset, load
 from learner.data.held_out.choosing import choosing
@@ -26,9 +29,6 @@ from learner.job.reading import job_from_table, job_from_toml
 from learner.learner import Learner
 from learner.metadata.constant_answer import is_ahead, shortfall
 from learner.protocol import messages
-from learner.results.comparison import compared
-from learner.results.comparison.models import facts_in
-from learner.results.prediction import answered
 from learner.script.answers import evaluation_of
 from learner.training import assembly
 from learner.training.evaluation import Evaluation, evaluate, losses, scored, scoring_of

@@ -13,7 +13,7 @@ import torch
 from PIL import Image
 
 import gossipd
-from learner.results.prediction import answered
+from gossipd_study.results.prediction import answered
 from tests.releases.programs import COMMITS, TODAY, is_refused, observe, unexplained
 
 pytestmark = pytest.mark.long

@@ -40,6 +40,13 @@ from gossipd_study.api.steps.data import source_for, without_upload_paths
 from gossipd_study.api.steps.working import errors_at, look, wrong
 from gossipd_study.home.directories import data_directories
 from gossipd_study.model_origin import provenance_of
+from gossipd_study.model_questions import (
+    DescribeModel,
+    MatchRecords,
+    PredictRecord,
+    UsedModel,
+    Validate,
+)
 from gossipd_study.page.downloads import Downloads
 from gossipd_study.page.drawing import DrawAnswer, DrawValidation
 from gossipd_study.page.steps.state import Chosen
@@ -47,13 +54,6 @@ from gossipd_study.page.steps.uploads import without_paths
 from learner.job.columns import OwnTable, check_own
 from learner.job.data_sources import path_of
 from learner.programs import ProgramFailed
-from learner.protocol.model_questions import (
-    DescribeModel,
-    MatchRecords,
-    PredictRecord,
-    UsedModel,
-    Validate,
-)
 from learner.schema import SchemaError
 
 ModelUpload = Annotated[str, "the id of an uploaded model; without it, the model of the `run`"]

@@ -35,6 +35,7 @@ from gossipd.api.steps import (
     TermsToApprove,
 )
 from gossipd.messages import Message
+from gossipd_study.answer.in_short import study_message
 from gossipd_study.api.amended_columns import unmatched_columns
 from gossipd_study.api.steps import offers
 from gossipd_study.api.steps.approval import view_of
@@ -50,7 +51,6 @@ from gossipd_study.page.steps.uploads import page_text, without_paths
 from learner.job.data_sources import OWN, missing_path, path_of
 from learner.job.settings import Job
 from learner.metadata.answer import has_totals
-from learner.metadata.in_short import study_message
 from overlay.addresses import split_address
 
 MAX_COLUMNS = 200  # in a status, which is asked for often

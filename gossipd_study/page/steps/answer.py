@@ -5,9 +5,9 @@ from __future__ import annotations
 from daemon.advice.beyond_totals import beyond_totals
 from daemon.job.local_job import LocalJob
 from gossipd.api.steps import AnswerWording
+from gossipd_study.answer.in_short import cautions, of_study, on_within, regression_failure
+from gossipd_study.answer.study_evaluation import ALONE, NEW_SITE
 from gossipd_study.extension import study_run
-from learner.metadata.in_short import cautions, of_study, on_within, regression_failure
-from learner.metadata.study_evaluation import ALONE, NEW_SITE
 
 MEANINGS = {
     "auroc": "AUROC is how often the model ranks a record with the outcome above one without it:"

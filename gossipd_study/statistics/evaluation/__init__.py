@@ -14,12 +14,12 @@ from __future__ import annotations
 
 from torch import nn
 
+from gossipd_study.answer.study_evaluation import StudyEvaluation
 from gossipd_study.statistics.computation import Computation, Group
 from gossipd_study.statistics.evaluation.answers import answers_of
 from gossipd_study.statistics.evaluation.figures import figures_of
 from learner.data.dataset import Dataset
 from learner.job.settings import Job
-from learner.metadata.study_evaluation import StudyEvaluation
 from learner.training.evaluation import scoring_of
 
 

@@ -30,6 +30,14 @@ import torch
 from torch import Tensor, nn
 
 from gossipd.tasks import Task
+from gossipd_study.answer.study_evaluation import (
+    ALONE,
+    CONSTANT,
+    CROSS_VALIDATION,
+    HELD_OUT,
+    JOINT,
+    NEW_SITE,
+)
 from gossipd_study.statistics.computation import Computation, Group, all_agree
 from gossipd_study.statistics.evaluation.plan import FOLDS, Plan, no_cross_validation, plan_for
 from gossipd_study.statistics.evaluation.training import Models, trained_alone, trained_together
@@ -38,14 +46,6 @@ from learner import seeds
 from learner.data.dataset import Dataset
 from learner.data.disk.readers import Inputs
 from learner.job.settings import Job
-from learner.metadata.study_evaluation import (
-    ALONE,
-    CONSTANT,
-    CROSS_VALIDATION,
-    HELD_OUT,
-    JOINT,
-    NEW_SITE,
-)
 from learner.model.checkpoint import sha256
 from learner.training.evaluation import predictions
 from learner.training.objective import Objective

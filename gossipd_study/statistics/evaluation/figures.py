@@ -32,6 +32,12 @@ from gossipd.tasks.intervals import (
 from gossipd.tasks.metrics import title_of
 from gossipd.tasks.scoring import Scoring
 from gossipd.tasks.withholding import SETTING
+from gossipd_study.answer.study_evaluation import (
+    JOINT,
+    TITLES,
+    Figure,
+    StudyEvaluation,
+)
 from gossipd_study.statistics.computation import Computation, Group
 from gossipd_study.statistics.disclosure import exposed, too_few
 from gossipd_study.statistics.evaluation.answers import Answers
@@ -47,12 +53,6 @@ from gossipd_study.statistics.evaluation.ratios import Ratio, within_site
 from gossipd_study.statistics.figures import rounded
 from gossipd_study.statistics.fixed_point import totals_of_floats
 from learner.job.settings import Job
-from learner.metadata.study_evaluation import (
-    JOINT,
-    TITLES,
-    Figure,
-    StudyEvaluation,
-)
 
 MAX_OUTPUT = 1e8  # the squares of larger outputs may not fit a total
 ROUNDING = 1e-5  # rounding can put a loss of zero this far below zero

@@ -34,12 +34,12 @@ from gossipd.tasks.intervals import (
 )
 from gossipd.tasks.metrics import bounds_of
 from gossipd.tasks.withholding import MEANS_OVER_ALL, why_withheld
+from gossipd_study.answer.study_evaluation import ALONE, CONSTANT, HELD_OUT, JOINT, Figure
 from gossipd_study.statistics.computation import Computation
 from gossipd_study.statistics.evaluation.answers import Answers
 from gossipd_study.statistics.evaluation.ratios import Ratio
 from gossipd_study.statistics.figures import rounded
 from gossipd_study.statistics.fixed_point import Floats, total_of_floats, totals_of_floats
-from learner.metadata.study_evaluation import ALONE, CONSTANT, HELD_OUT, JOINT, Figure
 
 # Used as `Key.model` for the joint model's metrics that compare records across sites, and not only
 # within each site. No differences are computed for them.

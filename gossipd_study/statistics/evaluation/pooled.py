@@ -18,6 +18,7 @@ from torch import Tensor
 from gossipd.tasks.risks import BINS, Risks
 from gossipd.tasks.scoring import Scoring
 from gossipd.tasks.survival import log_expected
+from gossipd_study.answer.study_evaluation import Calibrated
 from gossipd_study.statistics.computation import Computation
 from gossipd_study.statistics.evaluation.bins import (
     CALIBRATION_POINTS,
@@ -34,7 +35,6 @@ from gossipd_study.statistics.evaluation.ratios import (
 )
 from gossipd_study.statistics.fixed_point import total_of_floats
 from learner.job.settings import Job
-from learner.metadata.study_evaluation import Calibrated
 
 ROC_POINTS = 100
 

@@ -20,11 +20,11 @@ from gossipd.api.metrics import RoundFigures, RoundMetrics
 from gossipd.api.sites import SiteResult
 from gossipd.events import follow
 from gossipd.tasks.metrics import METRICS
+from gossipd_study.answer import descriptions, statistics, study_evaluation
 from gossipd_study.api.steps.data import Correction, Reading
 from gossipd_study.page.steps.state import Form
 from gossipd_study.site_figures.shown_figures import Main, Result
 from learner.job.settings import Privacy
-from learner.metadata import descriptions, statistics, study_evaluation
 from learner.protocol.messages import Evaluated, Scores
 from tests import published_api
 from tests.published_api import published, published_methods, resolved

@@ -13,7 +13,7 @@ from daemon.control.errors import Code, RpcError
 from learner.job.settings import Model, Training
 from learner.programs import reply
 from learner.questions import SavedModel
-from learner.results.saved_model import answer
+from learner.saved_model import answer
 from tests.daemon.method_table import method_table
 
 

@@ -7,13 +7,13 @@ import pytest
 import torch
 
 from daemon.job.posting.older_peers import unknown_to
+from gossipd_study.results.comparison.tuning import folds_of
 from learner.data.dataset import Dataset, load_job
 from learner.data.partition import parts_of, report, split, take
 from learner.errors import LearnerError
 from learner.job.reading import job_from_json, job_from_table
 from learner.job.settings import Job, Partition
 from learner.lab import build
-from learner.results.comparison.tuning import folds_of
 from learner.schema import SchemaError
 
 LABELS = torch.tensor([0] * 60 + [1] * 40)

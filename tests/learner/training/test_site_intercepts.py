@@ -7,11 +7,11 @@ import torch
 
 import gossipd
 from gossipd.inputs.site_intercepts import SiteIntercepts
+from gossipd_study.results.prediction import answered
 from learner.data.dataset import Dataset
 from learner.job.reading import job_from_table
 from learner.model import checkpoint
 from learner.protocol.messages import Configure
-from learner.results.prediction import answered
 from learner.schema import SchemaError
 from learner.session.files import meaning_of
 from learner.session.held_out import RunData

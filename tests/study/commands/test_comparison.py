@@ -7,8 +7,8 @@ from safetensors.torch import save_file
 
 from gossipd.client import ControlError
 from gossipd_study.commands.verdict import interval, verdict
+from gossipd_study.results.comparison.scripts import compared_script
 from learner.errors import LearnerError
-from learner.results.comparison.scripts import compared_script
 
 ROOT = Path(__file__).parents[3]
 ROUNDS = [

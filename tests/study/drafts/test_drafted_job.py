@@ -9,6 +9,7 @@ import torch
 
 import gossipd
 from gossipd_study.drafts.drafted_job import draft_job
+from gossipd_study.results.comparison import candidates
 from learner.data import dataset
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
@@ -16,7 +17,6 @@ from learner.job.reading import job_from_toml
 from learner.job.settings import Partition
 from learner.lab import build, run
 from learner.model import checkpoint
-from learner.results.comparison import candidates
 from learner.session.files import meaning_of
 
 

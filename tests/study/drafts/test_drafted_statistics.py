@@ -4,10 +4,10 @@ import tomllib
 
 import pytest
 
+from gossipd_study.answer.statistics import revealed
 from gossipd_study.drafts.drafted_job import draft_job
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_table, job_from_toml
-from learner.metadata.statistics import revealed
 from learner.schema import SchemaError
 from tests.study.statistics.site_tables import cohort
 

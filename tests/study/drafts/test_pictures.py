@@ -15,12 +15,12 @@ from gossipd.bases import pinning, storage
 from gossipd.bases.pin import NEEDS_UPGRADE
 from gossipd_study.drafts.check import check
 from gossipd_study.drafts.drafted_job import draft_job
+from gossipd_study.results.prediction import answered
 from learner.data.dataset import load_job
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
 from learner.model import networks
-from learner.results.prediction import answered
 from learner.schema import SchemaError
 from learner.session.files import meaning_of
 from tests import tiny_bases

@@ -9,9 +9,9 @@ from html import unescape
 import pytest
 
 from gossipd.client import REFUSED, ControlError
+from gossipd_study.answer.study_evaluation import Figure, StudyEvaluation
 from learner.data.tables.suspicions import about_codes
 from learner.job.settings import Job, Privacy, Training
-from learner.metadata.study_evaluation import Figure, StudyEvaluation
 from learner.schema import as_table
 from tests import tiny_bases
 from tests.study.statistics import site_tables

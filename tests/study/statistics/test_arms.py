@@ -5,7 +5,7 @@ from dataclasses import asdict, replace
 import numpy as np
 import pytest
 
-from learner.metadata.effects import IGNORES_SITES, crude_sentence
+from gossipd_study.answer.effects import IGNORES_SITES, crude_sentence
 from tests.study.statistics.site_tables import answer, cohort
 
 ARM = {"arm": {"kind": "category", "values": ["placebo", "drug"]}}

@@ -8,6 +8,7 @@ import pytest
 import torch
 
 from benchmarks.honesty.study import trained
+from gossipd_study.answer.study_evaluation import revealed
 from gossipd_study.statistics.computation import Group, run_together
 from gossipd_study.statistics.evaluation import evaluate
 from gossipd_study.statistics.evaluation.answers import answers_of, instability_of
@@ -15,7 +16,6 @@ from gossipd_study.statistics.evaluation.plan import MAX_VALUES, plan_for
 from gossipd_study.statistics.evaluation.training import UNIT, mean_of, trained_together
 from learner.data.dataset import Dataset
 from learner.job.settings import Job
-from learner.metadata.study_evaluation import revealed
 from learner.training.assembly import model_for, one_peer_on
 
 SITES = ("a", "b", "c")

@@ -12,12 +12,12 @@ from gossipd.tasks import TASKS
 from gossipd.tasks.hazards import concordance, concordant_pairs
 from gossipd.tasks.intervals import Z
 from gossipd.tasks.scoring import Predictions, Scoring
+from gossipd_study.answer.study_evaluation import StudyEvaluation, sentences
 from gossipd_study.report.study_evaluation import blocks
 from gossipd_study.statistics.computation import Group, run_together
 from gossipd_study.statistics.evaluation.answers import Answers
 from gossipd_study.statistics.evaluation.figures import figures_of
 from learner.job.settings import Job
-from learner.metadata.study_evaluation import StudyEvaluation, sentences
 
 CLASSES = Scoring(TASKS["class"])
 

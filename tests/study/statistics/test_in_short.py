@@ -2,10 +2,9 @@ from dataclasses import asdict
 
 import pytest
 
-from learner.metadata.answer import PAGE_WORDING
-from learner.metadata.effects import outcome_name
-from learner.metadata.in_short import cautions, of_one_site, of_study, on_within, study_message
-from learner.metadata.study_evaluation import (
+from gossipd_study.answer.effects import outcome_name
+from gossipd_study.answer.in_short import cautions, of_one_site, of_study, on_within, study_message
+from gossipd_study.answer.study_evaluation import (
     ALONE,
     CONSTANT,
     JOINT,
@@ -13,6 +12,7 @@ from learner.metadata.study_evaluation import (
     Figure,
     StudyEvaluation,
 )
+from learner.metadata.answer import PAGE_WORDING
 from tests.study.statistics.site_tables import answer, cohort
 
 ABOUT = {"records": 240, "sites": ["A", "B", "C"]}

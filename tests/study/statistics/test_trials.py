@@ -5,9 +5,9 @@ from dataclasses import asdict, astuple
 import numpy as np
 import pytest
 
+from gossipd_study.answer.in_short import cautions, of_study
 from gossipd_study.commands.results import shown
 from gossipd_study.report.codebook import with_codebook
-from learner.metadata.in_short import cautions, of_study
 from learner.schema import SchemaError
 from tests.study.statistics.site_tables import OUTCOMES, answer, cohort
 from tests.study.statistics.test_regression import GROUP, logistic

@@ -12,13 +12,13 @@ from daemon.control.errors import RpcError
 from daemon.job.processes.learner_process import LearnerDied
 from daemon.job.sums.exchange import SumExchange
 from daemon.job.training import first_weights
+from gossipd_study.results.comparison.figures import ALONE
+from gossipd_study.results.comparison.models import compared
 from learner.job.reading import job_from_table
 from learner.job.settings import Gossip, Optimizer, Partition, Privacy
 from learner.privacy import budget
 from learner.protocol.messages import Bootstrap, OfferMerge, RunLocal
 from learner.protocol.sums import AddShares, OpenSum
-from learner.results.comparison.figures import ALONE
-from learner.results.comparison.models import compared
 from learner.training import assembly
 from overlay.transfer.data_link import FetchFailed
 from tests.daemon.test_scripts import script_of

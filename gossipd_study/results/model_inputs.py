@@ -17,8 +17,10 @@ from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES
 from gossipd.inputs.preparation import UNNAMED
 from gossipd.inputs.value_labels import with_label
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
+from gossipd_study.answer.outcome_words import outcome_of
 from gossipd_study.drafts.proposals.match_view import classes_view
 from gossipd_study.drafts.proposals.previews import folder_view, show_table
+from gossipd_study.model_questions import DescribeModel, MatchRecords
 from learner.errors import LearnerError
 from learner.job.brought_code import is_brought
 from learner.job.columns import OwnTable, read
@@ -26,8 +28,6 @@ from learner.job.references import is_code_reference
 from learner.job.settings import Data, Job
 from learner.metadata.checkpoint_facts import read_metadata
 from learner.metadata.model_figures import EXPORTED
-from learner.metadata.outcome_words import outcome_of
-from learner.protocol.model_questions import DescribeModel, MatchRecords
 from learner.questions import ShowData, Shown
 
 NO_MODEL = Message(

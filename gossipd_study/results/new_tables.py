@@ -22,6 +22,8 @@ from gossipd.exports.with_base import ModelWithBase
 from gossipd.inputs.columns import matched, number, picture_columns, plain, read_columns
 from gossipd.messages import Message, Remedy
 from gossipd.tasks import task_named
+from gossipd_study.results.portion import Portion, brightness_notes, wanted_records
+from gossipd_study.results.row_notes import RowNotes
 from learner.data.disk.encoding import CellEncoding
 from learner.data.held_out.records import Records
 from learner.data.messages import asks_for_setting, chained, suffixed
@@ -39,8 +41,6 @@ from learner.errors import LearnerError
 from learner.job import columns as meaning
 from learner.job import reasons
 from learner.job.columns import OwnTable
-from learner.results.portion import Portion, brightness_notes, wanted_records
-from learner.results.row_notes import RowNotes
 from learner.schema import suggestion
 
 TEXTS_AT_ONCE = 1024

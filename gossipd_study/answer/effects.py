@@ -10,7 +10,7 @@ import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from learner.metadata.statistics import KINDS, is_of_column
+from gossipd_study.answer.statistics import KINDS, is_of_column
 
 if TYPE_CHECKING:
     from gossipd.api.regression import RegressionFit, RegressionTerm, StudyArm

@@ -21,6 +21,10 @@ from gossipd.exports.with_base import ModelWithBase
 from gossipd.inputs.bare_weights import BareModel
 from gossipd.inputs.value_labels import class_labels
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
+from gossipd_study.results.bare_weights import complete
+from gossipd_study.results.new_records import PORTION, portions
+from gossipd_study.results.portion import Portion
+from gossipd_study.results.right_answers import RightAnswers
 from learner import imports
 from learner.data.messages import chained
 from learner.errors import LearnerError
@@ -32,10 +36,6 @@ from learner.job.proposal import (
 )
 from learner.protocol.answers import Answered
 from learner.questions import Predict
-from learner.results.bare_weights import complete
-from learner.results.new_records import PORTION, portions
-from learner.results.portion import Portion
-from learner.results.right_answers import RightAnswers
 from learner.training.device import choose
 
 SMALL_BATCH = 512  # rows in one pass through a built-in network: they fit the processor's cache

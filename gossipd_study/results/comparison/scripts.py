@@ -15,13 +15,13 @@ from typing import Any
 import torch
 
 from gossipd.tasks.scoring import Predictions, Scoring
+from gossipd_study.results.comparison.figures import ALONE, CONSTANT, result
+from gossipd_study.results.comparison.models import facts_in, is_chosen_apart
 from learner.data import dataset as data
 from learner.data.held_out.choosing import choosing
 from learner.errors import LearnerError
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.metadata.model_figures import BEST, LAST
-from learner.results.comparison.figures import ALONE, CONSTANT, result
-from learner.results.comparison.models import facts_in, is_chosen_apart
 from learner.script.answers import evaluation_of
 from learner.training.evaluation import Evaluation, scoring_of
 

@@ -24,20 +24,26 @@ from gossipd.inputs.columns import picture_columns
 from gossipd.messages import Message, Remedy
 from gossipd.tasks.metrics import shown, title_of
 from gossipd.tasks.scoring import Predictions
+from gossipd_study.answer.outcome_words import amount_text, event_of, within
+from gossipd_study.model_questions import MatchRecords, Validate
+from gossipd_study.results.model_inputs import match
+from gossipd_study.results.new_records import portions
+from gossipd_study.results.new_tables import table_portions
+from gossipd_study.results.prediction import runner
+from gossipd_study.results.used_model import (
+    NOT_FINITE,
+    assumptions,
+    baseline_of,
+    opened_model,
+    titles,
+)
+from gossipd_study.results.validation import figures
+from gossipd_study.results.validation.overlap import overlap
 from learner.data.held_out.records import Records
 from learner.data.tables.source import opened
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.proposal import merged
-from learner.metadata.outcome_words import amount_text, event_of, within
-from learner.protocol.model_questions import MatchRecords, Validate
-from learner.results.model_inputs import match
-from learner.results.new_records import portions
-from learner.results.new_tables import table_portions
-from learner.results.prediction import runner
-from learner.results.used_model import NOT_FINITE, assumptions, baseline_of, opened_model, titles
-from learner.results.validation import figures
-from learner.results.validation.overlap import overlap
 from learner.training.device import choose
 
 GUESS = {"auroc": 0.5, "c_index": 0.5, "r2": 0.0}  # the figures of a constant answer

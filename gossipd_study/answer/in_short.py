@@ -12,12 +12,10 @@ from typing import TYPE_CHECKING, Any, Literal, cast
 
 from gossipd.messages import NO_MESSAGE, Message
 from gossipd.tasks.metrics import shown, title_of
-from learner.metadata import effects
-from learner.metadata.answer import stored_message
-from learner.metadata.follow_up import follow_up_doubt
-from learner.metadata.model_figures import SAME
-from learner.metadata.outcome_words import outcome_of
-from learner.metadata.study_evaluation import (
+from gossipd_study.answer import effects
+from gossipd_study.answer.follow_up import follow_up_doubt
+from gossipd_study.answer.outcome_words import outcome_of
+from gossipd_study.answer.study_evaluation import (
     ALONE,
     CONSTANT,
     HELD_OUT,
@@ -27,6 +25,8 @@ from learner.metadata.study_evaluation import (
     Figure,
     StudyEvaluation,
 )
+from learner.metadata.answer import stored_message
+from learner.metadata.model_figures import SAME
 
 if TYPE_CHECKING:
     from gossipd.api.study import StudyAnswer

@@ -12,12 +12,12 @@ from sklearn.model_selection import GridSearchCV
 import gossipd
 from gossipd.inputs.model_file import METADATA
 from gossipd_study.commands.verdict import comparison
+from gossipd_study.results.comparison import compared
+from gossipd_study.results.comparison.models import facts_in
+from gossipd_study.results.comparison.tuning import folds_of
 from learner.data import dataset as data
 from learner.errors import LearnerError
 from learner.job.settings import Data, Job, Model, Optimizer, Partition, Privacy, Training
-from learner.results.comparison import compared
-from learner.results.comparison.models import facts_in
-from learner.results.comparison.tuning import folds_of
 from learner.training.assembly import one_peer
 
 JOB = Job(

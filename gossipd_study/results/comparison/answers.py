@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+from gossipd_study.results.comparison.figures import ALONE, AT_HOME
+from gossipd_study.results.comparison.models import compared
+from gossipd_study.results.comparison.scripts import compared_script
 from learner.questions import Compare
-from learner.results.comparison.figures import ALONE, AT_HOME
-from learner.results.comparison.models import compared
-from learner.results.comparison.scripts import compared_script
 
 
 def answer(question: Compare) -> dict[str, Any]:

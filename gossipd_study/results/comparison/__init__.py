@@ -10,6 +10,6 @@ Rules kept here:
 - figures come with their 95 % interval, and models are compared on the same records (`figures`).
 """
 
-from learner.results.comparison.models import compared
+from gossipd_study.results.comparison.models import compared
 
 __all__ = ["compared"]

@@ -15,6 +15,9 @@ import torch
 from gossipd.inputs.model_file import METADATA
 from gossipd.tasks.scoring import Predictions
 from gossipd.tasks.withholding import MIN_RECORDS, why_withheld
+from gossipd_study.results.comparison import candidates
+from gossipd_study.results.comparison.figures import ALONE, AT_HOME, CONSTANT, counts, result
+from gossipd_study.results.comparison.tuning import Tuned, tuned
 from learner.data import dataset as data
 from learner.data import partition
 from learner.data.dataset import Dataset
@@ -26,9 +29,6 @@ from learner.metadata.model_figures import BEST, LAST, OTHER, SAME
 from learner.model import checkpoint, model_file
 from learner.model.model_file import Found
 from learner.model.origin import origin
-from learner.results.comparison import candidates
-from learner.results.comparison.figures import ALONE, AT_HOME, CONSTANT, counts, result
-from learner.results.comparison.tuning import Tuned, tuned
 from learner.session.files import meaning_of
 from learner.training.assembly import one_peer_on
 from learner.training.device import choose

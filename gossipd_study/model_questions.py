@@ -15,7 +15,7 @@ from learner.questions import Question, Shown, Table
 class DescribeModel(Question[ModelInputs]):
     """What the model in `file` predicts, and from which columns."""
 
-    answered_by = "learner.results.model_inputs:describe"
+    answered_by = "gossipd_study.results.model_inputs:describe"
 
     file: str
 
@@ -24,7 +24,7 @@ class DescribeModel(Question[ModelInputs]):
 class MatchRecords(Question[Shown]):
     """How a table or a folder of pictures fits the model in `file`, with the proposed matching."""
 
-    answered_by = "learner.results.model_inputs:match"
+    answered_by = "gossipd_study.results.model_inputs:match"
 
     file: str
     records: str
@@ -45,7 +45,7 @@ class UsedModel:
 class PredictRecord(Question[RecordAnswer]):
     """What a model says of the cells of one `record`, or of the file of a `picture`."""
 
-    answered_by = "learner.results.one_record:answer"
+    answered_by = "gossipd_study.results.one_record:answer"
 
     model: UsedModel
     record: dict[str, str]
@@ -56,7 +56,7 @@ class PredictRecord(Question[RecordAnswer]):
 class Validate(Question[Validation]):
     """How well a model does on the `records`: a table, or a folder of pictures."""
 
-    answered_by = "learner.results.validation.answer:validate"
+    answered_by = "gossipd_study.results.validation.answer:validate"
 
     model: UsedModel
     records: str

@@ -24,12 +24,12 @@ from torch import Tensor, nn
 
 from gossipd.tasks.metrics import is_larger_better
 from gossipd.tasks.scoring import Scoring
+from gossipd_study.results.comparison.candidates import RATE_STEP, Candidate
 from learner import algorithms, seeds
 from learner.data.dataset import Dataset
 from learner.data.disk.readers import select
 from learner.errors import LearnerError
 from learner.model.model_file import Found
-from learner.results.comparison.candidates import RATE_STEP, Candidate
 from learner.training.assembly import many_peers, one_peer_on
 from learner.training.device import CPU
 from learner.training.evaluation import predictions

@@ -14,11 +14,11 @@ from gossipd.bases.pin import BaseError
 from gossipd.exports.finding import Search
 from gossipd.messages import Message
 from gossipd.tasks.baseline import Baseline
+from gossipd_study.answer.outcome_words import value_name
+from gossipd_study.model_questions import UsedModel
+from gossipd_study.results.model_inputs import usable_facts
 from learner import imports
 from learner.errors import LearnerError
-from learner.metadata.outcome_words import value_name
-from learner.protocol.model_questions import UsedModel
-from learner.results.model_inputs import usable_facts
 
 NOT_FINITE = Message("the model's answers are no numbers", "ask its sender for another export")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from learner.metadata.effects import DEATH, listed
+from gossipd_study.answer.effects import DEATH, listed
 
 Column = Mapping[str, Any]
 

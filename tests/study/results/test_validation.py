@@ -12,22 +12,22 @@ from sklearn import metrics
 
 import gossipd
 from gossipd.tasks.scoring import Predictions
+from gossipd_study.answer.outcome_words import outcome_of, risk_text, within
 from gossipd_study.drafts.proposals.previews import show_data
+from gossipd_study.model_questions import DescribeModel, PredictRecord, UsedModel, Validate
 from gossipd_study.page.drawing import DrawValidation
 from gossipd_study.report.pictures import draw_validation
+from gossipd_study.results import one_record
+from gossipd_study.results.model_inputs import describe
+from gossipd_study.results.validation import figures
+from gossipd_study.results.validation.answer import validate
 from learner.data import sources
 from learner.data.held_out import history
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_table
-from learner.metadata.outcome_words import outcome_of, risk_text, within
 from learner.protocol.messages import Configure, Export
-from learner.protocol.model_questions import DescribeModel, PredictRecord, UsedModel, Validate
 from learner.questions import ShowData
-from learner.results import one_record
-from learner.results.model_inputs import describe
-from learner.results.validation import figures
-from learner.results.validation.answer import validate
 from learner.session import Session
 
 RUN = "3-0123456789abcdef"

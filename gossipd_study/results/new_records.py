@@ -16,6 +16,8 @@ from gossipd.inputs.columns import picture_columns, read_columns
 from gossipd.inputs.preparation import AS_SEEN
 from gossipd.messages import Message
 from gossipd.tasks import task_named
+from gossipd_study.results.new_tables import table_portions
+from gossipd_study.results.portion import Portion, brightness_notes, wanted_records
 from learner.data.disk import archives, arrays
 from learner.data.disk.listing import is_picture, listed
 from learner.data.disk.readers import select
@@ -24,8 +26,6 @@ from learner.data.tables.source import opened
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.data_sources import parquet_parts
-from learner.results.new_tables import table_portions
-from learner.results.portion import Portion, brightness_notes, wanted_records
 
 PORTION = 64  # records that are answered at a time
 

@@ -13,7 +13,7 @@ from learner.model import checkpoint
 from learner.model.checkpoint import Checkpoint
 from learner.protocol import messages
 from learner.questions import SavedModel
-from learner.results.saved_model import answer
+from learner.saved_model import answer
 from learner.script.shared_model import SharedModel, layout_of
 
 COLUMNS = {
@@ -50,7 +50,7 @@ def exported(learner, path):
 @pytest.mark.parametrize(
     "model",
     [Model("mlp"), Model("mlp", trained="adapters", freezing=1), Model("mlp", personal=("head",)),
-     Model("tests.learner.results.test_saved_model:normed", buffers="keep")],
+     Model("tests.learner.test_saved_model:normed", buffers="keep")],
 )  # fmt: skip
 def test_a_checkpoint_becomes_the_file_that_its_learner_would_have_written(
     trained, small_job, tmp_path, model

@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from gossipd_study.answer.descriptions import Curves, TableOne
 from learner.job.analysis import why_too_many_terms
-from learner.metadata.descriptions import Curves, TableOne
 
 if TYPE_CHECKING:
     from learner.job.settings import Job

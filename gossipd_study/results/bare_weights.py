@@ -15,13 +15,13 @@ from gossipd import tasks
 from gossipd.inputs.bare_weights import WEIGHTS_ONLY, BareModel
 from gossipd.inputs.columns import plain
 from gossipd.messages import Message
+from gossipd_study.results.new_records import are_pictures
 from learner.data.disk import archives, arrays
 from learner.data.tables.source import opened
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_file
 from learner.job.settings import Job
-from learner.results.new_records import are_pictures
 
 NAME_THE_JOB = "name the file of the job that trained it: --trained-by job.toml"
 

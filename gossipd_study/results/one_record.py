@@ -14,11 +14,17 @@ from gossipd.inputs.pictures import PictureDamaged
 from gossipd.inputs.value_labels import without_labels
 from gossipd.messages import Message
 from gossipd.tasks.survival import RATIO
+from gossipd_study.answer.outcome_words import amount_text, event_of, risk_text, within
+from gossipd_study.model_questions import PredictRecord
+from gossipd_study.results.portion import brightness_notes, wanted_records
+from gossipd_study.results.used_model import (
+    NOT_FINITE,
+    assumptions,
+    baseline_of,
+    opened_model,
+    titles,
+)
 from learner.errors import LearnerError
-from learner.metadata.outcome_words import amount_text, event_of, risk_text, within
-from learner.protocol.model_questions import PredictRecord
-from learner.results.portion import brightness_notes, wanted_records
-from learner.results.used_model import NOT_FINITE, assumptions, baseline_of, opened_model, titles
 
 MAX_CLASSES = 5  # in words, the most probable ones; `values` has all
 

@@ -11,13 +11,13 @@ import gossipd
 from benchmarks.tables.variants import workbook
 from gossipd_study.commands.answer_file import unnamed_file, write_csv
 from gossipd_study.commands.prediction_text import answers as shown_answers
+from gossipd_study.results import right_answers
+from gossipd_study.results.prediction import answered
+from gossipd_study.results.row_notes import RowNotes
 from learner.data.tables.files import reading, sizes, text_form
 from learner.errors import LearnerError
 from learner.job.reading import job_from_table
 from learner.protocol.messages import Configure, Export
-from learner.results import right_answers
-from learner.results.prediction import answered
-from learner.results.row_notes import RowNotes
 from learner.session import Session
 
 COLUMNS = {
