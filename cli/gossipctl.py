@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import importlib
 import json
 import sys
 from collections.abc import Sequence
@@ -12,44 +11,9 @@ from cli.arguments import ShowVersion, complete, is_completing
 from cli.control.command import OLDER, RESTART, Arguments, Commands, Run
 from cli.control.parser import ProgramParser
 from cli.printable import accept_all_text, printable_lines
+from cli.subjects import GOSSIPCTL, declare_commands
 from gossipd.client import ControlError, Target, locate
 from gossipd.system import signals
-
-# The modules of cli with their commands. A command waits for its own module only.
-SUBJECTS = {
-    "control.status": ("status", "doctor"),
-    "control.pages": ("dashboard", "landscape"),
-    "control.members": ("members", "topology"),
-    "control.network": (
-        "join",
-        "invite",
-        "tickets",
-        "revoke",
-        "deputy",
-        "takeover",
-        "rotate",
-        "leave",
-        "stop",
-    ),
-    "control.home": ("studies",),
-    "control.reach": ("reach",),
-    "control.relays": ("relay",),
-    "results.history": ("metrics", "events"),
-    "control.training": ("block", "unblock", "allow", "disallow", "train"),
-    "control.jobs": ("job", "data"),
-    "results.study": ("results",),
-    "results.comparison": ("compare",),
-    "results.sites": ("sites",),
-    "results.models": ("model",),
-    "results.verify": ("verify",),
-    "results.prediction": ("predict",),
-    "results.validation": ("validate",),
-    "results.report": ("report",),
-    "control.privacy": ("privacy",),
-    "control.audit": ("audit", "token"),
-    "control.waiting": ("wait",),
-    "control.scripting": ("rpc", "raw", "completion"),
-}
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -105,10 +69,7 @@ def parser(given: Sequence[str] = ()) -> argparse.ArgumentParser:
         "--job", metavar="NAME", help="the job that the command is about, if the network has"
         " several; default: the one that this peer trains ($GOSSIPD_JOB)",
     )  # fmt: skip
-    commands = Commands(top)
-    needed = [name for name, known in SUBJECTS.items() if not set(known).isdisjoint(given)]
-    for subject in needed or SUBJECTS:
-        importlib.import_module(f"cli.{subject}").add_commands(commands)
+    declare_commands(GOSSIPCTL, Commands(top), given)
     return top
 
 

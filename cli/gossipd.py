@@ -6,9 +6,11 @@ import argparse
 import os
 import runpy
 import sys
+from collections.abc import Sequence
 
-from cli.arguments import ShowVersion, complete
+from cli.arguments import ShowVersion, complete, is_completing
 from cli.printable import accept_all_text
+from cli.subjects import GOSSIPD, declare_commands
 from gossipd.launch import module_command
 from gossipd.printable import escape_output
 
@@ -20,7 +22,7 @@ def main(argv: list[str] | None = None) -> int:
     if given[:1] == ["lab"]:
         _become_lab(given[1:])
         return 0
-    known = parser()
+    known = parser(() if is_completing() else given[:1])
     complete(known)
     arguments = known.parse_args(given, argparse.Namespace(words=given))
     escape_output()
@@ -35,22 +37,14 @@ def main(argv: list[str] | None = None) -> int:
         return 2
 
 
-def parser() -> argparse.ArgumentParser:
-    """The command line parser."""
+def parser(given: Sequence[str] = ()) -> argparse.ArgumentParser:
+    """The command line parser: for what is `given` only, if it names a command."""
     top = argparse.ArgumentParser(
         prog="gossipd", description="Train PyTorch models together without a server."
     )
     top.add_argument("--version", action=ShowVersion)
-    from cli.local import commands as local  # the laboratory does not wait for these
-    from cli.peer import backup, bundle, check_system, gpu, manual, relay, run, start
-    from gossipd_study.commands import data, init
-    from gossipd_study.commands import open as open_page
-
     commands = top.add_subparsers(metavar="COMMAND", required=True)
-    modules = (open_page, start, run, relay, init, data, backup, bundle, check_system, gpu, manual)
-    for command in modules:
-        command.add_command(commands)
-    local.add_commands(commands)
+    declare_commands(GOSSIPD, commands, given)
     # Only for the list of commands. `main` passes the arguments on, because argparse would handle
     # --help itself.
     commands.add_parser(

@@ -27,6 +27,7 @@ from typing import Any
 
 import trio
 
+from daemon.application import Application
 from daemon.averaging.arithmetic import SCOPE
 from daemon.averaging.averages import Averages
 from daemon.averaging.partners import Partners
@@ -51,8 +52,6 @@ from daemon.member_names import MemberNames
 from daemon.results.run_record import keep_record
 from daemon.storage.sent import SentLog
 from daemon.storage.store import Store
-from gossipd_study.extension import StudyExtension
-from gossipd_study.site_figures.comparisons import follow_changes
 from learner.job.settings import Job
 from overlay.runtime import Overlay
 from overlay.transfer.data_link import Blob, FetchFailed
@@ -99,12 +98,14 @@ class Catalogue:
         config: Config,
         store: Store,
         events: EventLog,
+        application: Application,
         start_learner: Callable[[Config], StartLearner],
         clock: Callable[[], float],
     ) -> None:
         """`start_learner` as in Supervisor, for the configuration of one job. `clock` gives the
         Unix time by which jobs take turns."""
         self._overlay, self._store, self._config = overlay, store, config
+        self._application = application
         self._start_learner = start_learner
         self._added: dict[str, _Added] = {}
         self._places = Places(
@@ -122,7 +123,7 @@ class Catalogue:
             start_learner(config),
             self._places,
             self.bases,
-            StudyExtension,
+            self._application.extend,
             self._live_protocols,
         )
         self.notices = self.first.notices
@@ -175,7 +176,7 @@ class Catalogue:
     async def run(self) -> None:
         """Run the jobs, until cancelled."""
         async with trio.open_nursery() as self._nursery:
-            self._nursery.start_soon(_work, self.first)
+            self._nursery.start_soon(self._work, self.first)
             for job, added in self._added.items():
                 if added.job.config.learner.enabled and not added.job.is_trained:
                     self._participation.tell(job, Part())  # under another key than before
@@ -195,9 +196,15 @@ class Catalogue:
     async def _run(self, added: _Added) -> None:
         try:
             with added.scope:
-                await _work(added.job)
+                await self._work(added.job)
         finally:
             added.ended.set()
+
+    async def _work(self, job: LocalJob) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(job.work)
+            nursery.start_soon(keep_record, job, self._application)
+            nursery.start_soon(self._application.follow, job)
 
     def _open(self, job: str, terms: Terms) -> _Added:
         """A job that does not run yet."""
@@ -213,7 +220,7 @@ class Catalogue:
             start_learner,
             self._places,
             self.bases,
-            StudyExtension,
+            self._application.extend,
             self._live_protocols,
             self._local,
         )
@@ -436,13 +443,6 @@ def _is_shown(job: LocalJob) -> bool:
     if has_revoked_author(job):
         return not (job.is_removed or job.orders.was_removed_by_revoked())
     return not (job.is_removed or job.board.is_void)
-
-
-async def _work(job: LocalJob) -> None:
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(job.work)
-        nursery.start_soon(keep_record, job)
-        nursery.start_soon(follow_changes, job)
 
 
 def _config_of(config: Config, job: str, terms: Terms) -> Config:

@@ -17,32 +17,21 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
+from gossipd.api.events import WARNINGS
+from gossipd.api.events import Event as EventJson
 from overlay.identity.ids import is_id, short
-
-if TYPE_CHECKING:
-    from gossipd.api.events import Event as EventJson
 
 log = logging.getLogger("gossipd.session")
 
 KEPT = 500
 # Overflow rule: if a subscriber has this many waiting events, new ones are lost and become a gap.
 SUBSCRIBER_BUFFER = 256
-# Events that are logged as warnings, because the owner should check them.
-TROUBLE = (
-    "dial.failed", "peer.misbehaved", "learner.died", "train.failed", "checkpoint.failed",
-    "checkpoint.skipped", "disk.full", "store.failed", "job.unreadable", "job.unauthorised",
-    "config.rejected", "peer.refused", "peer.suspicious", "robust.too_small", "train.warning",
-    "totals.data_changed",
-    "train.finished_alone", "train.retry", "clock.wrong", "identity.duplicated",
-    "certificate.not_renewed", "peer.incompatible", "store.damaged", "metrics.lost",
-    "share.withheld", "circle.lacks", "job.ignored",
-)  # fmt: skip
-# Trouble that is reported at each attempt, as long as it lasts. The log has it once, unless it
-# changes or pauses for PAUSE_S.
+# Warnings that are reported at each attempt, as long as their cause lasts. The log has each once,
+# unless it changes or pauses for PAUSE_S.
 LASTING = ("disk.full", "store.failed", "checkpoint.failed")
 PAUSE_S = 600.0
 
@@ -119,7 +108,7 @@ class EventLog:
             self._logged[kind] = line, event.at
             if line == last and event.at - at < PAUSE_S:
                 return
-        level = logging.WARNING if kind in TROUBLE else logging.INFO
+        level = logging.WARNING if kind in WARNINGS else logging.INFO
         log.log(level, "%s %s", kind, line)
 
     def clear(self) -> None:

@@ -21,6 +21,7 @@ from daemon.advice.calling import call_owner
 from daemon.advice.clock_watch import watch_clock
 from daemon.advice.identity_watch import watch_identity
 from daemon.api.service import ControlApi
+from daemon.application import find_application
 from daemon.catalogue import LEFT
 from daemon.config.settings import Config
 from daemon.control.auditing import note, note_policy
@@ -49,7 +50,6 @@ from daemon.storage.store import Store, StoreFailed
 from daemon.unused_bases import keep_bases_tidy
 from daemon.version import VERSION
 from gossipd.system.signals import ignore_scheduler_warning
-from gossipd_study.home.erasing import begin_anew
 from learner.job.settings import Job
 from learner.protocol.shared_memory import Pools
 from learner.sandbox.confinement import Reach
@@ -94,7 +94,7 @@ async def run_node(
             await note(config.data_dir, "start", version=VERSION, joins=joins, submits=submits)
             credentials = _open_credentials(config)
             async with open_unwrapping_nursery() as nursery:
-                control = ControlApi(config, EventLog(), nursery)
+                control = ControlApi(config, EventLog(), find_application(config), nursery)
                 if config.background_log.exists():
                     nursery.start_soon(bound_log, config.background_log)
                 previous: Node | None = None
@@ -106,7 +106,7 @@ async def run_node(
                         await _serve_control(control, node)
                         if previous is None:
                             await enter_network(node, job)
-                            await _delete_unused_uploads(node)
+                            await node.application.delete_unused_uploads(node.config.data.source)
                             ready(node)
                             notify("READY=1")
                         else:
@@ -116,8 +116,8 @@ async def run_node(
                     previous = node
                     if node.wants_erasure:
                         store.close()
-                        control.forget_study()
-                        await trio.to_thread.run_sync(_erase, node)
+                        control.events.clear()
+                        await _erase(node)
                         store = open_own_store(config.data_dir)
                         credentials = _open_credentials(config)
                 nursery.cancel_scope.cancel()
@@ -125,10 +125,10 @@ async def run_node(
             store.close()
 
 
-def _erase(node: Node) -> None:
+async def _erase(node: Node) -> None:
     """Empty the data directory of a node that has ended, and keep only the site's settings."""
     try:
-        node.config = begin_anew(node.config)
+        node.config = await node.application.erase(node.config)
     except (OSError, SchemaError) as error:
         log.error("the study is not wholly deleted: %s", error)
         node.erasure_failure = str(error)
@@ -140,11 +140,6 @@ async def _serve_control(control: ControlApi, node: Node) -> None:
     except OSError as error:
         reason = explain_listen_error(error, str(error.filename), "--control-tcp")
         raise StartFailed(f"cannot open the control API: {reason}") from error
-
-
-async def _delete_unused_uploads(node: Node) -> None:
-    async with node.steps.lock:  # in a thread, because each deletion waits for the audit log
-        await trio.to_thread.run_sync(node.steps.tidy, node.config.data.source)
 
 
 async def _until_it_leaves(node: Node) -> None:
@@ -232,6 +227,7 @@ async def _open_overlay(
             store=store,
             credentials=credentials,
             events=control.events,
+            application=control.application,
             control_binds=control.binds,
             keeper=keeper,
             transport=transport,

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 import trio
 
+from daemon.application import Application
 from daemon.catalogue import Catalogue
 from daemon.config.loading import reloaded
 from daemon.config.settings import Config, OverlaySettings
@@ -19,14 +18,12 @@ from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
 from daemon.identity.invitations import Registrar
 from daemon.identity.renewal import take_site
-from daemon.job.local_job import LocalJob
 from daemon.job.training.launcher import StartLearner
 from daemon.port_mapping.keeper import PortMapping
 from daemon.previews import preview
 from daemon.site_tickets import SiteTickets
 from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store
-from gossipd_study.page.steps.state import Steps
 from learner.schema import SchemaError
 from overlay.membership.signatures import MemberSigner
 from overlay.runtime import Overlay
@@ -38,19 +35,6 @@ log = logging.getLogger("gossipd")
 
 # A daemon that joined with a ticket waits so long for its first link before it answers.
 FIRST_LINK_S = 10.0
-# The id of the job that the current call is about. A step outlives its Node and its LocalJob, since
-# new data replace them, so it cannot hold on to either.
-MEANT_JOB: ContextVar[str] = ContextVar("meant job", default="")
-
-
-@contextmanager
-def meaning(job: LocalJob) -> Iterator[None]:
-    """Make this the `Node.meant_job` of the block."""
-    token = MEANT_JOB.set(job.id)
-    try:
-        yield
-    finally:
-        MEANT_JOB.reset(token)
 
 
 class Node:
@@ -64,6 +48,7 @@ class Node:
         store: Store,
         credentials: Credentials,
         events: EventLog,
+        application: Application,
         keeper: MemberKeeper,
         transport: Network,
         signer: MemberSigner | None,
@@ -80,6 +65,7 @@ class Node:
         self.store = store
         self.credentials = credentials
         self.events = events
+        self.application = application
         self.keeper = keeper
         self.transport = transport
         self.signer = signer
@@ -89,6 +75,7 @@ class Node:
             config=config,
             store=store,
             events=events,
+            application=application,
             start_learner=start_learner,
             clock=clock,
         )
@@ -102,7 +89,6 @@ class Node:
         self.started_at = time.monotonic()
         self.certificate_lock = trio.Lock()  # one renewal, or change of key, at a time
         self.graph_lock = trio.Lock()  # one process at a time describes a graph
-        self.steps_by_job = {"": Steps(config.data_dir)}
         self.wants_restart = False
         self.wants_erasure = False
         self.erasure_failure = ""
@@ -115,24 +101,6 @@ class Node:
     def listener(self) -> Catalogue:
         """Gets the overlay's events."""
         return self.catalogue
-
-    @property
-    def meant_job(self) -> LocalJob:
-        """The job that the current call is about; outside of calls, the first one."""
-        return next(job for job in self.catalogue.jobs() if job.id == MEANT_JOB.get())
-
-    @property
-    def steps(self) -> Steps:
-        """What the owner has entered on the page for the `meant_job`."""
-        job = MEANT_JOB.get()
-        if job not in self.steps_by_job:
-            self.steps_by_job[job] = Steps(self.config.data_dir, job)
-        return self.steps_by_job[job]
-
-    @property
-    def first_steps(self) -> Steps:
-        """The first job's steps, which also have the network's address and invitations."""
-        return self.steps_by_job[""]
 
     def report(self, kind: str, data: dict[str, Any]) -> None:
         """Record an event."""
@@ -184,8 +152,6 @@ class Node:
 
     def replaced_by(self, node: Node) -> None:
         """Another node took the place of this one."""
-        if not self.wants_erasure:
-            node.steps_by_job = self.steps_by_job  # a step may be waiting for that node
         self._successor = node
         self._replaced.set()
 

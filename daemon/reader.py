@@ -12,8 +12,8 @@ Rules kept here:
   whether its certificate is valid;
 - it works on a copy of the database, which it converts if an earlier version wrote it. Checkpoints
   are read where they are;
-- it offers only the methods that read, the exports, and WITHDRAWALS: starting a daemon for those
-  would train first. Apart from their effects, it writes only the audit log.
+- it offers the methods that declare so (`WithoutDaemon`): those that read, the exports, and the
+  withdrawals, for which a daemon would train first. Beyond that, it writes only the audit log.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ import trio
 
 from daemon.api import methods
 from daemon.api.catalogue import named
+from daemon.application import find_application
 from daemon.catalogue import LEFT
 from daemon.config.remembered import recall
 from daemon.config.settings import Config
@@ -43,7 +44,7 @@ from daemon.control.access import Access
 from daemon.control.app import ControlApp
 from daemon.control.auditing import Auditor
 from daemon.control.errors import Code, RpcError, job_invalid, refused
-from daemon.control.jsonrpc import Method
+from daemon.control.jsonrpc import Method, WithoutDaemon
 from daemon.control.listener import serve
 from daemon.control.transfers import Transfers
 from daemon.events import EventLog
@@ -59,8 +60,6 @@ from daemon.storage.store import Store, StoreFailed
 from gossipd.messages import Message
 from gossipd.system.console import wait_for_input
 from gossipd.system.files import link_or_copy
-from gossipd_study.api.dashboard import Dashboard
-from gossipd_study.page.sessions import Sessions
 from learner.job.data_sources import DOWNLOAD
 from learner.metadata.checkpoint_facts import read_meaning
 from learner.schema import SchemaError
@@ -73,8 +72,6 @@ from overlay.transport.resources import Resources
 from overlay.transport.websocket import open_unwrapping_nursery
 from overlay.wire.records import Record
 
-EXPORTS = ("model.export", "model.export_folder")
-WITHDRAWALS = ("job.decline", "job.withdraw")
 NO_DAEMON = "no daemon runs"
 NO_ADDRESS = "ws://127.0.0.1:0"  # for the status, which needs one
 # A report has this as the reason why it lacks intervals and plots.
@@ -105,16 +102,20 @@ class Reader:
     async def methods(self, job: str) -> Mapping[str, Method]:
         """The methods that speak of a job, given by its name or id. Raises RpcError."""
         meant = self._meant(job)
-        table = methods.table(self.node, meant, Dashboard(Sessions(), _needs_daemon), self._auditor)
-        for name in ("model.evaluate", *EXPORTS):
-            table[name] = _without_download(table[name], meant)
-        # The oldest directories are read through a temporary one, where a withdrawal would be lost.
-        is_in_place = self.node.config.data_dir == self._auditor.data_dir
-        offered = (*EXPORTS, *WITHDRAWALS) if is_in_place else EXPORTS
-        return {
-            name: one if one.read_only or name in offered else _refusing(one)
-            for name, one in table.items()
-        }
+        table = methods.MethodTable(self.node, meant, self._auditor)
+        return {name: self._offered(method, meant) for name, method in table.items()}
+
+    def _offered(self, method: Method, job: LocalJob) -> Method:
+        match method.without_daemon:
+            case WithoutDaemon.READS:
+                return method
+            case WithoutDaemon.EVALUATES | WithoutDaemon.EXPORTS:
+                return _without_download(method, job)
+            # The oldest directories are read through a temporary one, where a change would be lost.
+            case WithoutDaemon.WRITES if self.node.config.data_dir == self._auditor.data_dir:
+                return method
+            case _:
+                return _refusing(method)
 
     async def events_of(self, job: str) -> EventLog:
         """The events of a job. Raises RpcError."""
@@ -136,14 +137,10 @@ class Reader:
             raise job_invalid(f"{found}; the jobs here: {', '.join(names) or 'none'}") from None
 
 
-async def _needs_daemon(*_: object, **__: object) -> NoReturn:
-    raise RpcError(Code.NOT_TRAINING, NEEDS_DAEMON)
-
-
 def _refusing(method: Method) -> Method:
     @functools.wraps(method.handler)
     async def handler(*_: object, **__: object) -> NoReturn:
-        await _needs_daemon()
+        raise RpcError(Code.NOT_TRAINING, NEEDS_DAEMON)
 
     return replace(method, handler=handler)
 
@@ -157,8 +154,8 @@ def _without_download(method: Method, job: LocalJob) -> Method:
         for saved in await StoredRuns(job).all():
             if saved.run != run or saved.newest is None or (settings := saved.job) is None:
                 continue
-            # An export needs the data only if its checkpoint does not describe the inputs.
-            needs_data = method.name not in EXPORTS or not read_meaning(saved.newest)
+            evaluates = method.without_daemon is WithoutDaemon.EVALUATES
+            needs_data = evaluates or not read_meaning(saved.newest)
             downloads = DOWNLOAD in settings.local_names(own_data=bool(config.data.source))
             if needs_data and downloads and not (config.datasets / "MNIST").is_dir():
                 raise refused(f"{config.datasets} lacks MNIST; a running daemon downloads it")
@@ -251,6 +248,7 @@ def _idle_node(
             store=store,
             credentials=credentials,
             events=EventLog(),
+            application=find_application(config),
             control_binds=[],
             keeper=keeper,
             transport=network,

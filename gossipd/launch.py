@@ -22,6 +22,7 @@ import sys
 from importlib.machinery import ModuleSpec
 
 PACKAGES = ("cli", "daemon", "gossipd_study", "learner", "overlay")
+NO_STUDY = "this installation of gossipd lacks its package gossipd_study; install gossipd again"
 
 
 class _OwnPackages:
@@ -44,9 +45,18 @@ class _OwnPackages:
 
 def prefer_own_packages() -> None:
     """Make this process import gossipd's packages, whatever else has their names."""
+    sys.meta_path.insert(0, _OwnPackages(_packages_folder()))
+
+
+def has_study() -> bool:
+    """Whether the package `gossipd_study` is installed. Training works without it."""
+    return os.path.isfile(os.path.join(_packages_folder(), "gossipd_study", "__init__.py"))
+
+
+def _packages_folder() -> str:
     spec = importlib.util.find_spec("gossipd")
     file = spec.origin if spec and spec.origin else __file__
-    sys.meta_path.insert(0, _OwnPackages(os.path.dirname(os.path.dirname(file))))
+    return os.path.dirname(os.path.dirname(file))
 
 
 def python_arguments(module: str) -> list[str]:

@@ -21,6 +21,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import Literal
+
+# How a message is shown. Quiet: nothing happens, and that is as the owner wants it.
+Tone = Literal["good", "quiet", "attention"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,53 +1,81 @@
-"""Attach a study's totals to a job: one `StudyRun` for each of the job's runs."""
+"""Attach a study's totals to a job: one `StudyRun` for each of the job's runs that has totals.
+
+Every job has this extension. So the modules that compute and word totals are imported only when a
+run needs them.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from daemon.config.settings import Config
 from daemon.job.local_job import LocalJob
-from daemon.job.posting.board import JobBoard
+from daemon.job.posting.board import JobBoard, PostedJob
 from daemon.job.posting.notices import Notices
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training.data_use import record_change
-from daemon.job.training.extension import OpenTable
-from gossipd_study.totals.approved_records import ApprovedRecords
-from gossipd_study.totals.exchange import WAYS
-from gossipd_study.totals.group import LAST_GROUP
+from daemon.job.training.extension import (
+    NO_TOTALS,
+    Extension,
+    OpenTable,
+    Stage,
+    StudyApproval,
+    Verdict,
+)
+from daemon.storage.store import Store
+from gossipd.api.approval import DataChange, LowerThreshold
+from gossipd.messages import Message
+from gossipd_study.totals.journal import Journal
+from gossipd_study.totals.other_groups import LAST_GROUP, sites_that_differ
 from gossipd_study.totals.record_states import RecordStates
-from gossipd_study.totals.study_run import StudyRun
-from learner.metadata.answer import has_totals
+from learner.metadata.totals import asked_threshold, has_totals
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Want
 
+if TYPE_CHECKING:
+    from gossipd_study.totals.study_run import StudyRun
 
-class StudyExtension:
-    """Implements `daemon.job.training.extension.Extension`, which documents the methods."""
 
-    streams = WAYS.streams
+class StudyExtension(Extension):
+    """The base class documents the methods."""
 
     def __init__(self, local: LocalPeer, notices: Notices, board: JobBoard, config: Config) -> None:
         self._local = local
         self._notices = notices
         self._board = board
         self._config = config
-        self._folder = config.data_dir
         self._record_states = RecordStates(config.peer_dir, config.job)
         self._study: StudyRun | None = None
 
     def current(self) -> StudyRun | None:
-        """Return the totals of the posted run, and close those of an earlier one."""
+        """Return the totals of the posted run, None if it has none. Closes an earlier run's."""
         posted = self._board.posted
         if posted is None:
             return None
-        if self._study is None or self._study.run != posted.run:
-            if self._study is not None:
-                self._study.close()
-            records = ApprovedRecords(self._local, self._board, posted, self._record_states)
-            self._study = StudyRun(self._local, self._notices, posted, self._folder, records)
+        if self._study is not None and self._study.run != posted.run:
+            self._study.close()
+            self._study = None
+        if self._study is None and has_totals(posted.job):
+            self._study = self._open(posted)
         return self._study
+
+    def _open(self, posted: PostedJob) -> StudyRun:
+        from gossipd_study.totals.approved_records import ApprovedRecords
+        from gossipd_study.totals.study_run import StudyRun
+
+        records = ApprovedRecords(self._local, self._board, posted, self._record_states)
+        return StudyRun(self._local, self._notices, posted, self._config.data_dir, records)
+
+    # For the job's tasks.
+
+    @property
+    def streams(self) -> Collection[str]:
+        study = self.current()
+        return study.ways.streams if study else ()
 
     @property
     def needs_learner(self) -> bool:
@@ -61,11 +89,11 @@ class StudyExtension:
 
     def begin_run(self) -> AllowedMessages:
         study = self.current()
-        if study is not None and has_totals(study.job):
-            if study.follows_earlier_totals:
-                study.records.after_earlier_totals()
-            return WAYS
-        return AllowedMessages()
+        if study is None:
+            return AllowedMessages()
+        if study.follows_earlier_totals:
+            study.records.after_earlier_totals()
+        return study.ways
 
     def last_group(self) -> str:
         return self._local.store.get(LAST_GROUP)
@@ -77,18 +105,24 @@ class StudyExtension:
     async def provide(self, peer: str, want: Want) -> Blob:
         study = self.current()
         if study is None:
-            raise FetchFailed("there is no job here")
+            raise FetchFailed("this job has no totals")
         blob = await study.totals.provide(peer, want)
         self._local.record_blob(peer, study.run, want.stream, replace(blob, version=0))
         return blob
 
     async def run(self, open_table: OpenTable) -> None:
+        tidied_run = ""
         while True:
             study = self.current()
-            if study is None:
-                await self._local.news()
-            else:
+            posted = self._board.posted
+            if study is not None:
                 await study.keep(open_table)
+            elif posted is not None and posted.run != tidied_run:
+                tidied_run = posted.run
+                # Earlier runs may have had totals.
+                await Journal(self._config.data_dir, posted.run).tidy(is_needed=False)
+            else:
+                await self._local.news()
 
     async def check_records(self, learner: Learner) -> None:
         study = self.current()
@@ -105,8 +139,83 @@ class StudyExtension:
         if study is not None:
             await study.compute(learner)
 
+    # For the status and the doctor.
+
+    @property
+    def has_fixed_group(self) -> bool:
+        study = self.current()
+        return study is not None and bool(study.group.keys)
+
+    def stage(self) -> Stage:
+        study = self.current()
+        return study.stage() if study else NO_TOTALS
+
+    def verdict(self) -> Verdict | None:
+        study = self.current()
+        return study.verdict() if study else None
+
+    def own_figure(self) -> list[str]:
+        from gossipd_study.answer.in_short import of_one_site
+
+        progress = self._local.progress
+        return of_one_site(progress.results.last or {}, progress.health.standing).sentences[:2]
+
+    def warnings(self) -> dict[str, Message]:
+        study = self.current()
+        if study is None:
+            return {}
+        warnings = {}
+        # The warning says that a change is covered, which does not hold while the job waits.
+        if study.records.warning and not self._board.unapproved:
+            warnings["privacy"] = Message(study.records.warning)
+        if warning := study.regression_warning():
+            warnings["regression"] = warning
+        return warnings
+
+    # For the approval.
+
+    def approval_details(self, store: Store) -> StudyApproval:
+        posted = self._board.posted
+        if posted is None:
+            return StudyApproval()
+        amendments = []
+        if posted.job.study.sites and (approved := self._board.approved_job):
+            from gossipd_study.changes import changes_in_words
+
+            amendments = changes_in_words(approved, posted.job)
+        return StudyApproval(tuple(amendments), tuple(sites_that_differ(store, posted.job)))
+
+    @property
+    def lower_threshold(self) -> LowerThreshold | None:
+        posted = self._board.posted
+        if posted is None or not asked_threshold(posted.job):
+            return None
+        from gossipd_study.totals import threshold
+
+        return threshold.request(self._local, posted)
+
+    @property
+    def data_change(self) -> DataChange | None:
+        study = self.current()
+        return study.records.question() if study else None
+
+    @property
+    def may_find_change(self) -> bool:
+        study = self.current()
+        return study is not None and study.will_compute and study.records.is_undecided
+
+    async def wait_for_comparison(self) -> None:
+        study = self.current()
+        if study is not None:
+            await study.records.wait_for_preview()
+
+    def approve_change(self, digest: str | None) -> None:
+        study = self.current()
+        if study is not None:
+            study.records.approve(digest)
+
 
 def study_run(job: LocalJob) -> StudyRun | None:
-    """Return the totals and the answer of a job's current run; None while nothing is posted."""
+    """Return the totals and the answer of a job's current run; None if it has no totals."""
     assert isinstance(job.extension, StudyExtension)
     return job.extension.current()

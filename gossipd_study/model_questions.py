@@ -8,7 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from gossipd.api.model_use import ModelInputs, RecordAnswer, Validation
-from learner.questions import Question, Shown, Table
+from gossipd_study.questions import Shown
+from learner.questions import Question, Table
 
 
 @dataclass(frozen=True)

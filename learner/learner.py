@@ -11,15 +11,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, get_args
 
-from gossipd_study.statistics.study import StudyCommands
 from learner.errors import LearnerError
 from learner.protocol import messages
 from learner.protocol.channel import Received
-from learner.protocol.records import CompareRecords
 from learner.protocol.shared_memory import Pool
 from learner.protocol.sums import SumCommand
 from learner.replies import reply_to
 from learner.session import Answer, Pause, Session
+from learner.study import Study, StudyCommand, Training, load_study
 
 COMMANDS: dict[type[Any], Callable[[Session, Any, Received], Answer]] = {
     messages.RunLocal: Session.run_local,
@@ -51,7 +50,8 @@ class Learner:
 
     def __init__(self) -> None:
         self._session: Session | None = None
-        self._study = StudyCommands()
+        self._training: Training | None = None
+        self._study: Study | None = None
         self.pool = Pool()
         """The memory for this peer's messages. It is used again while the pool is open."""
         self._is_working = False
@@ -80,11 +80,12 @@ class Learner:
         if isinstance(command, messages.Configure):
             self._session = Session(command, self._pause, self.pool)
             rows = messages.ReadRows(command.job, command.source, command.own)
-            self._study = StudyCommands(rows, self._session.evaluate_with, self._session.records)
+            self._training = Training(rows, self._session)
+            self._study = None
             return self._session.configured()
-        if isinstance(
-            command, (messages.ReadRows, CompareRecords, messages.Compute, messages.TakeTotal)
-        ):
+        if isinstance(command, StudyCommand):
+            if self._study is None:
+                self._study = load_study(self._training)
             return self._study.answer(command, payload)
         if type(command) not in COMMANDS:
             raise LearnerError("job", f"{name} is not a command")

@@ -10,10 +10,6 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Generic, TypeVar
 
-from gossipd.inputs.proposal import Proposal
-from gossipd.messages import Message
-from gossipd.tasks.withholding import MIN_RECORDS
-
 Answer = TypeVar("Answer")
 Table = dict[str, Any]
 
@@ -37,108 +33,17 @@ class Question(Generic[Answer]):
 
 @dataclass(frozen=True)
 class Checked:
-    """Whether the data can be used, and what the owner reads. The lines are not escaped."""
+    """Whether data or a device can be used, and what the owner reads. It is not escaped."""
 
     fits: bool
     lines: list[str]
 
 
 @dataclass(frozen=True)
-class CheckData(Question[Checked]):
-    """What a model will see of data, and whether they fit the `job`, if there is one."""
-
-    answered_by = "gossipd_study.drafts.answers:answer_check"
-    tells_progress = True
-
-    source: str
-    job: str = ""
-    own: Table = field(default_factory=dict)
-
-
-@dataclass(frozen=True)
-class ProposeMatching(Question[Proposal]):
-    """How the columns, values and units of a table may correspond to the job's."""
-
-    answered_by = "gossipd_study.drafts.proposals:answer"
-
-    source: str
-    job: str
-    own: Table
-
-
-@dataclass(frozen=True)
-class Drafted:
-    """The TOML text of a drafted job, the warnings by their columns, and its open questions."""
-
-    text: str
-    warnings: dict[str, Message]
-    questions: list[Message]
-
-
-@dataclass(frozen=True)
-class DraftJob(Question[Drafted]):
-    """A job for these data; `gossipd_study.drafts.options.DraftOptions` explains the fields."""
-
-    answered_by = "gossipd_study.drafts.answers:answer_draft"
-    tells_progress = True
-
-    source: str
-    predict: list[str]
-    kind: str
-    owners: int
-    base: str
-    own: Table = field(default_factory=dict)
-    least: int = MIN_RECORDS
-    rows: int = 0
-    time: str = ""
-    events: list[str] = field(default_factory=list)
-    classes: list[str] = field(default_factory=list)
-    secure_aggregation: bool = False
-    sites: list[str] = field(default_factory=list)
-    epsilon: float = 0.0
-    choices: Table = field(default_factory=dict)
-    statistics: bool = False
-    trains: bool = True
-    closed: bool = False
-    plan: Table = field(default_factory=dict)
-
-
-@dataclass(frozen=True)
-class ShowDraft(Question[tuple[str, Table]]):
-    """The text of a drafted job, and the `draft` of the method steps.state."""
-
-    answered_by = "gossipd_study.drafts.proposals.previews:show_draft"
-
-    draft: DraftJob
-
-
-@dataclass(frozen=True)
-class Shown:
-    """`file` and `match` are those of the method steps.state. `given`: the owner's settings that
-    hold for these data; `matching`: their names, values and factors with the proposed ones."""
-
-    file: Table
-    match: Table | None = None
-    given: Table = field(default_factory=dict)
-    matching: Table = field(default_factory=dict)
-
-
-@dataclass(frozen=True)
-class ShowData(Question[Shown]):
-    """The first rows of data, and how they fit the `job` with the proposed matching."""
-
-    answered_by = "gossipd_study.drafts.proposals.previews:show_data"
-
-    source: str
-    job: str
-    own: Table
-
-
-@dataclass(frozen=True)
 class ColumnFigures(Question[Table]):
     """The rounded means and spreads of a table that fits the job."""
 
-    answered_by = "gossipd_study.drafts.answers:column_figures"
+    answered_by = "learner.data.tables.own_scales:answer"
 
     source: str
     job: str
@@ -212,49 +117,6 @@ class ScriptFolder(Question[list[str]]):
     file: str
     run: str
     folder: str
-
-
-@dataclass(frozen=True)
-class Predict(Question[Table]):
-    """What the model in `file` says of the `records`: a table, an archive of arrays, a picture or a
-    folder of pictures. Without records (''), the answer has the `facts` about the model."""
-
-    answered_by = "gossipd_study.results.prediction:answer"
-
-    file: str
-    records: str
-    own: Table
-    keep: list[str] = field(default_factory=list)  # the columns to show beside the answers
-    network: str = ""  # the function that makes a network of own code
-    code: str = ""  # the text of its file, for `net.py:function`
-    trained_by: str = ""  # the job's file, for a model with weights only
-    threshold: float | None = None  # see `Model.decide`, also for `event`
-    event: str = ""
-    base: str = ""  # the folder of the model's base
-    site: str = ""  # see `Model.assume_site`
-    # Of more records, the answer has the first, their `count`, and the `first_right` answer.
-    most_rows: int | None = None
-    descriptor: int | None = None  # an open file that gets all answers (`Answered.line`)
-    device: str = "auto"
-
-    @property
-    def descriptors(self) -> tuple[int, ...]:
-        return () if self.descriptor is None else (self.descriptor,)
-
-
-@dataclass(frozen=True)
-class Compare(Question[Table]):
-    """Compare the joint model in `folder`, as the daemon wrote it, with the models in `train`
-    (None: all), which train for `seconds` at most. With `export`, they are written to the folder.
-    If it `is_script`, the folder has the outputs of a script instead."""
-
-    answered_by = "gossipd_study.results.comparison.answers:answer"
-
-    folder: str
-    seconds: float = 0.0
-    train: list[str] | None = None
-    export: bool = False
-    is_script: bool = False
 
 
 @dataclass(frozen=True)

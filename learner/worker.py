@@ -57,10 +57,10 @@ def main() -> int:
 
 def _serve_statistics(channel: Channel) -> None:
     """A job without a model needs no PyTorch, whose import takes longer than most statistics."""
-    from gossipd_study.statistics.study import StudyCommands
     from learner.replies import reply_to
+    from learner.study import load_study
 
-    study = StudyCommands()
+    study = load_study()
     with contextlib.suppress(ChannelClosed):
         while True:
             channel.send(*reply_to(*channel.receive(), study.answer))

@@ -1,7 +1,9 @@
-"""The house keeps its rooms: who may import whom, and that the daemon never loads torch."""
+"""Which package may import which, and that the daemon never loads torch."""
 
 import ast
 import functools
+import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -10,7 +12,14 @@ import networkx
 import pytest
 
 ROOT = Path(__file__).parents[1]
-ROOMS = ("cli", "daemon", "gossipd", "overlay", "learner")
+CORE = ("cli", "daemon", "gossipd", "overlay", "learner")
+STUDY = "gossipd_study"
+ROOMS = (*CORE, STUDY)
+# The only modules of the core that name the study's modules, to find them.
+SEAMS = ("cli/subjects.py", "daemon/application.py", "gossipd/launch.py", "learner/study.py")
+# The study's parts that may load numpy and PyTorch, and those that run in the two programs.
+STUDY_IN_LEARNER = ("drafts", "statistics", "results")
+STUDY_IN_PROGRAMS = ("commands", "report")
 # What the other folders may use of the learner: packages that are free of torch.
 LEARNER_CONTRACT = tuple(
     f"learner.{name}"
@@ -22,7 +31,7 @@ MEETING_PLACE = "learner/lab/weights.py"
 PURE_GRAPHS = ("overlay.topology", "overlay.wire.records")
 # Decisions without I/O: they run live and in the simulator.
 SANS_IO = ("identity", "wire", "topology", "membership", "detection", "machine")
-DAEMON_LAYERS = ("api", "page", "results", "study", "job")  # each imports only later ones
+DAEMON_LAYERS = ("api", "results", "job")  # each imports only later ones
 FORBIDDEN = {
     # Other people's programs import it, and have modules called `cli` or `learner` themselves.
     "gossipd": ("cli", "daemon", "learner", "overlay", "trio"),
@@ -44,13 +53,13 @@ def imports(path: Path) -> set[str]:
     return found
 
 
-@pytest.mark.parametrize("room", ROOMS)
+@pytest.mark.parametrize("room", CORE)
 def test_a_room_imports_only_what_lies_below_it(room):
     offences = [
         f"{path.relative_to(ROOT)} imports {name}"
         for path in sorted((ROOT / room).rglob("*.py"))
         for name in sorted(imports(path))
-        if name.split(".")[0] in FORBIDDEN[room]
+        if name.split(".")[0] in (*FORBIDDEN[room], STUDY)
         and not (path == ROOT / MEETING_PLACE and name.startswith(PURE_GRAPHS))
     ]
     assert offences == []
@@ -64,6 +73,39 @@ def test_only_the_torch_free_contract_of_the_learner_is_used(room):
         for name in sorted(imports(path))
         if name.startswith("learner.") and not name.startswith(LEARNER_CONTRACT)
     ]
+    assert offences == []
+
+
+def modules_named_in(path: Path, package: str) -> list[str]:
+    """The strings of a file that are a dotted name below a package."""
+    text = path.read_text()
+    return re.findall(rf'"({package}(?:\.\w+)+)[":]', text)
+
+
+def test_the_core_names_the_study_only_at_its_seams_and_the_daemon_no_command():
+    paths = [path for room in CORE for path in sorted((ROOT / room).rglob("*.py"))]
+    naming = {path.relative_to(ROOT).as_posix() for path in paths if modules_named_in(path, STUDY)}
+    assert naming <= set(SEAMS)
+    for path in (ROOT / "daemon").rglob("*.py"):
+        assert modules_named_in(path, "cli") == [], path
+
+
+@pytest.mark.study
+def test_each_part_of_the_study_imports_only_what_its_process_may_load():
+    of_learner = tuple(f"{STUDY}.{part}" for part in STUDY_IN_LEARNER)
+    offences = []
+    for path in sorted((ROOT / STUDY).rglob("*.py")):
+        part = path.relative_to(ROOT / STUDY).parts[0]
+        for name in sorted(imports(path)):
+            package = name.split(".")[0]
+            if part in STUDY_IN_LEARNER:
+                is_wrong = package in FORBIDDEN["learner"]
+            else:
+                is_heavy = package == "learner" and not name.startswith(LEARNER_CONTRACT)
+                is_wrong = is_heavy or name.startswith(of_learner) or package == "torch"
+                is_wrong |= package == ("trio" if part in STUDY_IN_PROGRAMS else "cli")
+            if is_wrong:
+                offences.append(f"{path.relative_to(ROOT)} imports {name}")
     assert offences == []
 
 
@@ -91,7 +133,6 @@ def test_a_job_knows_neither_the_node_nor_other_jobs():
 
 @pytest.mark.parametrize("layer", DAEMON_LAYERS[1:])
 def test_a_layer_of_the_daemon_imports_none_above_it(layer):
-    """So a job knows neither the study nor the page."""
     above = tuple(f"daemon.{name}" for name in DAEMON_LAYERS[: DAEMON_LAYERS.index(layer)])
     paths = sorted((ROOT / "daemon" / layer).rglob("*.py"))
     offences = [
@@ -132,14 +173,14 @@ def loaded_by(statement: str) -> set[str]:
     done = subprocess.run(
         [sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=60
     )
-    import json
-
     return set(json.loads(done.stdout.splitlines()[-1]))
 
 
 def test_the_daemon_process_imports_neither_torch_nor_numpy():
     heavy = ("torch", "torchvision", "numpy", "networkx")
-    modules = loaded_by("import cli.gossipd, daemon.main, daemon.api.methods, daemon.job.local_job")
+    modules = loaded_by(
+        "import cli.gossipd, daemon.main, daemon.api.methods as api; api.declared()"
+    )
     assert not {name for name in modules if name.split(".")[0] in heavy}
 
 

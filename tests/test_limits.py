@@ -19,6 +19,7 @@ from cli.arguments import MAX_INPUT_BYTES, standard_input
 from daemon.storage import backup
 from gossipd.client import ControlError
 from gossipd.inputs import limits, networks
+from gossipd_study.questions import CheckData
 from learner import imports
 from learner.data import dataset
 from learner.data.disk import archives, array_headers
@@ -35,7 +36,6 @@ from learner.lab.run import build
 from learner.lab.weights import Weights
 from learner.model import networks as models
 from learner.programs import ask
-from learner.questions import CheckData
 from learner.sandbox.confinement import Reach
 from learner.schema import MAX_PROBLEMS, SchemaError
 

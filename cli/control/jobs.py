@@ -20,7 +20,7 @@ from cli.control.command import (
     shows,
     takes_run,
 )
-from cli.control.runs import add_study_actions
+from cli.control.runs import add_run_actions
 from cli.control.withdrawal import add_withdrawal_actions
 from cli.job_files import job_in
 from cli.printable import printable_answer
@@ -85,7 +85,7 @@ def add_commands(commands: Commands) -> None:
         action="store_true",
         help="start from the initial model, not from the trained one",
     )
-    add_study_actions(group)
+    add_run_actions(group)
     for name, help in (
         ("pause", "pause the job at all peers"),
         ("stop", "end the job's training at all peers, with a checkpoint"),

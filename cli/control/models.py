@@ -20,13 +20,13 @@ from cli.control.command import (
     takes_run,
 )
 from cli.control.model_folder import export_folder, is_folder
+from cli.subjects import study_function
 from cli.tables import moment, size, table
 from cli.transfers import export_model, import_model, write_errors
 from cli.without_daemon import also_without_daemon
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
 from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES
 from gossipd.tasks import metrics
-from gossipd_study.commands.own_models import export_own
 from learner.metadata.checkpoint_facts import PREFIX_BYTES, read_metadata
 from learner.metadata.model_figures import BEST, EXPORTED, LAST, about_export
 
@@ -144,6 +144,7 @@ def _write(target: Target, arguments: Arguments) -> None:
         return written | about_export(file, wanted=which, not_chosen=reason)
 
     if arguments.own:
+        export_own = study_function("own_models:export_own")
         present(lambda: export_own(target, file, arguments.own), plain, arguments, doing="training")
     else:
         present(ask, plain, arguments, doing="exporting")

@@ -7,25 +7,7 @@ import sys
 from collections.abc import Collection, Iterable
 from typing import Any
 
-# The sections of --help. A test checks that each command is in one.
-GROUPS = {
-    "every day": ("status", "doctor", "dashboard", "studies", "invite", "join", "job", "stop"),
-    "results": ("results", "report", "model", "predict", "validate", "compare", "sites", "verify"),
-    "training": ("train", "metrics", "data", "topology", "landscape"),
-    "the network": (
-        "members",
-        "tickets",
-        "reach",
-        "relay",
-        "revoke",
-        "deputy",
-        "takeover",
-        "rotate",
-        "leave",
-    ),
-    "privacy and access": ("privacy", "audit", "token", "block", "unblock", "allow", "disallow"),
-    "scripts": ("wait", "events", "rpc", "raw", "completion"),
-}
+from cli.subjects import GOSSIPCTL
 
 
 class ProgramParser(argparse.ArgumentParser):
@@ -44,10 +26,10 @@ class ProgramParser(argparse.ArgumentParser):
     def format_help(self) -> str:
         entries = self._commands._get_subactions()  # noqa: SLF001 (argparse has no public way)
         commands = {action.dest: action for action in entries}
-        sections = {
-            title: [commands[name] for name in names if name in commands]
-            for title, names in GROUPS.items()
-        }
+        sections: dict[str, list[argparse.Action]] = {}
+        for row in GOSSIPCTL:
+            actions = [commands[name] for name in row.commands if name in commands]
+            sections.setdefault(row.section, []).extend(actions)
         options = [action for action in self._actions if action.option_strings]
         sections["options, before or after the command"] = options
         formatter = self._get_formatter()

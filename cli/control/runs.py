@@ -1,4 +1,4 @@
-"""Studies: job runs, job begin and job repeat, and what the status says of a study."""
+"""A job's runs: job runs, job begin and job repeat, and what the status says of the roster."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ STILL_MEMBER = (
 )
 
 
-def add_study_actions(group: Commands) -> None:
+def add_run_actions(group: Commands) -> None:
     """Declare the commands of this module in the group `job`."""
     group.add(
         "runs",

@@ -49,7 +49,7 @@ class NothingKept(Exception):
     """The directory was not converted."""
 
 
-def add_command(commands: Any) -> None:
+def add_commands(commands: Any) -> None:
     """Declare the commands."""
     backup = commands.add_parser("backup", **described(
         "copy the data directory to a file, also while the daemon runs",

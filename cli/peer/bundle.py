@@ -29,7 +29,7 @@ echo "gossipd is installed. To begin: $target/bin/gossipd open"
 CUDA = "It has CUDA, which only a GPU needs. To do without, see: gossipd manual start"
 
 
-def add_command(commands: Any) -> None:
+def add_commands(commands: Any) -> None:
     """Declare the command."""
     about = described(
         "make a folder that installs gossipd without internet, with hashes and a CycloneDX list",

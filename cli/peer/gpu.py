@@ -9,7 +9,7 @@ from typing import Any
 from cli.arguments import described
 
 
-def add_command(commands: Any) -> None:
+def add_commands(commands: Any) -> None:
     """Declare the command."""
     about = described("try this machine's GPU, and print a report", "gossipd gpu")
     command = commands.add_parser("gpu", **about)

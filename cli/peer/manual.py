@@ -10,7 +10,7 @@ from cli.arguments import described
 from gossipd.system.signals import run_until_output_closes
 
 
-def add_command(commands: Any) -> None:
+def add_commands(commands: Any) -> None:
     """Declare the command."""
     about = described("read a page of the manual", "gossipd manual", "gossipd manual privacy")
     command = commands.add_parser("manual", **about)

@@ -24,7 +24,7 @@ NOT_PUBLIC = (
 )
 
 
-def add_command(commands: Any) -> None:
+def add_commands(commands: Any) -> None:
     """Declare the command."""
     relay = commands.add_parser(
         "relay",

@@ -10,7 +10,7 @@ from cli.arguments import described, job_of
 from gossipd.system.folders import DATA_FOLDER_TEXT
 
 
-def add_command(commands: Any) -> None:
+def add_commands(commands: Any) -> None:
     """Declare the command."""
     run = commands.add_parser("run", **described(
         "train with your own script, as a peer of a network",

@@ -46,7 +46,7 @@ FLAGS = {
 }
 
 
-def add_command(commands: Any) -> None:
+def add_commands(commands: Any) -> None:
     """Declare the command."""
     start = commands.add_parser("start", **described(
         "start a daemon; it runs until Ctrl-C",

@@ -6,8 +6,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from gossipd.api.node import DoctorFinding, StatusHeadline
-from gossipd.messages import Message, Remedy
-from gossipd_study.answer.in_short import Tone
+from gossipd.messages import Message, Remedy, Tone
 
 State = Literal["ok", "note", "problem"]
 

@@ -29,7 +29,6 @@ from daemon.job_commands import with_job
 from daemon.node import Node
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from gossipd.system import shell
-from gossipd_study.extension import study_run
 from learner.job.reasons import NO_BASE, TURN
 
 # Findings of the doctor that concern the owner also while training goes on.
@@ -193,8 +192,7 @@ def _work(job: LocalJob) -> str:
 
 def _needs_other_sites(job: LocalJob) -> bool:
     """Whether this site does its part of a run that has not ended."""
-    study = study_run(job)
-    stage = study.stage().state if study else "none"
+    stage = job.extension.stage().state
     if stage in ("done", "failed"):
         return False
     state = job.local.progress.state
@@ -205,14 +203,13 @@ def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
     """Name the sites that have declined or withdrawn, while the run or its totals lack them."""
     progress = job.local.progress
     withdrawn = withdrawn_sites(job)
-    study = study_run(job)
-    if withdrawn is None or study is None:
+    if withdrawn is None or job.posted is None:
         return None
     if not progress.start.has_begun:
         return withdrawn if progress.state in ("waiting", "off") else None
     if progress.state not in ("waiting", "training", "finished", "finished alone"):
         return None
-    if study.stage().state not in ("none", "done"):
+    if job.extension.stage().state not in ("none", "done"):
         effect = "The study's totals wait, because they need every site."
     elif progress.state == "waiting":
         effect = "Training waits."

@@ -21,9 +21,6 @@ from daemon.job.training.preparation import difference
 from daemon.job_commands import with_job
 from daemon.node import Node
 from gossipd.messages import Message, Remedy
-from gossipd_study.answer.in_short import regression_failure, study_message
-from gossipd_study.extension import study_run
-from learner.job.analysis import why_too_many_terms
 from learner.job.proposal import unconfirmed
 from learner.job.reasons import NO_BASE, UNMASKED
 
@@ -57,16 +54,8 @@ def examine_job(node: Node, job: LocalJob) -> Iterator[Finding]:
 
 def data_cautions(job: LocalJob) -> Iterator[Finding]:
     """Yield what the owner should know about the data, although the job runs on them."""
-    study = study_run(job)
-    # The warning says that a change is covered, which does not hold while the job waits.
-    if study is not None and study.records.warning and not job.board.unapproved:
-        yield Finding("privacy", "note", Message(study.records.warning))
-    if study is not None and (warning := why_too_many_terms(study.job)):
-        failure = regression_failure(study.answer)
-        if not study.answer:
-            yield Finding("regression", "note", warning)
-        elif failure.text not in study_message(study.answer).text:  # that of a model leaves it out
-            yield Finding("regression", "note", failure)
+    for subject, warning in job.extension.warnings().items():
+        yield Finding(subject, "note", warning)
     if columns := unconfirmed(job.config.data.matchings.get(job.name, {})):
         remedy = Remedy(
             "Check and confirm it: gossipd data check FILE --job JOB --accept.",
@@ -124,8 +113,7 @@ def about_job(findings: Iterable[Finding], job: LocalJob) -> Iterator[Finding]:
 
 def read_again(job: LocalJob) -> Remedy | str:
     """Name the way on without an approval, if only a counted change of the records waits."""
-    study = study_run(job)
-    change = study.records.question() if study else None
+    change = job.extension.data_change
     if change is None or change["records"] is None or not job.board.waits_only_for_records:
         return ""
     return READ_AGAIN

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from daemon.advice.beyond_totals import beyond_totals
 from daemon.advice.finding import Headline, as_sentence, as_sentences
 from daemon.job.local_job import LocalJob
 from daemon.job.state.progress import Progress
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
-from gossipd_study.answer.in_short import of_one_site, of_study, study_message
-from gossipd_study.extension import study_run
 from learner.job.merging import why_models_differ
 
 FEW_FOUND = 0.5  # a sensitivity below which the owner is told of the threshold
@@ -23,28 +20,44 @@ def study_headline(job: LocalJob) -> Headline | None:
     """Tell a study's answer, or how far it is; None if the job has none, or still trains.
 
     All sites' records say more than the few that this site has held out."""
-    study = study_run(job)
     progress = job.local.progress
-    if study is None or progress.state not in ("finished", "waiting"):
+    if job.posted is None or progress.state not in ("finished", "waiting"):
         return None
-    stage = study.stage()
-    trains = study.job.trains
+    stage = job.extension.stage()
+    trains = job.posted.job.trains
     if trains and (progress.state == "waiting" or stage.state == "none"):
         return None
-    if stage.state != "done" or study.job.statistics.script:
+    verdict = job.extension.verdict()
+    if verdict is None or job.posted.job.statistics.script:
         message = as_sentences(stage.reason)
         if trains:
             message = message.prefixed("Training is finished. ")
         return Headline("attention" if stage.state in ("waiting", "failed") else "quiet", message)
-    short = of_study(study.answer)
     # Cross-validation judges other models, so it must not hide what is known of this one.
     is_usual_end = not (progress.health.worse or progress.ending.last_round)
-    if trains and not (short.figures and study.answer.get("evaluation") and is_usual_end):
+    if trains and not (verdict.judges_model and is_usual_end):
         usual = finished(job)
         return Headline(usual.tone, usual.message.with_remedies(ALL_FIGURES))
     remedies = [ALL_FIGURES, SAVE] if trains else [ALL_FIGURES]
     beyond = str(beyond_totals(job))
-    return Headline(short.tone, study_message(study.answer).with_remedies(beyond, *remedies))
+    return Headline(verdict.tone, verdict.message.with_remedies(beyond, *remedies))
+
+
+def beyond_totals(job: LocalJob) -> Message:
+    """Name the sites that have trained the model, but are not counted in the study's totals."""
+    counted = job.posted.job.study.expected if job.posted else ()
+    trained = job.record.current().sites
+    is_plain = not job.local.overlay.members.me.chain
+    others = [
+        part.name
+        for part in trained
+        if part.name not in counted or not (part.is_certified or is_plain)
+    ]
+    if not others:
+        return Message()
+    return Message(
+        f"{len(trained)} sites have trained the model; the figures leave out {', '.join(others)}."
+    )
 
 
 def finished(job: LocalJob) -> Headline:
@@ -53,8 +66,7 @@ def finished(job: LocalJob) -> Headline:
     usual = _with_other_models(job, _of_model(progress))
     if usual.tone != "good" or not (job.posted and job.posted.job.study.sites):
         return usual
-    own_figure = of_one_site(progress.results.last or {}, progress.health.standing).sentences[:2]
-    sentences = " ".join([usual.sentence, *own_figure])
+    sentences = " ".join([usual.sentence, *job.extension.own_figure()])
     return Headline(usual.tone, Message(sentences, *usual.message.remedies))
 
 

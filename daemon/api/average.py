@@ -24,6 +24,7 @@ from daemon.control.access import NotAdmitted
 from daemon.control.auditing import Auditor
 from daemon.control.bodies import Upload, cancel_on_disconnect, content_length, send_parts
 from daemon.control.errors import Code, RpcError
+from daemon.control.jsonrpc import Audit
 from daemon.control.responses import Receive, Send, reply
 from daemon.control.transfers import REFUSED
 from daemon.member_names import NameRefused
@@ -49,6 +50,9 @@ class Parameters(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     masked: bool = False
 
 
+AUDIT = Audit(shows=("members", "masked"), is_repeated=True)
+
+
 async def serve(
     node: Node, auditor: Auditor, scope: dict[str, Any], receive: Receive, send: Send
 ) -> None:
@@ -58,7 +62,7 @@ async def serve(
     try:
         parameters = _parameters(scope["query_string"])
         shown = {"members": parameters.peers, "masked": parameters.masked}
-        async with auditor.recorded("average", "", shown):
+        async with auditor.recorded("average", "", shown, AUDIT):
             parts = await _answer(node, parameters, body, size_bytes, receive)
     except RpcError as error:
         answer = {"error": {"code": error.code, "message": str(error), "data": error.data}}

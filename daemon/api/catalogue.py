@@ -6,7 +6,7 @@ from daemon.advice.secure_sums import LEAVING
 from daemon.api.job.posting import NO_ORDERS, check_company, checked_job
 from daemon.catalogue import Terms, has_revoked_author
 from daemon.control.auditing import note_run
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError, job_invalid, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import NotAnAuthor
@@ -28,7 +28,7 @@ async def jobs(node: Node, /) -> JobList:
     return {"jobs": [_brief(job) for job in node.catalogue.shown()]}
 
 
-@method("job.add", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+@method("job.add", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED], audit=Audit(shows=("data",)))
 async def add(
     node: Node,
     /,
@@ -52,7 +52,12 @@ async def add(
     return answer
 
 
-@method("job.join", on_page=("name",), errors=[Code.JOB_INVALID, Code.NOT_TRAINING])
+@method(
+    "job.join",
+    on_page=("name",),
+    errors=[Code.JOB_INVALID, Code.NOT_TRAINING],
+    audit=Audit(shows=("name", "data")),
+)
 async def join(
     node: Node,
     /,
@@ -65,7 +70,12 @@ async def join(
     return await _take_part(node, name, Terms(True, data, script, priority))
 
 
-@method("job.leave", on_page=True, errors=[Code.JOB_INVALID, Code.NOT_TRAINING])
+@method(
+    "job.leave",
+    on_page=True,
+    errors=[Code.JOB_INVALID, Code.NOT_TRAINING],
+    audit=Audit(shows=("name",), is_always_possible=True),
+)
 async def leave(node: Node, /, name: JobName) -> JobMembership:
     """Train a job of job.list no longer. Its model and its approval stay, and the others go on."""
     is_exposed = named(node, name).approval_keeper.summed()
@@ -75,7 +85,7 @@ async def leave(node: Node, /, name: JobName) -> JobMembership:
     return answer
 
 
-@method("job.remove", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+@method("job.remove", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED], audit=Audit(shows=("name",)))
 async def remove(node: Node, /, name: JobName) -> JobMembership:
     """End an added job at all peers, for good. Needs the right to submit jobs."""
     if (job := named(node, name)) is node.catalogue.first:

@@ -1,15 +1,19 @@
-"""All methods of the control API, for calls, for `rpc.discover` and for the documentation."""
+"""All methods of the control API, for calls, for `rpc.discover` and for the documentation.
+
+The study's methods are imported when a client first asks for a method that the core lacks, so a
+daemon that only trains does not load them.
+"""
 
 from __future__ import annotations
 
 import functools
 import importlib
 import pkgutil
-from collections.abc import Mapping
-from dataclasses import replace
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
 from typing import Any
 
-from daemon import api
+from daemon.application import STUDY_API
 from daemon.control.auditing import Auditor
 from daemon.control.declaring import DECLARED, about, method, subjects_of
 from daemon.control.errors import RpcError
@@ -17,51 +21,70 @@ from daemon.control.jsonrpc import Method
 from daemon.control.openrpc import document
 from daemon.job.local_job import LocalJob
 from daemon.job_commands import with_job
-from daemon.node import Node, meaning
+from daemon.node import Node
 from daemon.version import VERSION
 from gossipd.api.node import OpenRpcDocument
+from gossipd.launch import has_study
 from gossipd.messages import Message
-from gossipd_study.api.dashboard import Dashboard
+
+CORE_API = "daemon.api"
 
 
 @functools.cache
 def declared() -> Mapping[str, Method]:
-    """The methods of all modules of this package, by name."""
-    for module in pkgutil.walk_packages(api.__path__, f"{api.__name__}."):
-        importlib.import_module(module.name)
+    """All methods, by name."""
+    _import_modules(CORE_API)
+    if has_study():
+        _import_modules(STUDY_API)
     return dict(sorted(DECLARED.items()))
 
 
-def table(
-    node: Node, job: LocalJob, dashboard: Dashboard, auditor: Auditor | None = None
-) -> dict[str, Method]:
-    """The methods for a client that means this job. The `auditor` records their calls."""
-    subjects = {Node: node, LocalJob: job, Dashboard: dashboard}
-    found = {name: about(one, subjects) for name, one in declared().items()}
-    if job.id:
-        found = {name: _for_added_job(handler, job) for name, handler in found.items()}
-    if auditor is None:
-        return found
-    meant = f"{job.name} {job.run}" if job.posted else ""
-    of_job = {name for name, one in declared().items() if LocalJob in subjects_of(one.handler)}
-    return {
-        name: auditor.around(handler, meant if name in of_job else "")
-        for name, handler in found.items()
-    }
+@functools.cache
+def _import_modules(package: str) -> None:
+    for module in pkgutil.walk_packages(importlib.import_module(package).__path__, f"{package}."):
+        importlib.import_module(module.name)
 
 
-def _for_added_job(bound: Method, job: LocalJob) -> Method:
-    @functools.wraps(bound.handler)
-    async def handler(*connection: Any, **arguments: Any) -> Any:
-        try:
-            with meaning(job):
-                return await bound.handler(*connection, **arguments)
-        except RpcError as error:
-            if LocalJob in subjects_of(declared()[bound.name].handler):
-                error.args = (with_job(Message.of(error), job.name),)
-            raise
+@dataclass(frozen=True, eq=False)
+class MethodTable(Mapping[str, Method]):
+    """The methods for a client that means this `job`. The `auditor` records their calls."""
 
-    return replace(bound, handler=handler)
+    node: Node
+    job: LocalJob
+    auditor: Auditor | None = None
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(declared())
+
+    def __len__(self) -> int:
+        return len(declared())
+
+    def __getitem__(self, name: str) -> Method:
+        _import_modules(CORE_API)
+        unbound = DECLARED.get(name) or declared()[name]
+        is_about_job = LocalJob in subjects_of(unbound.handler)
+        bound = about(unbound, {Node: self.node, LocalJob: self.job})
+        if self.job.id:
+            bound = self._for_added_job(bound, is_about_job=is_about_job)
+        if self.auditor is None:
+            return bound
+        has_run = is_about_job and self.job.posted
+        return self.auditor.around(bound, f"{self.job.name} {self.job.run}" if has_run else "")
+
+    def _for_added_job(self, bound: Method, *, is_about_job: bool) -> Method:
+        """Tell the application which job a call means, and name that job in an error's advice."""
+
+        @functools.wraps(bound.handler)
+        async def handler(*connection: Any, **arguments: Any) -> Any:
+            try:
+                with self.node.application.calling(self.job):
+                    return await bound.handler(*connection, **arguments)
+            except RpcError as error:
+                if is_about_job:
+                    error.args = (with_job(Message.of(error), self.job.name),)
+                raise
+
+        return replace(bound, handler=handler)
 
 
 @method("rpc.discover", read_only=True)

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from daemon.api.peer_names import peer_named
 from daemon.api.tickets import PLAIN
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, refused
 from daemon.deputies import appoint
 from daemon.identity.renewal import NotRenewed, rotate
@@ -16,7 +16,7 @@ from daemon.node import Node
 from daemon.storage.store import StoreFailed
 from gossipd.api.network import JobsOfRevoked, NamedPeer, RevokedMember, RotatedKey, TakenOver
 from gossipd.api.parameters import PeerName
-from learner.metadata.answer import asked_threshold
+from learner.metadata.totals import asked_threshold
 from overlay.identity.certificates import read_chain, site_of
 from overlay.identity.ids import read_id, spelled
 from overlay.membership.revocations import MAX_REVOCATIONS
@@ -38,7 +38,9 @@ KEPT = (
 )
 
 
-@method("network.revoke", errors=[Code.NETWORK_REFUSED, Code.UNKNOWN_PEER])
+@method(
+    "network.revoke", errors=[Code.NETWORK_REFUSED, Code.UNKNOWN_PEER], audit=Audit(shows=("peer",))
+)
 async def revoke(
     node: Node, /, peer: PeerName, reason: Annotated[str, "for the member and all others"] = ""
 ) -> RevokedMember:
@@ -104,7 +106,11 @@ async def _submit_again(node: Node, revoked: str) -> JobsOfRevoked:
         return {"submitted": "", "warning": JOBLESS.format(error=error)}
 
 
-@method("network.deputize", errors=[Code.NETWORK_REFUSED, Code.UNKNOWN_PEER])
+@method(
+    "network.deputize",
+    errors=[Code.NETWORK_REFUSED, Code.UNKNOWN_PEER],
+    audit=Audit(shows=("peer",)),
+)
 async def deputize(node: Node, /, peer: PeerName) -> NamedPeer:
     """Give a member a copy of the authority's key, with which it can take over.
 

@@ -16,7 +16,7 @@ from daemon.advice.headline import headline
 from daemon.advice.identity_watch import other_daemon
 from daemon.advice.network_checks import reach
 from daemon.api.job.training import progress_of
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.job.training import failed_epsilon
@@ -115,7 +115,7 @@ async def doctor(node: Node, job: LocalJob, /) -> Diagnosis:
     return {"findings": [finding.to_json() for finding in findings]}
 
 
-@method("node.stop", on_page=True)
+@method("node.stop", on_page=True, audit=Audit(is_always_possible=True))
 async def stop(node: Node, /) -> Stopping:
     """Leave the network and end the daemon."""
     node.stop()

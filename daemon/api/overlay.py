@@ -11,7 +11,7 @@ import trio
 
 from daemon.advice.absent_members import expired_former, has_expired
 from daemon.advice.older_members import too_old
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError
 from daemon.deputies import deputies
 from daemon.identity.joining import needs_ticket, take_ticket
@@ -231,7 +231,9 @@ async def _report(node: Node, rounds: list[Rows], at: int, rule: str, me: str) -
     raise RpcError(Code.BAD_GRAPH, message)
 
 
-@method("overlay.join", errors=[Code.BAD_ADDRESS, Code.JOIN_FAILED])
+@method(
+    "overlay.join", errors=[Code.BAD_ADDRESS, Code.JOIN_FAILED], audit=Audit(shows=("address",))
+)
 async def join(
     node: Node, /, address: Annotated[str, "a ticket, or a member's wss://host:port"]
 ) -> JoinedNetwork:
@@ -350,7 +352,7 @@ async def _join_as_site(node: Node, ticket: Ticket) -> JoinedNetwork:
     return answer | {"warning": f"{warning}; {advice}"}
 
 
-@method("overlay.leave", on_page=True)
+@method("overlay.leave", on_page=True, audit=Audit(is_always_possible=True))
 async def leave(node: Node, /) -> Leaving:
     """Leave the network and end the daemon (the same as node.stop)."""
     node.stop()

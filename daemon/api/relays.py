@@ -7,7 +7,7 @@ from typing import Annotated
 from daemon.api.network import revoke
 from daemon.api.peer_names import peer_named
 from daemon.api.tickets import PLAIN
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, refused
 from daemon.identity.relays import NotAdded, add_relay
 from daemon.job.posting.member_versions import EARLIER_RELEASES, PROTOCOLS
@@ -75,7 +75,9 @@ async def listed(node: Node, /) -> list[ListedRelay]:
     return [_described(node, peer) for peer in relays if not node.is_revoked(peer)]
 
 
-@method("relay.remove", errors=[Code.NETWORK_REFUSED, Code.UNKNOWN_PEER])
+@method(
+    "relay.remove", errors=[Code.NETWORK_REFUSED, Code.UNKNOWN_PEER], audit=Audit(shows=("peer",))
+)
 async def remove(
     node: Node, /, peer: Annotated[str, "its id, the beginning of its id, or its name"]
 ) -> RemovedRelay:

@@ -9,6 +9,7 @@ import trio
 
 from daemon.api import average, methods, prometheus
 from daemon.api.catalogue import named
+from daemon.application import Application, ControlServer
 from daemon.config.settings import Config
 from daemon.control.access import Access, access_over_tcp, read_tokens
 from daemon.control.app import ControlApp, Gate
@@ -22,13 +23,6 @@ from daemon.control.transfers import Transfers
 from daemon.events import EventLog
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
-from gossipd_study.api.dashboard import Dashboard
-from gossipd_study.page.app import DashboardApp, PageGate
-from gossipd_study.page.downloads import Downloads
-from gossipd_study.page.methods import PageService
-from gossipd_study.page.sessions import Sessions
-from gossipd_study.page.steps.uploads import Uploads
-from gossipd_study.page.transfers import PageTransfers
 from overlay.addresses import joined_address, split_address
 
 
@@ -36,23 +30,21 @@ class ControlApi:
     """The control API of a daemon. It continues while the daemon restarts its node (for another key
     or network); calls then wait for the next node."""
 
-    def __init__(self, config: Config, events: EventLog, nursery: trio.Nursery) -> None:
+    def __init__(
+        self, config: Config, events: EventLog, application: Application, nursery: trio.Nursery
+    ) -> None:
         self.events = events
+        self.application = application
         self.binds: list[str] = []  # the addresses of the listeners
         self._nursery = nursery
         self._node: Node | None = None
-        self._sessions = Sessions()
         self._transfers = Transfers(config.data_dir)
         self._auditor = Auditor(config.data_dir)
         self._refusals = Refusals()
-        downloads = Downloads(config.data_dir, config.control_socket)
-        self._of_page = PageTransfers(
-            self._transfers, Uploads(config.data_dir), downloads, self._auditor
-        )
-        self._dashboards: dict[int, str] = {}  # addresses by port
-        self._open = trio.Lock()
-        self._dashboard = Dashboard(self._sessions, self._serve_dashboard)
         self._replaced = trio.Event()
+        application.serve(
+            ControlServer(self, events, self._transfers, self._auditor, self._refusals, nursery)
+        )
 
     async def serve(self, node: Node) -> None:
         """Use the methods of this node from now on. Raises OSError if a listener cannot be
@@ -62,11 +54,6 @@ class ControlApi:
         self._replaced = trio.Event()
         if not self.binds:
             await self._listen(node.config)
-
-    def forget_study(self) -> None:
-        """End the pages and drop the events of a study that was deleted."""
-        self._sessions.end_study()
-        self.events.clear()
 
     async def _listen(self, config: Config) -> None:
         await trio.to_thread.run_sync(self._transfers.delete_leftovers)
@@ -83,22 +70,6 @@ class ControlApi:
         tls = Tls(*config.control_tls) if config.control_tls else None
         bind = joined_address(host, port)
         self.binds.append(await self._nursery.start(serve, self._app(access), bind, tls))
-
-    async def _serve_dashboard(self, port: int) -> str:
-        """Open a listener for the dashboard, unless there is one. Raises OSError."""
-        async with self._open:
-            if not port and self._dashboards:
-                return next(reversed(self._dashboards.values()))  # the newest may have a tunnel
-            if port not in self._dashboards:
-                gate = PageGate(self._sessions)
-                control = ControlApp(
-                    PageService(self), self.events, access=gate, refusals=self._refusals
-                )
-                app = DashboardApp(control, self._sessions, self._of_page)
-                address: str = await self._nursery.start(serve, app, f"127.0.0.1:{port}")
-                port = int(address.rpartition(":")[2])
-                self._dashboards[port] = address
-            return self._dashboards[port]
 
     def _app(self, access: Gate) -> ControlApp:
         return ControlApp(
@@ -123,7 +94,7 @@ class ControlApi:
     async def methods(self, job: str) -> Mapping[str, Method]:
         """The methods that speak of a job, given by its name or id. Raises RpcError."""
         node = await self._current()
-        return methods.table(node, _meant(node, job), self._dashboard, self._auditor)
+        return methods.MethodTable(node, _meant(node, job), self._auditor)
 
     async def events_of(self, job: str) -> EventLog:
         """The events of a job."""

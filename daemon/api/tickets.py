@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, refused
 from daemon.identity.invitations import InvitationRefused, Registrar
 from daemon.identity.relays import relay_addresses
@@ -40,7 +40,12 @@ SITE_TTL_S = 14 * 86400.0  # institutions read their mail days apart
 PASSES_ON_VERSION = 13  # of the protocol in which members ask the issuers for newcomers
 
 
-@method("network.invite", on_page=True, errors=[Code.NETWORK_REFUSED])
+@method(
+    "network.invite",
+    on_page=True,
+    errors=[Code.NETWORK_REFUSED],
+    audit=Audit(shows=("ttl_s", "uses", "role", "remote", "site")),
+)
 async def invite(
     node: Node,
     /,

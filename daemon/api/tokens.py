@@ -9,17 +9,16 @@ from typing import Annotated
 
 from daemon.control.access import NAMED
 from daemon.control.auditing import WHO
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError
 from daemon.control.named_tokens import NamedTokens
 from daemon.node import Node
 from gossipd.api.tokens import IssuedToken, ListedToken, RevokedToken
-from gossipd_study.api.dashboard import Dashboard
 
 NO_PORT = "tokens are for the TCP port, which this daemon lacks: start it with --control-tcp"
 
 
-@method("token.issue", errors=[Code.BAD_NAME])
+@method("token.issue", errors=[Code.BAD_NAME], audit=Audit(shows=("name", "read_only")))
 async def issue(
     node: Node,
     /,
@@ -48,16 +47,16 @@ async def listed(node: Node, /) -> list[ListedToken]:
         ]
 
 
-@method("token.revoke", errors=[Code.BAD_NAME])
-async def revoke(
-    node: Node, dashboard: Dashboard, /, name: Annotated[str, "from token.list"]
-) -> RevokedToken:
+@method(
+    "token.revoke", errors=[Code.BAD_NAME], audit=Audit(shows=("name",), is_always_possible=True)
+)
+async def revoke(node: Node, /, name: Annotated[str, "from token.list"]) -> RevokedToken:
     """End a named token, with its websockets and the pages that it has opened."""
     with _tokens(node) as tokens:
         if all(one.name != name for one in tokens.every()):
             raise RpcError(Code.BAD_NAME, "no token has this name; see: gossipctl token list")
         tokens.revoke(name)
-    dashboard.sessions.end(NAMED + name)
+    node.application.on_token_revoked(NAMED + name)
     return {"revoked": name}
 
 

@@ -7,21 +7,23 @@ from typing import Annotated
 
 from daemon.api.peer_names import peer_named
 from daemon.config.checks import check_allowed
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.node import Node
 from gossipd.api.parameters import PeerName
 from gossipd.api.training import AllowedNames, BlockedPeer
 
 
-@method("train.block", errors=[Code.UNKNOWN_PEER])
+@method(
+    "train.block", errors=[Code.UNKNOWN_PEER], audit=Audit(shows=("peer",), is_always_possible=True)
+)
 async def block(node: Node, /, peer: PeerName) -> BlockedPeer:
     """Exclude a peer from this peer's training."""
     names = node.catalogue.member_names(ids=_blocked(node))
     return await _set(node, peer_named(names, peer), True)
 
 
-@method("train.unblock", errors=[Code.UNKNOWN_PEER])
+@method("train.unblock", errors=[Code.UNKNOWN_PEER], audit=Audit(shows=("peer",)))
 async def unblock(node: Node, /, peer: PeerName) -> BlockedPeer:
     """Include a blocked peer again."""
     blocked = _blocked(node)
@@ -41,7 +43,7 @@ async def _set(node: Node, peer: str, blocked: bool) -> BlockedPeer:
     return {"peer": peer, "blocked": blocked}
 
 
-@method("train.allow", errors=[Code.NETWORK_REFUSED])
+@method("train.allow", errors=[Code.NETWORK_REFUSED], audit=Audit(shows=("names",)))
 async def allow(
     node: Node,
     /,
@@ -51,7 +53,7 @@ async def allow(
     return await _permit(node, names, True)
 
 
-@method("train.disallow", errors=[Code.NETWORK_REFUSED])
+@method("train.disallow", errors=[Code.NETWORK_REFUSED], audit=Audit(shows=("names",)))
 async def disallow(
     node: Node, /, names: Annotated[list[str], "to remove from learner.allow"]
 ) -> AllowedNames:

@@ -1,13 +1,14 @@
 """Put calls into the audit log.
 
-The method table does so for every method that is not read-only, and for those that give RESULTS.
+The method table does so for every method that is not read-only, and for those that give results.
+Each method declares its own rule (`jsonrpc.Audit`).
 
 Rules kept here:
 - the entry is written before the call. If the call fails, a second entry says so;
 - a call that cannot be recorded is refused, unless it stops something or frees the disk;
 - reading is recorded before the reply, if that has results. If the entry fails, the owner still
   gets them, and the daemon's log says so;
-- only the values of SHOWN parameters are recorded, so a new one cannot add records or secrets;
+- only the parameters that a rule names are recorded, so a new one cannot add records or secrets;
 - entries are written in a thread, one at a time, because the event loop must not wait for the disk.
   A caller goes on only when its entry is on the disk, so entries keep the order of their causes.
 """
@@ -19,7 +20,7 @@ import errno
 import functools
 import logging
 import re
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from operator import attrgetter
@@ -30,19 +31,13 @@ import trio
 
 from daemon.config.settings import Config
 from daemon.control.errors import Code, RpcError
-from daemon.control.jsonrpc import Method
+from daemon.control.jsonrpc import Audit, Method
 from daemon.storage import audit
 from overlay.enrolment.tickets import is_ticket
 
 log = logging.getLogger("gossipd.control")
 
 WHO: ContextVar[str] = ContextVar("who", default="unknown")  # set for each request
-SHOWN = {
-    *("run", "runs", "name", "names", "peer", "members", "site", "without", "role", "uses"),
-    *("path", "folder", "data", "upload", "kind", "best", "later", "code", "unseen", "fresh"),
-    *("continues", "epsilon", "version", "shown", "read_only", "number", "ttl_s", "remote"),
-    *("address", "delete", "add", "least_records", "masked", "directory", "way", "untold", "model"),
-}
 # The settings that decide what others may do with this site's data.
 POLICY = (
     *("learner.approve", "learner.allow", "learner.code", "learner.jobs_from"),
@@ -52,35 +47,10 @@ POLICY = (
 )
 MAX_CHARACTERS = 200
 MAX_ITEMS = 64
-ALWAYS_POSSIBLE = (
-    *("node.stop", "overlay.leave", "job.leave", "train.stop", "train.pause", "train.block"),
-    *("token.revoke", "model.delete", "job.decline", "job.withdraw"),
-    *("home.list", "home.deletion", "home.export", "home.delete", "home.discard"),
-)
-# Clients repeat these while they wait, train or type. Equal calls get one entry in REPEATS_S.
-REPEATED = (
-    "job.total",
-    "steps.save",
-    "steps.state",
-    "page.upload",
-    "average",
-    "home.list",
-    "steps.ticket",
-    "steps.reachability",
-)
+# Equal calls of a repeated method get one entry in this time. Pages poll results, so a caller also
+# gets one entry in this time for each method with results and each run.
 REPEATS_S = 3600.0
-# The read-only methods that give results, and whether a reply has some. Pages poll them, so a
-# caller gets one entry in REPEATS_S for each method and run.
-RESULTS: dict[str, Callable[[Any], object]] = {
-    "job.results": lambda reply: reply["state"] == "done" or reply["in_short"]["sentences"],
-    "steps.status": lambda reply: reply["answer"],
-    "job.runs": lambda reply: any(run["answer"] for run in reply["runs"]),
-    "job.picture": lambda reply: reply["html"],
-    "job.record": bool,
-    "model.evaluate": bool,
-    "model.sites": bool,
-}
-RETRY_S = 60.0  # after a failed entry of these, so that a page does not flood the daemon's log
+RETRY_S = 60.0  # after a failed entry of a reading, so that a page does not flood the daemon's log
 
 
 @dataclass(slots=True)
@@ -94,35 +64,36 @@ class Auditor:
 
     def around(self, method: Method, job: str) -> Method:
         """The method, with an entry for each call."""
-        if method.read_only and method.name not in RESULTS:
+        has_results = method.audit.has_results
+        if method.read_only and has_results is None:
             return method
 
         @functools.wraps(method.handler)
         async def handler(**arguments: Any) -> Any:
             run = arguments.get("run")  # it may be an earlier one
             meant = f"{job.rpartition(' ')[0]} {_shown(run)}" if job and run else job
-            if method.read_only:
+            if has_results is not None:
                 reply = await method.handler(**arguments)
-                if RESULTS[method.name](reply):
+                if has_results(reply):
                     await self._record_reading(method.name, meant)
                 return reply
-            async with self.recorded(method.name, meant, arguments):
+            async with self.recorded(method.name, meant, arguments, method.audit):
                 return await method.handler(**arguments)
 
         return replace(method, handler=handler)
 
     @contextlib.asynccontextmanager
     async def recorded(
-        self, action: str, job: str, arguments: Mapping[str, Any]
+        self, action: str, job: str, arguments: Mapping[str, Any], rule: Audit
     ) -> AsyncIterator[None]:
         """Record the action of the block. Raises RpcError."""
         who = WHO.get()
         now = trio.current_time()
         number = 0
-        details = {key: _shown(value) for key, value in arguments.items() if key in SHOWN}
+        details = {key: _shown(value) for key, value in arguments.items() if key in rule.shows}
         last, at = self._last.get((who, action), (None, now))
-        if action not in REPEATED or last != (job, details) or now - at > REPEATS_S:
-            is_needed = self.is_strict and action not in ALWAYS_POSSIBLE
+        if not rule.is_repeated or last != (job, details) or now - at > REPEATS_S:
+            is_needed = self.is_strict and not rule.is_always_possible
             number = await self._append(action, job, details, is_needed=is_needed)
             self._last[who, action] = (job, details), now
         try:

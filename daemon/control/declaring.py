@@ -1,7 +1,8 @@
 """How a function becomes a method of the control API.
 
 Rules kept here:
-- a method is an async function with `@method` in a module of `daemon.api`; nothing else lists it;
+- a method is an async function with `@method` in a module of `daemon.api` or of the study's
+  `api`. The decorator has all rules for it, and nothing else lists it;
 - its positional-only parameters say what it is about: the `Node`, the `LocalJob` that the client
   means, or both. The others are the client's, each `Annotated` with its meaning;
 - its result has a type of `gossipd.api`, which explains the keys;
@@ -20,7 +21,9 @@ from dataclasses import replace
 from typing import TypeVar
 
 from daemon.control.errors import Code
-from daemon.control.jsonrpc import Handler, Method
+from daemon.control.jsonrpc import Audit, Handler, Method, WithoutDaemon
+
+__all__ = ["DECLARED", "Audit", "WithoutDaemon", "about", "method", "subjects_of"]
 
 H = TypeVar("H", bound=Handler)
 
@@ -33,16 +36,26 @@ def method(
     read_only: bool = False,
     on_page: bool | tuple[str, ...] = False,
     errors: Sequence[Code] = (),
+    audit: Audit | None = None,
+    without_daemon: WithoutDaemon | None = None,
 ) -> Callable[[H], H]:
     """Declare a method. The read-only token may call those that are `read_only`. The page may
     also call those that are `on_page`; a tuple names the only parameters that it may give.
 
-    `errors` are those that it can raise, besides `openrpc.COMMON_ERRORS` and `not_allowed`."""
+    `errors` are those that it can raise, besides `openrpc.COMMON_ERRORS` and `not_allowed`.
+
+    By default, the audit log gets each call of a method that is not `read_only`, but none of its
+    parameters. And by default, only those that are `read_only` work without a daemon."""
+    rule = audit or Audit()
+    offline = without_daemon or (WithoutDaemon.READS if read_only else WithoutDaemon.REFUSED)
 
     def declare(handler: H) -> H:
         assert name not in DECLARED, name
+        assert inspect.signature(handler).parameters.keys() >= set(rule.shows), name
         summary = (handler.__doc__ or "").strip().splitlines()[0]
-        DECLARED[name] = Method(name, summary, handler, read_only, on_page, tuple(errors))
+        DECLARED[name] = Method(
+            name, summary, handler, read_only, on_page, tuple(errors), rule, offline
+        )
         return handler
 
     return declare

@@ -20,7 +20,8 @@ import sys
 import types
 import typing
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Annotated, Any
 
 from daemon.control.errors import Code, RpcError, store_failed
@@ -45,6 +46,30 @@ Handler = Callable[..., Awaitable[Any]]
 
 
 @dataclass(frozen=True, slots=True)
+class Audit:
+    """What the audit log keeps of a method's calls (`daemon.control.auditing`)."""
+
+    # The parameters whose values are recorded. Others stay out: they may have records or secrets.
+    shows: tuple[str, ...] = ()
+    # Whether the call goes on if its entry fails, because it stops something or frees the disk.
+    is_always_possible: bool = False
+    # Whether clients repeat it while they wait, train or type. Equal calls then share an entry.
+    is_repeated: bool = False
+    # For a read-only method that gives results: whether a reply has some. Only those are recorded.
+    has_results: Callable[[Any], object] | None = None
+
+
+class WithoutDaemon(Enum):
+    """What a method does with a data directory whose daemon does not run (`daemon.reader`)."""
+
+    REFUSED = auto()
+    READS = auto()
+    EVALUATES = auto()  # it also loads the data set of its `run`
+    EXPORTS = auto()  # it loads that data set only if the checkpoint does not describe the inputs
+    WRITES = auto()  # it changes the directory
+
+
+@dataclass(frozen=True, slots=True)
 class Method:
     """One callable method: its documented name, what it does, and whether it changes nothing."""
 
@@ -54,6 +79,8 @@ class Method:
     read_only: bool
     on_page: bool | tuple[str, ...] = False
     errors: tuple[Code, ...] = ()  # besides those that any method can have
+    audit: Audit = field(default_factory=Audit)
+    without_daemon: WithoutDaemon = WithoutDaemon.REFUSED
 
     @property
     def text(self) -> str:

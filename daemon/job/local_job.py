@@ -36,7 +36,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training import features
 from daemon.job.training.checkpoint_folders import saved_runs, why_not_continued
 from daemon.job.training.defaults import Choice, Defaults
-from daemon.job.training.extension import Extension, MakeExtension
+from daemon.job.training.extension import Extension
 from daemon.job.training.launcher import StartLearner
 from daemon.job.training.places import Places
 from daemon.job.training.run import Run
@@ -48,6 +48,8 @@ from learner.job.settings import Job
 from learner.job.wires import with_wire
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Want
+
+MakeExtension = Callable[[LocalPeer, Notices, JobBoard, Config], Extension]
 
 
 class NotTraining(Exception):

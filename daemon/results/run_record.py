@@ -21,13 +21,13 @@ from typing import cast
 
 import trio
 
+from daemon.application import Application
 from daemon.events import Event
 from daemon.job.local_job import LocalJob
 from daemon.job.state.contribution import events_key
 from daemon.storage.job_store import JobStore
 from daemon.version import VERSION
 from gossipd.api.record import RecordedEvent, RunHistory
-from gossipd_study.site_figures.sites import all_together, table
 from overlay.wire.messages import PROTOCOL_VERSION
 
 LOOK_S = 5.0
@@ -54,7 +54,7 @@ class MarkedEvent(RecordedEvent, total=False):
     mark: list[object]
 
 
-async def keep_record(job: LocalJob) -> None:
+async def keep_record(job: LocalJob, application: Application) -> None:
     """Keep the current run's record up to date. Runs for ever."""
     run = ""
     record = _empty_record()
@@ -73,7 +73,8 @@ async def keep_record(job: LocalJob) -> None:
             before, looked_at = json.dumps(record), now
             _note_myself(record, job)
             _note_members(record, job)
-            record |= {"sites": table(job), "total": all_together(job)}
+            sites, total = application.site_figures(job)
+            record |= {"sites": sites, "total": total}
             if event.kind in TOLD:
                 _note_event(record, event, job)
             # A write that fails reports a full disk again, so the next other event writes this one.

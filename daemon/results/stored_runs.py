@@ -21,7 +21,6 @@ from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir, sav
 from gossipd.api.models import ExportedModel, ModelEvaluation
 from gossipd.messages import Message
 from gossipd.system import shell
-from gossipd_study.totals.study_run import job_key
 from learner.job.reading import job_from_json
 from learner.job.references import is_code_reference
 from learner.job.settings import Job
@@ -32,6 +31,11 @@ from learner.schema import SchemaError
 
 # A job whose columns are in no file here and at no neighbour is used without them.
 COLUMNS_S = 5.0
+
+
+def job_key(run: str) -> str:
+    """Where the store has the job of an answered run that has no checkpoint to hold it."""
+    return f"record job {run}"
 
 
 class StoredRuns:

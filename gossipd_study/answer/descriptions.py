@@ -13,8 +13,6 @@ ROUNDED_DIGITS = 4  # of a quartile of longer numbers, which so loses at least t
 SUMMARY_DIGITS = 14  # of means and deviations, which need only exact sums
 FULL_DIGITS = 8  # of other figures, so that all sites agree although their exp and log differ
 COARSE_DIGITS = 2  # of a figure whose further digits would reveal a withheld count
-# A site names no arm of fewer patients: a value of one or two could be a remark about them.
-MIN_IN_NAMED_ARM = 3
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Literal, cast
+from typing import TYPE_CHECKING, Any, cast
 
-from gossipd.messages import NO_MESSAGE, Message
+from gossipd.messages import NO_MESSAGE, Message, Tone
 from gossipd.tasks.metrics import shown, title_of
 from gossipd_study.answer import effects
 from gossipd_study.answer.follow_up import follow_up_doubt
 from gossipd_study.answer.outcome_words import outcome_of
+from gossipd_study.answer.stored import stored_message
 from gossipd_study.answer.study_evaluation import (
     ALONE,
     CONSTANT,
@@ -25,14 +26,12 @@ from gossipd_study.answer.study_evaluation import (
     Figure,
     StudyEvaluation,
 )
-from learner.metadata.answer import stored_message
 from learner.metadata.model_figures import SAME
 
 if TYPE_CHECKING:
     from gossipd.api.study import StudyAnswer
 
 Json = Mapping[str, Any]
-Tone = Literal["good", "quiet", "attention"]
 
 MAX_SENTENCES = 3
 MAX_FIGURES = 5
@@ -139,7 +138,7 @@ def study_message(answer: Json) -> Message:
 
 
 def of_study(answer: Json, *, on_page: bool = False) -> InShort:
-    """Summarise a study's answer (`learner.metadata.answer`): its evaluation, or else its
+    """Summarise a study's answer (`learner.metadata.totals`): its evaluation, or else its
     statistics.
 
     The sentences have the terminal's wording, or with `on_page` the page's."""

@@ -1,4 +1,4 @@
-"""A study's statistics as plain data, and what their totals reveal (docs/statistics.md).
+"""A study's statistics as plain data (docs/statistics.md).
 
 All sites have the same. None stands for a figure that is withheld or does not exist.
 """
@@ -7,13 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from gossipd_study.answer.descriptions import Curves, TableOne
-from learner.job.analysis import why_too_many_terms
-
-if TYPE_CHECKING:
-    from learner.job.settings import Job
 
 # The title of a regression, and that of its main figure.
 KINDS = {
@@ -117,7 +113,7 @@ class StudyStatistics:
     regression_fit: RegressionFit | None = None
     curves: Curves | None = None
     notes: list[str] = field(default_factory=list)
-    page_wording: dict[str, str] = field(default_factory=dict)  # see `learner.metadata.answer`
+    page_wording: dict[str, str] = field(default_factory=dict)  # see `stored`
     are_parts_checked: bool = False  # see `gossipd_study.statistics.disclosure`; not beside 0.3.0
     asked_least_records: int = 0  # the job's statistics.least_records
 
@@ -126,63 +122,3 @@ def is_of_column(term: str, fit: Mapping[str, Any], sites: Sequence[str]) -> boo
     """Whether a term is neither the intercept nor a site's effect. `fit` is given as JSON."""
     is_site = fit["site_effects"] and term in (f"site={site}" for site in sites)
     return term != "intercept" and not is_site
-
-
-IN_GENERAL = (
-    "The statistics use all your rows. They get coarser where a site could subtract its own part"
-    " and be left with a few records. The others learn where that is so, your limit for small"
-    " counts, numbers of missing values, which columns have extreme numbers, and the names of your"
-    " frequent values."
-)
-BESIDE_OLD_SITES = "If a site runs gossipd 0.3.0, they cannot get coarser: {consequence}."
-OF_TABLE_ONE = (
-    "Table 1 reveals counts, sums and sums of squares by {by}. The search for quartiles reveals"
-    " a histogram, and single patients' exact numbers near each quartile."
-)
-OF_REGRESSION = (
-    "The regression reveals sums of its columns and of their products, and so small counts of two"
-    " values together."
-)
-OF_INCOMPLETE_ROWS = "Its totals can show a few rows that are left out, or that have a rare value."
-OF_IDLE_SITES = "If it goes on without your rows, the difference can show your site's sums."
-OF_ARMS = "It reveals the outcomes by {column}."
-OF_SITE_EFFECTS = (
-    "Site effects reveal your site's level of the outcome, unless few records have or lack it, and"
-    " can reveal your mean of each column, and that your site is small."
-)
-OF_CURVES = (
-    "The curves reveal the time of every event{step}, and the number at risk then{by}. If only one"
-    " other site has events, it knows which are yours."
-)
-
-
-def revealed(job: Job) -> list[str]:
-    """For the approval: what the totals of the job's statistics show to the other sites."""
-    if not job.has_statistics:
-        return []
-    asked = job.statistics
-    sentences = [IN_GENERAL]
-    is_masked = len(job.study.expected) > 2
-    if not job.study.closed:
-        consequence = "only the masks protect you" if is_masked else "your site then stops instead"
-        sentences.append(BESIDE_OLD_SITES.format(consequence=consequence))
-    if asked.table_one:
-        sentences.append(OF_TABLE_ONE.format(by=asked.compare or "outcome"))
-    if asked.regression != "none":
-        sentences.append(OF_REGRESSION)
-        if warning := why_too_many_terms(job):
-            sentences.append(f"However, {warning.text}.")
-        if asked.compare:
-            sentences.append(OF_ARMS.format(column=asked.compare))
-        if is_masked or not job.study.closed:
-            sentences.append(OF_INCOMPLETE_ROWS)
-        if not job.privacy.secure_aggregation:
-            sentences.append(OF_IDLE_SITES)
-        if asked.site_effects and asked.regression != "cox":
-            sentences.append(OF_SITE_EFFECTS)
-    if asked.curves:
-        step = f" in steps of {asked.time_step:g}" if asked.time_step else ""
-        column = asked.curves_by or asked.compare
-        by = f", by {column}" if column else ""
-        sentences.append(OF_CURVES.format(step=step, by=by))
-    return sentences

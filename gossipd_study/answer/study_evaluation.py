@@ -7,14 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from gossipd.tasks.metrics import METRICS, is_larger_better, shown, title_of
-
-if TYPE_CHECKING:
-    from learner.job.settings import Job
 
 CROSS_VALIDATION = "cross-validation"
 HELD_OUT = "held-out"
@@ -167,48 +164,3 @@ def _at_new_site(evaluation: StudyEvaluation, name: str) -> str:
     if evaluation.joint_minus[NEW_SITE]["loss"].side("loss") > 0:
         text += " Its loss is worse than if it takes part: check the calibration at a new site."
     return text
-
-
-def revealed(job: Job) -> list[str]:
-    """What an owner must know about the evaluation's totals before approving the job."""
-    if job.study.evaluation == "none":
-        return []
-    is_held_out = job.study.evaluation == HELD_OUT
-    sites = len(job.study.expected)
-    records = "held-out records" if is_held_out else "records, also the held-out ones"
-    lines = [
-        f"For the evaluation, every site gets totals over all sites' {records}: their number, the"
-        " models' errors, and a histogram of the predictions by outcome. A bin can hold a single"
-        " record, so a member who knows a person's inputs may learn that person's outcome."
-    ]
-    if not is_held_out:
-        text = (
-            "Cross-validation trains five more models, and every site gets their averages in each"
-            " round."
-        )
-        if job.model.site_intercepts:
-            text += " Their intercepts show this site's base rate in each fold."
-        lines.append(text)
-    is_secure = job.privacy.secure_aggregation
-    if not is_held_out and not why_none_left_out(job, sites):
-        unmasked = {
-            2: " With two sites, it is the other site's own model.",
-            3: " With three sites, its sum has two contributors, so each sees the other's model.",
-        }
-        lines.append(
-            "One more model is trained without each site. It shows that site's number of records,"
-            f" and roughly how they change the joint model.{unmasked.get(sites, '')}"
-        )
-    if sites > 2 and not is_secure:
-        lines.append(
-            "If only two sites have an outcome, each can work out the other's figure for it."
-        )
-    return lines
-
-
-def why_none_left_out(job: Job, sites: int) -> str:
-    """Why the job forbids sums over all but one of so many sites; '' if it does not."""
-    least = max(3, job.training.min_peers)
-    if job.privacy.secure_aggregation and sites <= least:
-        return f"secure aggregation allows no sum of fewer than {least} sites"
-    return ""

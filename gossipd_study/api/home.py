@@ -14,14 +14,15 @@ import trio
 
 from daemon.control.access import HAS_HOME, Right
 from daemon.control.auditing import WHO
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.node import Node
 from gossipd.api.home import DeletedDirectory, DeletionPlan, ExportedText, HomeDirectory
 from gossipd.api.tokens import DashboardLink
 from gossipd.client import ControlError
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
-from gossipd_study.api.dashboard import Dashboard, PagePort, PageUser
+from gossipd_study.api.dashboard import PagePort, PageUser
+from gossipd_study.application import study_of
 from gossipd_study.home import deletion, studies
 from gossipd_study.home.daemons import Directory
 from gossipd_study.home.studies import Home
@@ -46,7 +47,7 @@ HAS_TCP = Message(
 
 @method("home.open", errors=[Code.BAD_ADDRESS])
 async def open_home(
-    dashboard: Dashboard,
+    node: Node,
     /,
     port: PagePort = 0,
     user: PageUser = None,
@@ -55,56 +56,66 @@ async def open_home(
 ) -> DashboardLink:
     """As dashboard.open, with access to the home page. Only on the local socket."""
     _check_access()
-    address = await dashboard.address(port)
+    page = study_of(node).page
+    address = await page.address(port)
     opening = Opening(command, is_remote)
-    code = dashboard.sessions.invite(Right.ADMIN, user, WHO.get(), opening)
+    code = page.sessions.invite(Right.ADMIN, user, WHO.get(), opening)
     return {"url": f"{address}/#{code}", "valid_s": LINK_S}
 
 
-@method("home.list", on_page=True, errors=ERRORS)
+@method(
+    "home.list", on_page=True, errors=ERRORS, audit=Audit(is_always_possible=True, is_repeated=True)
+)
 async def listed(node: Node, /) -> list[HomeDirectory]:
     """This user's data directories with their studies, running or stopped."""
     return await _at_home(Home(node.config).listed)
 
 
-@method("home.enter", on_page=True, errors=ERRORS)
-async def enter(
-    node: Node, dashboard: Dashboard, /, directory: DirectoryId, job: JobId = ""
-) -> DashboardLink:
+@method("home.enter", on_page=True, errors=ERRORS, audit=Audit(shows=("directory",)))
+async def enter(node: Node, /, directory: DirectoryId, job: JobId = "") -> DashboardLink:
     """Make a one-time link to a study's page. Starts its daemon, so an approved study goes on."""
-    return await _link(dashboard, await _find(node, directory), job)
+    return await _link(node, await _find(node, directory), job)
 
 
 @method("home.join", on_page=True, errors=ERRORS)
 async def join(
-    node: Node, dashboard: Dashboard, /, text: Annotated[str, "a ticket, or a mail with one"]
+    node: Node, /, text: Annotated[str, "a ticket, or a mail with one"]
 ) -> DashboardLink:
     """As home.new, with an invitation filled in. The ticket stays valid."""
-    return await _link(dashboard, await _at_home(lambda: Home(node.config).begin(text)), "")
+    return await _link(node, await _at_home(lambda: Home(node.config).begin(text)), "")
 
 
-@method("home.new", on_page=True, errors=ERRORS)
+@method("home.new", on_page=True, errors=ERRORS, audit=Audit(shows=("directory",)))
 async def new(
     node: Node,
-    dashboard: Dashboard,
     /,
     directory: Annotated[str, "the id of the directory with the same sites; '' for others"] = "",
 ) -> DashboardLink:
     """Make a link to a new study: in an unused data directory, or as an added job."""
     if not directory:
-        return await _link(dashboard, await _at_home(Home(node.config).begin), "")
+        return await _link(node, await _at_home(Home(node.config).begin), "")
     chosen = await _find(node, directory)
-    return await _link(dashboard, chosen, await _at_home(lambda: studies.add_study(chosen)))
+    return await _link(node, chosen, await _at_home(lambda: studies.add_study(chosen)))
 
 
-@method("home.deletion", on_page=True, errors=ERRORS)
+@method(
+    "home.deletion",
+    on_page=True,
+    errors=ERRORS,
+    audit=Audit(shows=("directory",), is_always_possible=True),
+)
 async def plan_deletion(node: Node, /, directory: DirectoryId) -> DeletionPlan:
     """What home.delete would delete, and the reports to save first."""
     chosen = await _find(node, directory)
     return await _at_home(lambda: deletion.plan(chosen))
 
 
-@method("home.export", on_page=True, errors=ERRORS)
+@method(
+    "home.export",
+    on_page=True,
+    errors=ERRORS,
+    audit=Audit(shows=("directory", "run"), is_always_possible=True),
+)
 async def export(
     node: Node,
     /,
@@ -119,7 +130,12 @@ async def export(
     return await _at_home(lambda: deletion.audit_log(chosen))
 
 
-@method("home.delete", on_page=True, errors=ERRORS)
+@method(
+    "home.delete",
+    on_page=True,
+    errors=ERRORS,
+    audit=Audit(shows=("directory", "untold"), is_always_possible=True),
+)
 async def delete(
     node: Node,
     /,
@@ -141,7 +157,12 @@ async def delete(
     return {"notes": notes}
 
 
-@method("home.discard", on_page=True, errors=ERRORS)
+@method(
+    "home.discard",
+    on_page=True,
+    errors=ERRORS,
+    audit=Audit(shows=("directory",), is_always_possible=True),
+)
 async def discard(node: Node, /, directory: DirectoryId) -> list[HomeDirectory]:
     """Delete the draft of an added study, with its copy of the data. Answers as home.list."""
     chosen = await _find(node, directory)
@@ -176,5 +197,6 @@ async def _find(node: Node, directory: str) -> Directory:
     return await _at_home(lambda: Home(node.config).find(directory))
 
 
-async def _link(dashboard: Dashboard, directory: Directory, job: str) -> DashboardLink:
-    return await _at_home(lambda: studies.enter(directory, job, dashboard.sessions.home_user))
+async def _link(node: Node, directory: Directory, job: str) -> DashboardLink:
+    sessions = study_of(node).page.sessions
+    return await _at_home(lambda: studies.enter(directory, job, sessions.home_user))

@@ -7,12 +7,14 @@ from typing import Annotated, Any, cast
 
 import trio
 
-from daemon.advice.beyond_totals import beyond_totals
-from daemon.control.declaring import method
+from daemon.advice.result_headlines import beyond_totals
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
+from daemon.job.posting.board import PostedJob
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.training.data_use import record_change, record_use
+from daemon.job.training.extension import Stage
 from daemon.results.stored_runs import StoredRuns
 from gossipd.api.parameters import RunName
 from gossipd.api.study import (
@@ -25,11 +27,11 @@ from gossipd.api.study import (
 )
 from gossipd.messages import Message
 from gossipd_study.answer.in_short import InShort, of_one_site, of_study, question
+from gossipd_study.answer.stored import PAGE_WORDING
 from gossipd_study.extension import study_run
 from gossipd_study.totals.integers import WORD, TotalFailed
 from gossipd_study.totals.signatures import signatures_of
-from gossipd_study.totals.study_run import OUTSIDE, Stage, StudyRun, stored_answer, stored_proof
-from learner.metadata.answer import PAGE_WORDING
+from gossipd_study.totals.study_run import OUTSIDE, StudyRun, stored_answer, stored_proof
 from learner.schema import as_table
 
 WAIT_S = 2.0  # well below a client's timeout
@@ -39,25 +41,34 @@ NO_SCRIPT = (
 )
 
 
-@method("job.results", read_only=True, errors=[Code.UNKNOWN_RUN])
+@method(
+    "job.results",
+    read_only=True,
+    errors=[Code.UNKNOWN_RUN],
+    audit=Audit(
+        has_results=lambda reply: reply["state"] == "done" or reply["in_short"]["sentences"]
+    ),
+)
 async def results(job: LocalJob, /, run: RunName = "") -> StudyResults:
     """The study's evaluation and statistics over all sites, of the current run or another one."""
     study = study_run(job)
     store = job.local.store
-    if study is None:
+    if job.posted is None:
         raise RpcError(Code.UNKNOWN_RUN, "there is no job yet, so there are no results")
-    if run in ("", study.run):
-        run = study.run
-        answer = study.answer
-        stage = study.stage()
-        study.collect_signatures()
+    posted = job.posted
+    if run in ("", posted.run):
+        run = posted.run
+        answer = study.answer if study else {}
+        stage = job.extension.stage()
+        if study is not None:
+            study.collect_signatures()
     elif answer := await store.in_thread(stored_answer, store, run):
         stage = Stage("done")
     else:
         await StoredRuns(job).check(run)
         stage = Stage("none", Message("this run has ended without an answer at this site"))
-    other_trainers = str(beyond_totals(job)) if answer and run == study.run else ""
-    short = await _in_short(job, study, run, answer)
+    other_trainers = str(beyond_totals(job)) if answer and run == posted.run else ""
+    short = await _in_short(job, posted, run, answer)
     figures = {key: value for key, value in answer.items() if key != PAGE_WORDING}
     signatures = None
     if answer:
@@ -77,17 +88,17 @@ async def results(job: LocalJob, /, run: RunName = "") -> StudyResults:
 
 
 async def _in_short(
-    job: LocalJob, study: StudyRun, run: str, answer: dict[str, Any]
+    job: LocalJob, posted: PostedJob, run: str, answer: dict[str, Any]
 ) -> ShortAnswer:
     found = of_study(answer)
     progress = job.local.progress
-    is_finished = run == progress.run and progress.state == "finished" and study.job.trains
-    if is_finished and not found.sentences and study.stage().state == "none":
+    is_finished = run == progress.run and progress.state == "finished" and posted.job.trains
+    if is_finished and not found.sentences and job.extension.stage().state == "none":
         found = of_one_site(progress.results.last or {}, progress.health.standing)
         found = found if found.sentences else InShort([NO_FIGURE])
     try:
         asked = question(
-            as_table(study.job if run == study.run else await StoredRuns(job).job(run))
+            as_table(posted.job if run == posted.run else await StoredRuns(job).job(run))
         )
     except RpcError:  # the answer outlives the checkpoints, which have the job
         asked = ""
@@ -102,7 +113,11 @@ async def _in_short(
     }
 
 
-@method("job.total", errors=[Code.NETWORK_REFUSED])
+@method(
+    "job.total",
+    errors=[Code.NETWORK_REFUSED],
+    audit=Audit(shows=("number", "run"), is_repeated=True),
+)
 async def total(
     job: LocalJob,
     /,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.job.privacy.ancestors import ancestors
@@ -22,7 +22,7 @@ from gossipd_study.api.earlier_runs import earlier_runs
 from gossipd_study.site_figures.comparisons import whole_result
 
 
-@method("job.record", read_only=True, errors=[Code.UNKNOWN_RUN])
+@method("job.record", read_only=True, errors=[Code.UNKNOWN_RUN], audit=Audit(has_results=bool))
 async def show(job: LocalJob, /, run: RunName = "") -> RunRecord:
     """Who trained the current run, or another one, with which versions, and what happened."""
     store = job.local.store

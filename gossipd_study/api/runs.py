@@ -6,20 +6,20 @@ that was replaced before it had a model or an answer is not listed.
 
 from __future__ import annotations
 
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import RpcError
 from daemon.job.local_job import LocalJob
 from daemon.job.training.checkpoint_folders import SavedRun
 from daemon.node import Node
 from daemon.results.run_record import read_record
-from daemon.results.stored_runs import StoredRuns
+from daemon.results.stored_runs import StoredRuns, job_key
 from gossipd.api.runs import DescribedRun, DescribedRuns
 from gossipd_study.answer.in_short import cautions, of_one_site, of_study, question
 from gossipd_study.api.earlier_runs import version_of
 from gossipd_study.changes import changes_in_words
-from gossipd_study.totals.study_run import answer_times, job_key, stored_answer
+from gossipd_study.totals.study_run import answer_times, stored_answer
 from learner.job.settings import Job
-from learner.metadata.answer import has_totals
+from learner.metadata.totals import has_totals
 from learner.schema import as_table
 
 SAME_PLAN = "The same plan, on the data that the sites have chosen for this run."
@@ -27,7 +27,11 @@ NOT_COMPARED = "What has changed is not known, because one of the two plans is n
 ENDS = ("train.finished", "train.finished_alone")
 
 
-@method("job.runs", read_only=True)
+@method(
+    "job.runs",
+    read_only=True,
+    audit=Audit(has_results=lambda reply: any(run["answer"] for run in reply["runs"])),
+)
 async def runs(node: Node, job: LocalJob, /) -> DescribedRuns:
     """The job's runs at this site, each with its date, what has changed, and its answer."""
     store = job.local.store

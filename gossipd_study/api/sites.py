@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Annotated, Any
 
 from daemon.advice.withdrawals import STILL_OUT
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, job_invalid
 from daemon.job.local_job import LocalJob
 from gossipd.api.comparison import ModelComparison
@@ -39,7 +39,7 @@ async def keep(
     return {"run": job.run, "withheld": comparisons.why_not_shown(job) if was_shown else ""}
 
 
-@method("model.show", errors=[Code.JOB_INVALID])
+@method("model.show", errors=[Code.JOB_INVALID], audit=Audit(shows=("shown",)))
 async def show(
     job: LocalJob, /, shown: Annotated[bool, "false takes them back"] = True
 ) -> ShownComparison:
@@ -54,7 +54,7 @@ async def show(
     return {"run": job.run, "shown": shown}
 
 
-@method("model.sites", read_only=True)
+@method("model.sites", read_only=True, audit=Audit(has_results=bool))
 async def sites(job: LocalJob, /) -> WordedSiteTable:
     """The figures of this site, and of all others that show theirs."""
     is_compared = comparisons.newest(job) is not None

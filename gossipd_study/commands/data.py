@@ -11,14 +11,15 @@ from typing import TYPE_CHECKING, Any
 from cli.arguments import described, job_of
 from gossipd.printable import printable, printable_lines
 from gossipd.system.shell import quote
-from learner.questions import Answer, CheckData, Checked, Question
+from gossipd_study.questions import CheckData
+from learner.questions import Answer, Checked, Question
 
 if TYPE_CHECKING:
     from daemon.config.remembered import Start
     from learner.job.settings import Job
 
 
-def add_command(commands: Any) -> None:
+def add_commands(commands: Any) -> None:
     """Declare the command."""
     data = commands.add_parser("data", **described(
         "look at your data before anybody joins", "gossipd data check ward.csv"

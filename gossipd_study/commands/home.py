@@ -8,12 +8,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from cli.control.command import Arguments, Commands, Run, present
-from cli.control.pages import link
 from cli.printable import printable_lines
 from cli.tables import table
 from gossipd.client import REFUSED, USAGE, ControlError, Target, data_dir_of
 from gossipd.system import shell
 from gossipd.system.users import browser_user
+from gossipd_study.commands.dashboard import link
 
 # `gossipd_study.home` is imported where it is used: --help should not wait for it.
 if TYPE_CHECKING:

@@ -17,10 +17,10 @@ from gossipd_study.choices import Choices
 from gossipd_study.commands.data import look, own_table
 from gossipd_study.commands.init_flags import add_flags, settle
 from gossipd_study.commands.plan_flags import plan_of
-from learner.questions import Drafted, DraftJob
+from gossipd_study.questions import Drafted, DraftJob
 
 
-def add_command(commands: Any) -> None:
+def add_commands(commands: Any) -> None:
     """Declare the command."""
     init = commands.add_parser("init", **described(
         "write gossipd.toml and job.toml: for your data, or with all settings explained",

@@ -26,7 +26,7 @@ MAX_EXIT_CODE = 255  # Windows reports a crash with a larger one
 SHOWN_LINES = 20  # of the log of a start that has failed
 
 
-def add_command(commands: Any) -> None:
+def add_commands(commands: Any) -> None:
     """Declare the command."""
     about = described(
         "open your site's page in the browser; starts the daemon in the background if none runs",
@@ -46,8 +46,8 @@ def _add_own_flags(parser: argparse.ArgumentParser) -> argparse.ArgumentParser:
 
 
 def _open(arguments: argparse.Namespace) -> int:
-    from cli.control.pages import link, opens_browser
     from gossipd.starting import is_running
+    from gossipd_study.commands.dashboard import link, opens_browser
 
     recalled = start.recalled(arguments)
     config = recalled.config
@@ -80,8 +80,8 @@ def _home_link(target: Target, config: Config, arguments: argparse.Namespace) ->
     """Make a link with access to the home page. Raises ControlError.
 
     It leads there if the user has several data directories and has named none."""
-    from cli.control.pages import new_link
     from gossipd.system.users import browser_user
+    from gossipd_study.commands.dashboard import new_link
     from gossipd_study.home.directories import data_directories, register
 
     has_several = False

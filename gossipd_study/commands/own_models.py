@@ -86,7 +86,7 @@ def export_joint(target: Target, folder: Path, names: Sequence[str]) -> None:
 def studied(folder: Path, **wishes: Any) -> ModelComparison:
     """The comparison of the models in a gathered folder; `wishes` as in `Compare`."""
     from cli.programs import ask_about  # imported here: few commands need them
-    from learner.questions import Compare
+    from gossipd_study.questions import Compare
 
     return cast("ModelComparison", ask_about(folder, Compare(str(folder), **wishes)))
 

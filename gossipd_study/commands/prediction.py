@@ -232,7 +232,7 @@ def _answers(
 
     from cli.programs import ask
     from gossipd_study.commands.answer_file import unnamed_file, write_csv
-    from learner.questions import Predict
+    from gossipd_study.questions import Predict
 
     question = Predict(
         file=str(arguments.file),

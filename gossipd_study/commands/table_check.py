@@ -19,6 +19,7 @@ from gossipd_study.commands.matching import (
     warnings,
     with_reading,
 )
+from gossipd_study.questions import CheckData, ProposeMatching
 from learner.job.proposal import (
     ALL_PARTS,
     PARTS,
@@ -31,7 +32,6 @@ from learner.job.proposal import (
     without,
 )
 from learner.job.settings import Job
-from learner.questions import CheckData, ProposeMatching
 
 
 def check_table(arguments: argparse.Namespace, source: str, job: Job, start: Start) -> int:

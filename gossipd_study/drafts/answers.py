@@ -1,4 +1,4 @@
-"""Answers the questions about data (`learner.questions`) for programs that load no PyTorch."""
+"""Answers the questions about data (`gossipd_study.questions`) in a child process."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from dataclasses import asdict, replace
-from typing import Any
 
 from gossipd.messages import Message
 from gossipd.printable import escaping, printable
@@ -14,14 +13,11 @@ from gossipd_study.choices import Choices, Plan
 from gossipd_study.drafts.check import check
 from gossipd_study.drafts.drafted_job import DraftedJob, draft_from_options
 from gossipd_study.drafts.options import DraftOptions, Notify
-from gossipd_study.drafts.rare_values import figures
-from learner.data.tables.matching import fit
-from learner.data.tables.source import does_not_fit, opened
-from learner.job import columns
+from gossipd_study.questions import CheckData, Drafted, DraftJob
 from learner.job.columns import OwnTable
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
-from learner.questions import CheckData, Checked, ColumnFigures, Drafted, DraftJob
+from learner.questions import Checked
 
 
 def answer_check(question: CheckData) -> Checked:
@@ -54,18 +50,6 @@ def draft_for(question: DraftJob, *, notify: Notify) -> DraftedJob:
         job = draft_from_options(DraftOptions(**fields), notify)
     text = job.text.encode(errors="backslashreplace").decode()  # a file's name may not be UTF-8
     return replace(job, text=text)
-
-
-def column_figures(question: ColumnFigures) -> dict[str, Any]:
-    """Compute the rounded means and spreads of a table. Raises LearnerError if it does not fit."""
-    path = question.source.partition(":")[2]
-    own = OwnTable(**question.own)
-    data = parse_job(question.job).data
-    table = opened(path, own, preparation=data.preparation)
-    fitted = fit(table, columns.read(data.columns), own)
-    if fitted.problems:
-        raise does_not_fit(path, fitted.problems, own)
-    return figures(fitted, least=question.least)
 
 
 def parse_job(text: str) -> Job:

@@ -24,12 +24,9 @@ from gossipd_study.drafts.kinds import MAX_INPUT_NUMBERS
 from gossipd_study.drafts.measurements import FEW_VALUES, read_numbers
 from learner.data.held_out.digests import Digests
 from learner.data.messages import chained
-from learner.data.tables.encoding import logarithms
 from learner.data.tables.files.cells import Cells, Mask, Numbers
 from learner.data.tables.forms import as_codes
 from learner.data.tables.groups import are_enough
-from learner.data.tables.matching import Fit
-from learner.job import scales
 from learner.job.columns import Column
 
 MAX_LISTED_VALUES = 500  # of a category; the others are hashed into buckets
@@ -66,29 +63,6 @@ def without_rare_values(drafted: Draft, cells: Cells, threshold: Threshold) -> D
     if column.kind == "category":
         return _list_frequent_values(drafted, cells, threshold)
     return drafted
-
-
-def figures(fitted: Fit, *, least: int = 0) -> dict[str, tuple[float, float]]:
-    """Return the rounded mean and spread of each number or date that enough records have.
-
-    The owners agree on one scale from these figures (`gossipctl data share`).
-
-    `fitted` is the table converted to numbers, and `least` the owner's minimum of records."""
-    groups = None
-    if fitted.group is not None:
-        _, ids, has_id = fitted.group
-        groups = (ids, has_id)
-    threshold = Threshold(max(least, scales.MIN_ROWS), groups)
-    scale_by_name = {}
-    for name, column in fitted.columns.items():
-        if column.kind not in ("number", "date") or name not in fitted.values:
-            continue
-        values = fitted.values[name]
-        has_value = ~numpy.isnan(values)
-        if threshold.is_met_by(has_value):
-            known = logarithms(values[has_value], column.log_around)  # unchanged unless skewed
-            scale_by_name[name] = scales.rounded(float(known.mean()), float(known.std()))
-    return scale_by_name
 
 
 def _protect_numbers(drafted: Draft, values: Numbers, threshold: Threshold) -> Draft:

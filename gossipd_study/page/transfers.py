@@ -23,6 +23,7 @@ from daemon.control.access import Caller, NotAdmitted, Right
 from daemon.control.auditing import WHO, Auditor
 from daemon.control.bodies import Upload, content_length, send_parts
 from daemon.control.errors import RpcError
+from daemon.control.jsonrpc import Audit
 from daemon.control.responses import Receive, Send, reply
 from daemon.control.transfers import REFUSED, TransferFailed, Transfers, disk_errors
 from gossipd.system import files
@@ -32,6 +33,8 @@ from gossipd_study.page.steps.state import Steps
 from gossipd_study.page.steps.uploads import NoUpload, Uploads
 
 PATHS = ("uploads", "downloads")
+UPLOAD = Audit(shows=("upload",), is_repeated=True)
+DOWNLOAD = Audit(shows=("kind",))
 NO_ROOM = "The disk of gossipd's computer has no room for a copy. Free some space, and try again."
 MAX_NOTES = 8000  # characters, because browsers limit the size of headers
 
@@ -55,7 +58,7 @@ class PageTransfers:
         try:
             match scope["method"], scope["path"].split("/", 3)[1:]:
                 case "PUT", ["uploads", upload, name]:
-                    async with self.auditor.recorded("page.upload", "", {"upload": upload}):
+                    async with self.auditor.recorded("page.upload", "", {"upload": upload}, UPLOAD):
                         await self._upload(upload, name, scope, receive, send)
                 case "OPTIONS", ["uploads", upload, name]:
                     self._free_place(upload, name)
@@ -105,7 +108,9 @@ class PageTransfers:
             folder = temporary.parent.absolute()
             about = {"kind": kind}
             try:
-                async with self.auditor.recorded("page.download", query.get("job", ""), about):
+                async with self.auditor.recorded(
+                    "page.download", query.get("job", ""), about, DOWNLOAD
+                ):
                     file, notes = await self.downloads.make(kind, query, folder)
             finally:  # new records are not kept
                 upload = query.get("upload")

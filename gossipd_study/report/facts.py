@@ -85,7 +85,7 @@ class Facts:
 
     @property
     def contributions(self) -> Contributions:
-        """Which sites have trained the model; `gossipd_study.report.contributions` explains the keys."""
+        """Which sites have trained the model; `contributions` explains the keys."""
         contributions: Contributions = self.record.get("contributions", unknown())
         if contributions and "has_same_data" in self.evaluation:
             # The evaluation has just read the data, so it knows better whether they have changed.

@@ -1,7 +1,7 @@
 """Lays out a study's survival curves, for `gossipctl results` and the report.
 
-The input is the JSON form of `gossipd_study.answer.descriptions.Curves`. A figure in it is None if the
-study withholds it.
+The input is the JSON form of `gossipd_study.answer.descriptions.Curves`. A figure in it is None if
+the study withholds it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Lays out "Table 1" of a study, which describes the patients, for the terminal and the report.
 
-The input is the JSON form of `gossipd_study.answer.descriptions.TableOne`. The table has a column for
-each *group*: all records, and then each outcome or each arm. Every column of the data becomes a
+The input is the JSON form of `gossipd_study.answer.descriptions.TableOne`. The table has a column
+for each *group*: all records, and then each outcome or each arm. Every column of the data becomes a
 heading row with indented rows below it:
 
     characteristic    all          ill: no     ill: yes    p      test

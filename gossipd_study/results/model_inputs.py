@@ -21,6 +21,7 @@ from gossipd_study.answer.outcome_words import outcome_of
 from gossipd_study.drafts.proposals.match_view import classes_view
 from gossipd_study.drafts.proposals.previews import folder_view, show_table
 from gossipd_study.model_questions import DescribeModel, MatchRecords
+from gossipd_study.questions import ShowData, Shown
 from learner.errors import LearnerError
 from learner.job.brought_code import is_brought
 from learner.job.columns import OwnTable, read
@@ -28,7 +29,6 @@ from learner.job.references import is_code_reference
 from learner.job.settings import Data, Job
 from learner.metadata.checkpoint_facts import read_metadata
 from learner.metadata.model_figures import EXPORTED
-from learner.questions import ShowData, Shown
 
 NO_MODEL = Message(
     "this file is no model of gossipd, or is damaged",

@@ -3,7 +3,8 @@
 Rules kept here:
 - what cannot be read is named, and the other records are answered;
 - no code that a model file names is imported, unless the user names it too. Code inside the file
-  is not taken from there: `gossipd_study.commands.model_code` passes on the text that the owner approved.
+  is not taken from there: `gossipd_study.commands.model_code` passes on the text that the owner
+  approved.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from gossipd.exports.with_base import ModelWithBase
 from gossipd.inputs.bare_weights import BareModel
 from gossipd.inputs.value_labels import class_labels
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
+from gossipd_study.questions import Predict
 from gossipd_study.results.bare_weights import complete
 from gossipd_study.results.new_records import PORTION, portions
 from gossipd_study.results.portion import Portion
@@ -35,7 +37,6 @@ from learner.job.proposal import (
     changed_columns,
 )
 from learner.protocol.answers import Answered
-from learner.questions import Predict
 from learner.training.device import choose
 
 SMALL_BATCH = 512  # rows in one pass through a built-in network: they fit the processor's cache

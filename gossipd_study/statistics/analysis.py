@@ -20,6 +20,7 @@ import numpy as np
 from gossipd.inputs.columns import LIMIT
 from gossipd.messages import Message
 from gossipd_study.answer.statistics import StudyStatistics
+from gossipd_study.answer.stored import page_wording
 from gossipd_study.statistics.arms import rows_of_shown_arms
 from gossipd_study.statistics.categories import with_common_levels
 from gossipd_study.statistics.computation import Computation, Group
@@ -33,7 +34,6 @@ from gossipd_study.statistics.table_one import table_one
 from learner.data.tables.encoding import logarithms
 from learner.job.analysis import Analysis
 from learner.job.settings import Job
-from learner.metadata.answer import page_wording
 
 
 def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistics]:

@@ -25,11 +25,11 @@ import numpy as np
 
 from gossipd.inputs.columns import folded
 from gossipd.messages import Message
-from gossipd_study.answer.descriptions import MIN_IN_NAMED_ARM
 from gossipd_study.statistics.arms import LIST_VALUES
 from gossipd_study.statistics.computation import Computation, Group, gather_texts
 from gossipd_study.statistics.rows import OTHER, Rows, Variable
 from learner.job.analysis import Analysis
+from learner.metadata.totals import MIN_IN_NAMED_ARM
 
 MAX_PROPOSED = 50  # levels of one column by one site; a longer table would be unreadable
 MAX_NAME_LENGTH = 200  # characters

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import io
 import json
-from collections.abc import Callable
 from dataclasses import asdict
 from typing import Any
 
@@ -24,25 +23,21 @@ import numpy as np
 
 from gossipd import messages
 from gossipd_study.answer.in_short import standing
-from gossipd_study.answer.study_evaluation import StudyEvaluation
+from gossipd_study.answer.stored import PAGE_WORDING
 from gossipd_study.statistics.computation import Computation, Group
 from gossipd_study.statistics.record_hashes import RecordHashes, SiteRecords
 from gossipd_study.statistics.rows import Rows, read_rows
 from gossipd_study.statistics.site_notes import SiteNote, add_site_notes, notes_on
 from gossipd_study.statistics.site_table import SiteTable
-from learner.data.held_out.records import Records
 from learner.errors import LearnerError
 from learner.job import reasons
 from learner.job.columns import OwnTable
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
-from learner.metadata.answer import PAGE_WORDING
 from learner.protocol.channel import Received
 from learner.protocol.messages import Compute, Computed, Message, ReadRows, RowsRead
 from learner.protocol.records import CompareRecords, RecordsCompared
-
-Evaluate = Callable[[Group], Computation[StudyEvaluation]]
-
+from learner.study import Training
 
 NOT_EVALUATED = (
     "The model is not evaluated over all sites: that would reveal the outcomes of the records in no"
@@ -53,17 +48,10 @@ NOT_EVALUATED = (
 class StudyCommands:
     """Handles the daemon's commands for one site's part in a study."""
 
-    def __init__(
-        self,
-        table: ReadRows | None = None,
-        evaluate: Evaluate | None = None,
-        records: Callable[[], Records | None] = lambda: None,
-    ) -> None:
-        """For a job with a model, `table` says what to read, `evaluate` judges the model, and
-        `records` returns those of its data set. A job without a model sends `ReadRows` instead."""
-        self._table = table
-        self._evaluate = evaluate
-        self._records = records
+    def __init__(self, training: Training | None = None) -> None:
+        """Implements `learner.study.Study`; `learner.study.load_study` calls this."""
+        self._table = training.table if training else None
+        self._session = training.session if training else None
         self._computation: Computation[dict[str, Any]] | None = None
         self._rows: Rows | None = None
         self._site_notes: list[SiteNote] = []
@@ -117,7 +105,7 @@ class StudyCommands:
             table = SiteTable.read(job, path, OwnTable(**self._table.own))
             site = SiteRecords.of_table(job, table)
             self._site_notes = notes_on(table, command.least_records)
-        elif (records := self._records()) is not None:
+        elif self._session is not None and (records := self._session.records()) is not None:
             site = SiteRecords.of_dataset(records)
         else:
             raise LearnerError("data", "there are no records to compare", reasons.NO_DATA)
@@ -145,8 +133,10 @@ class StudyCommands:
                 if records > result.records:
                     evaluates = False
                     answer["notes"].append(NOT_EVALUATED)
-        if self._evaluate is not None and evaluates:
-            evaluation = yield from self._evaluate(group)
+        if self._session is not None and evaluates:
+            from gossipd_study.statistics.evaluation import evaluate  # loads PyTorch
+
+            evaluation = yield from evaluate(*self._session.trained_model(), group)
             answer.setdefault("records", evaluation.records)
             answer["evaluation"] = evaluation.to_json()
             if evaluation.main in evaluation.figures:

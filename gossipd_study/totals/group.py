@@ -27,10 +27,9 @@ from daemon.job.state.topics import TOTALS
 from gossipd.messages import Message, Remedy
 from gossipd_study.totals.integers import REPEAT, SAME_PROGRAM, TotalFailed, cut
 from gossipd_study.totals.journal import Journal
+from gossipd_study.totals.other_groups import LAST_GROUP
 from gossipd_study.totals.signatures import Fingerprint
 from learner.protocol.sums import KEY_BYTES
-
-LAST_GROUP = "totals_with"  # in the store: the sites of the last group, with commas
 
 
 class SiteState(msgspec.Struct, frozen=True):

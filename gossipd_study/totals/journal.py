@@ -1,12 +1,17 @@
-"""The files from which a site resumes the totals of a run. All methods may raise OSError."""
+"""The files from which a site resumes a run's totals. Reading and writing may raise OSError."""
 
 from __future__ import annotations
 
+import logging
 import os
 from pathlib import Path
 
+import trio
+
 from gossipd.system.files import remove_tree, write_whole
 from gossipd.system.private import make_private_folder
+
+log = logging.getLogger("gossipd.train")
 
 
 class Journal:
@@ -34,8 +39,14 @@ class Journal:
         write_whole(self._folder / name, value)
         return value
 
-    def tidy(self, *, is_needed: bool) -> None:
-        """Remove the journals of other runs, and this one unless it `is_needed`."""
+    async def tidy(self, *, is_needed: bool) -> None:
+        """Remove the journals of other runs, and this one unless it `is_needed`. Logs a failure."""
+        try:
+            await trio.to_thread.run_sync(self._remove_unneeded, is_needed)
+        except OSError as error:
+            log.warning("totals that are no longer needed cannot be removed: %s", error)
+
+    def _remove_unneeded(self, is_needed: bool) -> None:
         for folder in self._folder.parent.glob("*"):
             if folder != self._folder or not is_needed:
                 remove_tree(folder)

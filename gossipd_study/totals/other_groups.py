@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from daemon.storage.store import Store
-from gossipd_study.totals.group import LAST_GROUP
 from learner.job.settings import Job
-from learner.metadata.answer import has_totals
+from learner.metadata.totals import has_totals
+
+LAST_GROUP = "totals_with"  # in the store: the sites of the last group, with commas
 
 
 def sites_that_differ(store: Store, job: Job) -> list[str]:

@@ -23,7 +23,7 @@ from daemon.job.record.sealing import CHANGED, UNSIGNED, NotVerified, author_of
 from daemon.job.record.statements import NOTICE, Signed, Word
 from daemon.job.state.topics import TOTALS
 from gossipd.api.study import AnswerSignatures
-from learner.metadata.answer import PAGE_WORDING
+from gossipd_study.answer.stored import PAGE_WORDING
 from overlay.identity.certificates import BadCertificate, authority_key
 from overlay.identity.ids import id_of_key
 

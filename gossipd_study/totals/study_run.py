@@ -12,9 +12,7 @@ Rules kept here:
 from __future__ import annotations
 
 import json
-import logging
 import time
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -27,23 +25,25 @@ from daemon.job.posting.notices import Notices
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.roster import Standing
-from daemon.job.training.extension import OpenTable
+from daemon.job.training.extension import OpenTable, Stage, Verdict
+from daemon.results.stored_runs import job_key
 from daemon.storage.job_store import JobStore
 from daemon.storage.stale_state import are_totals_unknown
 from daemon.storage.store import StoreFailed
 from gossipd.messages import NO_MESSAGE, Message, Remedy
+from gossipd_study.answer.in_short import of_study, regression_failure, study_message
 from gossipd_study.totals.approved_records import ApprovedRecords
-from gossipd_study.totals.exchange import Totals
-from gossipd_study.totals.group import LAST_GROUP, FixedGroup
+from gossipd_study.totals.exchange import WAYS, Totals
+from gossipd_study.totals.group import FixedGroup
 from gossipd_study.totals.integers import REPEAT, TotalFailed
 from gossipd_study.totals.journal import Journal
+from gossipd_study.totals.other_groups import LAST_GROUP
 from gossipd_study.totals.signatures import Proof, fingerprint_of
 from gossipd_study.totals.threshold import threshold_for_totals
-from learner.metadata.answer import has_answer, has_totals
+from learner.job.analysis import why_too_many_terms
+from learner.metadata.totals import has_answer
 from learner.protocol.messages import Compute, Computed, TakeTotal
 from overlay.topology.mixing_graph import Choice
-
-log = logging.getLogger("gossipd.train")
 
 TABLES_KEY = "table_sizes"  # in the store: the sites and the sizes of each Table 1 of the job
 MAX_TABLES = 256  # overflow rule: the oldest are forgotten
@@ -51,10 +51,6 @@ TIMES_KEY = "answer_times"  # in the store: see `answer_times`
 AGAIN = Remedy(
     "to try again: gossipctl train stop, then gossipctl train start",
     page="to try again, stop gossipd and open it again",
-)
-NOT_ASKED = Message(
-    "the job asks for no evaluation or statistics",
-    Remedy("gossipd init --sites drafts them", page=""),
 )
 OUTSIDE = Message(
     "this member is not among those that compute the totals", "ask a site of the study"
@@ -75,17 +71,8 @@ OR_WITHOUT = Remedy(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Stage:
-    """See the method job.results."""
-
-    state: str
-    reason: Message = NO_MESSAGE
-    waits_for: tuple[str, ...] = ()
-
-
 def stored_answer(store: JobStore, run: str) -> dict[str, Any]:
-    """As in `learner.metadata.answer`; empty if there is none."""
+    """As in `gossipd_study.answer.stored`; empty if there is none."""
     answer: dict[str, Any] = json.loads(store.get(_key(run), "{}"))
     return answer
 
@@ -105,17 +92,14 @@ def _proof_key(run: str) -> str:
     return f"record signatures {run}"
 
 
-def job_key(run: str) -> str:
-    """Where the store has the job of an answered run that has no checkpoint to hold it."""
-    return f"record job {run}"
-
-
 def _key(run: str) -> str:
     return f"record answer {run}"
 
 
 class StudyRun:
-    """The totals and the answer of one posted job, across the restarts of its learner."""
+    """The totals and the answer of a run that has totals, across the restarts of its learner."""
+
+    ways = WAYS  # what its totals may send
 
     def __init__(
         self,
@@ -154,13 +138,12 @@ class StudyRun:
             async with trio.open_nursery() as nursery:
                 if self.will_compute:
                     nursery.start_soon(self.records.preview, open_table)
-                await self._tidy(is_needed=True)
+                await self._journal.tidy(is_needed=True)
                 if self.job.statistics.script:
                     nursery.start_soon(self._serve_script)
-                if has_totals(self.job):
-                    nursery.start_soon(self._keep_signatures)
-                    await self._link_until_all_end()
-                    await self._tidy(is_needed=self.job.statistics.script)
+                nursery.start_soon(self._keep_signatures)
+                await self._link_until_all_end()
+                await self._journal.tidy(is_needed=self.job.statistics.script)
                 await trio.sleep_forever()
 
     def close(self) -> None:
@@ -203,12 +186,6 @@ class StudyRun:
             await self._local.news()
         if has_changed and not self._scope.cancel_called:
             overlay.set_topology(topology_of(self.job.gossip))
-
-    async def _tidy(self, *, is_needed: bool) -> None:
-        try:
-            await trio.to_thread.run_sync(lambda: self._journal.tidy(is_needed=is_needed))
-        except OSError as error:
-            log.warning("totals that are no longer needed cannot be removed: %s", error)
 
     def _unfinished(self) -> tuple[str, ...]:
         return tuple(site for site, one in self.group.states().items() if one.ended_after is None)
@@ -369,8 +346,6 @@ class StudyRun:
         if self.answer:
             reason = BY_SCRIPT if self.job.statistics.script else NO_MESSAGE
             return Stage("done", reason, self._unfinished())
-        if not has_totals(self.job):
-            return Stage("none", NOT_ASKED)
         if self._is_outside:
             return Stage("none", NOT_IN_BACKUP if self._has_lost_answer else OUTSIDE)
         if self._failure:
@@ -401,6 +376,23 @@ class StudyRun:
             message = Message(text, progress, "how many it takes depends on the data")
             return Stage("computing", message, awaited)
         return Stage("computing", Message(text + needs), awaited)
+
+    def verdict(self) -> Verdict | None:
+        """Return the answer in words; None until there is one."""
+        if not self.answer:
+            return None
+        short = of_study(self.answer)
+        judges_model = bool(short.figures and self.answer.get("evaluation"))
+        return Verdict(short.tone, study_message(self.answer), judges_model)
+
+    def regression_warning(self) -> Message:
+        """Warn of a regression with too many terms, unless the verdict says so."""
+        warning = why_too_many_terms(self.job)
+        if not warning or not self.answer:
+            return warning
+        failure = regression_failure(self.answer)
+        # The verdict on a model leaves the regression out.
+        return NO_MESSAGE if failure.text in study_message(self.answer).text else failure
 
     def _why_absent(self, name: str) -> str:
         roster = self._local.progress.start.roster

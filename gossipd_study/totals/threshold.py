@@ -11,6 +11,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+from daemon.control.errors import refused
 from daemon.job.posting.board import PostedJob
 from daemon.job.posting.spreading import LOWERED_KEY
 from daemon.job.state.local_peer import LocalPeer
@@ -18,7 +19,7 @@ from gossipd.api.approval import LowerThreshold
 from gossipd.messages import Message, Remedy
 from gossipd_study.totals.integers import TotalFailed
 from learner.job.settings import Job
-from learner.metadata.answer import asked_threshold, revealed_by_threshold
+from learner.metadata.totals import asked_threshold, revealed_by_threshold
 
 FIXED_KEY = "totals_threshold"  # in the store: the run whose totals have begun, and LOWER or OWN
 LOWER = "lower"
@@ -61,6 +62,17 @@ def request(local: LocalPeer, posted: PostedJob) -> LowerThreshold | None:
         "is_approved": local.store.get(LOWERED_KEY) == posted.run,
         "is_too_late": _fixed(local, posted.run) == OWN,
     }
+
+
+def check_approval(local: LocalPeer, posted: PostedJob, least_records: int) -> None:
+    """Raise RpcError unless the owner can approve this threshold for the run."""
+    if least_records != asked_threshold(posted.job):
+        remedy = Remedy("see: gossipctl job approve --full", page="read its terms again")
+        text = f"the study does not ask for the threshold {least_records}"
+        raise refused(Message(text, remedy))
+    lower_threshold = request(local, posted)
+    if lower_threshold and lower_threshold["is_too_late"]:
+        raise refused(TOO_LATE)
 
 
 def _fixed(local: LocalPeer, run: str) -> str:

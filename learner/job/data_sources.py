@@ -121,6 +121,6 @@ def is_local(source: str) -> bool:
 
 
 def upload_with(path: str | Path) -> Path | None:
-    """The folder of the upload (`gossipd_study.page.steps.uploads`) in which an absolute path lies."""
+    """The folder of the upload (a copy that the page has made) in which an absolute path lies."""
     found = re.match(r".*?[/\\]uploads[/\\][0-9a-f]{32}(?=[/\\]|$)", str(path), re.DOTALL)
     return Path(found[0]) if found else None

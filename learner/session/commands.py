@@ -17,8 +17,6 @@ import torch
 from gossipd.messages import NO_MESSAGE, Message
 from gossipd.private import Secret
 from gossipd.script import frozen
-from gossipd_study.answer.study_evaluation import StudyEvaluation
-from gossipd_study.statistics.computation import Computation, Group
 from learner import algorithms
 from learner.algorithms.ahead import run_ahead
 from learner.algorithms.base import is_built_in
@@ -26,6 +24,7 @@ from learner.algorithms.by_clock import RoundClock
 from learner.algorithms.finishing import Finishes, finish
 from learner.algorithms.scaffold import Scaffold
 from learner.attacks.live_attacker import Attacker, training_data
+from learner.data.dataset import Dataset
 from learner.data.held_out.records import Records
 from learner.errors import LearnerError, on_error
 from learner.exchange.influence import Influence
@@ -324,15 +323,13 @@ class Session:
         )
         return reply, NO_PAYLOAD
 
+    def trained_model(self) -> tuple[Job, Dataset, torch.nn.Module]:
+        """Return the job, this peer's data and the current model, which a study evaluates."""
+        return self._job, self._data, self._trainer.module()
+
     def records(self) -> Records | None:
-        """Return the digests of the records that `evaluate_with` uses."""
+        """Return the digests of this peer's records."""
         return self._data.records
-
-    def evaluate_with(self, group: Group) -> Computation[StudyEvaluation]:
-        """Evaluate the current model together with a study's other sites."""
-        from gossipd_study.statistics.evaluation import evaluate  # slow, and most jobs have none
-
-        return evaluate(self._job, self._data, self._trainer.module(), group)
 
     def judge(self, command: messages.Judge, payload: Received) -> Answer:
         return self._influence.judge(), NO_PAYLOAD

@@ -14,8 +14,8 @@ from cli.local.run import Line
 from gossipd.printable import escape_output, escaping
 from gossipd_study.commands.data import look, show_check
 from gossipd_study.drafts.options import NO_BASE
+from gossipd_study.questions import CheckData, DraftJob
 from learner import programs
-from learner.questions import CheckData, DraftJob
 
 HOSTILE = "\x1b[31m\x9b2J\u202e"
 SHOWN = r"\x1b[31m\x9b2J\u202e"

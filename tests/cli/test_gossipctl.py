@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from cli import gossipctl
+from cli.subjects import GOSSIPCTL
 from gossipd.system import local_connections
 from gossipd.system.folders import data_folder
 from learner.job.settings import Job, Privacy
@@ -615,10 +616,13 @@ def test_the_help_of_every_command_has_examples_that_are_valid(words):
 
 
 def test_a_command_imports_its_own_module_only():
-    for subject, names in gossipctl.SUBJECTS.items():
-        for name in names:
-            known = dict(commands_of(gossipctl.parser([name])))
-            assert {words[0] for words in known} == set(names), subject
+    for name in {words[0] for words in COMMANDS_WITH_PARSERS}:
+        (module,) = (row.module for row in GOSSIPCTL if name in row.commands)
+        of_module = {
+            command for row in GOSSIPCTL if row.module == module for command in row.commands
+        }
+        known = dict(commands_of(gossipctl.parser([name])))
+        assert {words[0] for words in known} == of_module
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])

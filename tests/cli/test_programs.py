@@ -6,7 +6,7 @@ import pytest
 
 from cli.programs import ask_about
 from gossipd.client import ControlError
-from learner.questions import Compare
+from gossipd_study.questions import Compare
 from learner.sandbox import confinement
 
 

@@ -19,7 +19,8 @@ import trio
 import trio.lowlevel
 import trio.testing
 
-from daemon.api.methods import table
+from daemon.api.methods import MethodTable
+from daemon.application import find_application
 from daemon.config.settings import Config
 from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
@@ -298,6 +299,7 @@ class Peer:
         self.config = config
         self.id = peer_id or id_of_key(config.node.name.encode())
         self.events = EventLog()
+        self.application = find_application(config)
         config.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         self.store = Store(config.data_dir / "state.db")
         self.credentials, self.signer = Credentials(config.data_dir), None
@@ -329,6 +331,7 @@ class Peer:
             store=self.store,
             credentials=self.credentials,
             events=self.events,
+            application=self.application,
             keeper=MemberKeeper(self.store),
             transport=self._network,
             signer=self.signer,
@@ -357,7 +360,7 @@ class Peer:
 
     async def call(self, method, /, about=None, **parameters):
         """Call a method of the control API, `about` a job or the usual one. Raises RpcError."""
-        found = table(self.node, about or self.catalogue.usual(), None)[method]
+        found = MethodTable(self.node, about or self.catalogue.usual())[method]
         return await found.handler(**parameters)
 
     async def live(self, network_id, join, task_status):

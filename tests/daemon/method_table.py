@@ -2,11 +2,11 @@
 
 from types import SimpleNamespace
 
-from daemon.api.methods import table
+from daemon.api.methods import MethodTable
 
 
 def method_table(node=None, job=None):
     job = job or SimpleNamespace()
     if not hasattr(job, "id"):
         job.id = ""  # a stand-in for the first job
-    return table(node, job, None)
+    return MethodTable(node, job)

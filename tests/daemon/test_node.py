@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from daemon import main as composition
+from daemon.application import find_application
 from daemon.config.loading import RELOADED
 from daemon.config.settings import Config
 from daemon.events import EventLog
@@ -54,6 +55,7 @@ def node(config, tmp_path):
         store=store,
         credentials=Credentials(tmp_path),
         events=EventLog(),
+        application=find_application(config),
         keeper=None,
         transport=None,
         signer=None,

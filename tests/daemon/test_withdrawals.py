@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from cli.control import runs as study
-from daemon.advice.beyond_totals import beyond_totals
+from daemon.advice.result_headlines import beyond_totals
 from daemon.catalogue import Terms
 from daemon.control.errors import RpcError
 from daemon.job.posting import withdrawals

@@ -8,8 +8,8 @@ from typing import Annotated, get_args, get_origin
 
 import pytest
 
-from daemon.events import LASTING, TROUBLE
-from gossipd.api.events import EVENTS
+from daemon.events import LASTING
+from gossipd.api.events import EVENTS, WARNINGS
 from gossipd.api.schema import Schemas
 
 ROOT = Path(__file__).parents[2]
@@ -65,5 +65,5 @@ def test_every_kind_has_a_schema():
     assert all(schemas.of(hint) for hint in EVENTS.values())
 
 
-def test_the_log_warns_of_declared_kinds():
-    assert {*TROUBLE, *LASTING} <= EVENTS.keys()
+def test_lasting_kinds_are_declared_warnings():
+    assert set(LASTING) <= WARNINGS.keys()

@@ -7,7 +7,7 @@ import pytest
 
 from learner import programs, questions
 from learner.programs import DIED, ProgramFailed, answer_in, ask
-from learner.questions import CheckCode, CheckData, Checked
+from learner.questions import CheckCode, Checked, TryGpu
 
 pytestmark = pytest.mark.process
 
@@ -40,17 +40,17 @@ def test_a_failure_has_its_kind_and_reason(code, kind, message):
 )
 def test_an_answer_of_another_form_is_no_answer(printed):
     with pytest.raises(ProgramFailed, match="gave no answer"):
-        answer_in(subprocess.CompletedProcess([], 0, printed), CheckData(""))
+        answer_in(subprocess.CompletedProcess([], 0, printed), TryGpu(""))
 
 
 def test_a_file_name_that_is_not_utf_8_crosses_unchanged():
-    def function(question: CheckData):
-        return Checked(True, [question.source])
+    def function(question: TryGpu):
+        return Checked(True, [question.device])
 
-    question = CheckData("csv:Z\udcfcrich.csv")
+    question = TryGpu("Z\udcfcrich")
     with programs.prepared(question) as call:
         done = subprocess.CompletedProcess([], 0, programs.reply(function, call.stdin))
-    assert answer_in(done, question).lines == [question.source]
+    assert answer_in(done, question).lines == [question.device]
 
 
 @pytest.mark.parametrize("kind", questions.Question.__subclasses__())

@@ -22,8 +22,6 @@ from daemon.job.processes.reach import features_folder
 from daemon.node import Node
 from gossipd.messages import Message
 from gossipd.system.files import remove_tree
-from gossipd_study.page.steps.state import State, Steps
-from gossipd_study.page.steps.uploads import ID
 from learner.job.bases.feature_folders import FEATURES, FEATURES_NAME
 from learner.job.data_sources import path_of
 
@@ -36,11 +34,15 @@ ALWAYS_STAYS = (
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """A folder with records, or with what is as sensitive. `action` is for the audit log."""
+    """A folder with records, or with what is as sensitive. `action` is for the audit log.
+
+    `needed_by` and `chosen_for` are as in `daemon.application.Upload`."""
 
     folder: Path
     description: str
     action: str
+    needed_by: frozenset[str] = frozenset()
+    chosen_for: frozenset[str] = frozenset()
 
 
 def find_copies(node: Node, job: LocalJob) -> tuple[list[Copy], list[str]]:
@@ -57,42 +59,41 @@ def find_copies(node: Node, job: LocalJob) -> tuple[list[Copy], list[str]]:
         users = [
             other.name if other.posted else "the study that you are planning"
             for other in others
-            if _needs(node, other, copy.folder)
+            if _needs(node, other, copy)
         ]
         if not users:
             deletable.append(copy)
-        elif _uses(node, job, copy.folder):
+        elif _uses(job, copy):
             stays.append(f"For {', '.join(users)}: {copy.description}.")
     return deletable, stays
 
 
 async def delete_copies(node: Node, job: LocalJob) -> list[str]:
     """Delete the copies that no other job uses, and return their descriptions. Raises RpcError."""
-    async with node.steps.lock:
-        deletable, _ = find_copies(node, job)
-        try:
+    try:
+        async with node.application.deleting_uploads(job):
+            deletable, _ = find_copies(node, job)
             for copy in deletable:
                 await note(node.config.data_dir, copy.action, folder=copy.folder.name)
                 await trio.to_thread.run_sync(remove_tree, copy.folder)
-            if node.steps.state.chosen or node.steps.state.draft:
-                node.steps.drafted = None
-                node.steps.change(chosen=None, draft=None)  # they have rows and values
-        except OSError as error:
-            message = Message(
-                f"your site takes no part any more, but not all copies are deleted: {error}",
-                "check the disk, and try again",
-            )
-            raise RpcError(Code.STORE_FAILED, message) from None
+    except OSError as error:
+        message = Message(
+            f"your site takes no part any more, but not all copies are deleted: {error}",
+            "check the disk, and try again",
+        )
+        raise RpcError(Code.STORE_FAILED, message) from None
     return [copy.description for copy in deletable]
 
 
 def _all_copies(node: Node) -> list[Copy]:
     """List all uploads and features, also those of a job's earlier versions."""
     copies = []
-    for folder in sorted(node.steps.uploads.folder.glob("*/")):
-        if ID.fullmatch(folder.name):
-            names = ", ".join(sorted(path.name for path in folder.glob("*"))) or "a file"
-            copies.append(Copy(folder, f"the copy of {names}", "upload.delete"))
+    for upload in node.application.uploads(node.catalogue.jobs()):
+        names = ", ".join(sorted(path.name for path in upload.folder.glob("*"))) or "a file"
+        description = f"the copy of {names}"
+        copies.append(
+            Copy(upload.folder, description, "upload.delete", upload.needed_by, upload.chosen_for)
+        )
     for folder in sorted((node.config.data_dir / FEATURES).glob("*/")):
         if re.fullmatch(FEATURES_NAME, folder.name):
             description = "your pictures or texts as a pretrained model has encoded them"
@@ -100,26 +101,20 @@ def _all_copies(node: Node) -> list[Copy]:
     return copies
 
 
-def _page_state(node: Node, job: LocalJob) -> State:
-    """Return what the owner has entered for a job, also if no page has shown it since the start."""
-    steps = node.steps_by_job.get(job.id) or Steps(node.config.data_dir, job.id)
-    return steps.state
-
-
-def _needs(node: Node, job: LocalJob, folder: Path) -> bool:
-    """Whether a folder must stay for a job. One that is not trained needs only what was chosen."""
+def _needs(node: Node, job: LocalJob, copy: Copy) -> bool:
+    """Whether a copy must stay for a job. One that is not trained needs only what was chosen."""
     if job in node.catalogue.trained():
-        return _uses(node, job, folder)
-    return folder.name in _page_state(node, job).uploads
+        return _uses(job, copy)
+    return job.id in copy.needed_by
 
 
-def _uses(node: Node, job: LocalJob, folder: Path) -> bool:
-    """Whether a job reads this folder, or the owner is choosing it for that job on the page."""
-    chosen = _page_state(node, job).chosen
-    if chosen is not None and chosen.upload == folder.name:
+def _uses(job: LocalJob, copy: Copy) -> bool:
+    """Whether a job reads this copy, or the owner is choosing it for that job on the page."""
+    if job.id in copy.chosen_for:
         return True
     if job.posted is None:
         return False
     data = path_of(job.config.data.source or job.board.allowed_source())
     paths = [data, features_folder(job.config, job.posted.job)]
-    return any(Path(path).resolve().is_relative_to(folder.resolve()) for path in paths if path)
+    folder = copy.folder.resolve()
+    return any(Path(path).resolve().is_relative_to(folder) for path in paths if path)

@@ -11,7 +11,7 @@ import trio
 
 from daemon.advice.withdrawals import STILL_OUT
 from daemon.api.job.posting import post
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError, job_invalid
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import PostedJob
@@ -58,7 +58,7 @@ async def figures(job: LocalJob, /) -> OwnScales:
     }
 
 
-@method("data.share", errors=[Code.JOB_INVALID])
+@method("data.share", errors=[Code.JOB_INVALID], audit=Audit(shows=("run",)))
 async def share(
     job: LocalJob,
     /,
@@ -103,7 +103,7 @@ async def scales(job: LocalJob, /) -> AgreedScales:
     return {"run": run, "owners": sorted(owners), "changed": changed, "logarithms": logarithms}
 
 
-@method("data.agree", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+@method("data.agree", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED], audit=Audit(shows=("run",)))
 async def agree(job: LocalJob, /, run: Annotated[str, "the `run` of data.scales"]) -> SubmittedJob:
     """Submit the job again with the scale of `data.scales`. Training begins anew."""
     posted = _agreeing(job)

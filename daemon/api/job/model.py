@@ -14,7 +14,7 @@ from typing import Annotated, Any, cast
 
 import trio
 
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, WithoutDaemon, method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob, NotTraining
 from daemon.job.monitors.best_model import FILE
@@ -65,6 +65,8 @@ NEXT_ROUND_S = 60.0  # of this peer, for a picture of the loss around its way
     "model.evaluate",
     read_only=True,
     errors=[Code.LEARNER_FAILED, Code.NETWORK_REFUSED, Code.NOT_TRAINING, Code.UNKNOWN_RUN],
+    audit=Audit(has_results=bool),
+    without_daemon=WithoutDaemon.EVALUATES,
 )
 async def evaluate(job: LocalJob, /, run: RunName = "") -> ModelEvaluation:
     """Evaluate the current model, or that of a run, on this peer's held-out data.
@@ -80,7 +82,10 @@ async def evaluate(job: LocalJob, /, run: RunName = "") -> ModelEvaluation:
 
 
 @method(
-    "model.export", errors=[Code.BAD_PATH, Code.LEARNER_FAILED, Code.NOT_TRAINING, Code.UNKNOWN_RUN]
+    "model.export",
+    errors=[Code.BAD_PATH, Code.LEARNER_FAILED, Code.NOT_TRAINING, Code.UNKNOWN_RUN],
+    audit=Audit(shows=("path", "best", "run")),
+    without_daemon=WithoutDaemon.EXPORTS,
 )
 async def export(
     job: LocalJob,
@@ -115,6 +120,8 @@ async def export(
 @method(
     "model.export_folder",
     errors=[Code.BAD_PATH, Code.LEARNER_FAILED, Code.NOT_TRAINING, Code.UNKNOWN_RUN],
+    audit=Audit(shows=("folder", "best", "run")),
+    without_daemon=WithoutDaemon.EXPORTS,
 )
 async def export_folder(
     job: LocalJob,
@@ -185,7 +192,11 @@ async def _export_best(job: LocalJob, target: Path, run: str) -> ExportedModel |
     return {"path": str(target), "size_bytes": (await trio.Path(target).stat()).st_size}
 
 
-@method("model.gather", errors=[Code.BAD_PATH, Code.LEARNER_FAILED, Code.NOT_TRAINING])
+@method(
+    "model.gather",
+    errors=[Code.BAD_PATH, Code.LEARNER_FAILED, Code.NOT_TRAINING],
+    audit=Audit(shows=("folder",)),
+)
 async def gather(
     job: LocalJob,
     /,
@@ -269,7 +280,9 @@ async def _gather(
 
 
 @method(
-    "model.import", errors=[Code.BAD_PATH, Code.LEARNER_FAILED, Code.NOT_TRAINING, Code.UNKNOWN_RUN]
+    "model.import",
+    errors=[Code.BAD_PATH, Code.LEARNER_FAILED, Code.NOT_TRAINING, Code.UNKNOWN_RUN],
+    audit=Audit(shows=("path", "name")),
 )
 async def import_file(
     job: LocalJob,
@@ -315,7 +328,11 @@ async def runs(job: LocalJob, /) -> RunList:
     return {"runs": shown, "size_bytes": sum(saved.size_bytes for saved in runs)}
 
 
-@method("model.delete", errors=[Code.RUN_IN_FORCE, Code.UNKNOWN_RUN])
+@method(
+    "model.delete",
+    errors=[Code.RUN_IN_FORCE, Code.UNKNOWN_RUN],
+    audit=Audit(shows=("runs",), is_always_possible=True),
+)
 async def delete(
     node: Node, job: LocalJob, /, runs: Annotated[list[str], "their names, from model.list"]
 ) -> DeletedRuns:

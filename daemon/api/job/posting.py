@@ -18,29 +18,24 @@ from daemon.advice.finding import as_sentences
 from daemon.advice.withdrawals import STILL_OUT
 from daemon.config.settings import Config
 from daemon.control.auditing import note_run
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, job_invalid, refused
 from daemon.job.bases.job_base import described
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import NotAnAuthor
-from daemon.job.posting.board import JobRejected, PostedJob
+from daemon.job.posting.board import JobRejected
 from daemon.job.posting.orders import GO_ON, PAUSE, STOP
 from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of, reach_to_read
 from daemon.job.training import freezing
 from daemon.job.training.defaults import MAX_REASON, in_words
 from daemon.job_commands import text_with_job
-from daemon.node import Node, meaning
+from daemon.node import Node
 from daemon.results.stored_runs import StoredRuns
 from gossipd.api.approval import Approval, BroughtCode, NoJob, ShownJob
 from gossipd.api.jobs import JobOrder, SubmittedJob
 from gossipd.api.parameters import JobTable, JobToml, RunName
 from gossipd.messages import Message, Remedy
-from gossipd_study.api.amended_columns import check_matched
-from gossipd_study.changes import changes_in_words
-from gossipd_study.extension import study_run
-from gossipd_study.totals import threshold
-from gossipd_study.totals.other_groups import sites_that_differ
 from learner.job.analysis import why_too_many_terms
 from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness
@@ -49,7 +44,7 @@ from learner.job.reading import job_from_table, job_from_toml
 from learner.job.references import is_code_reference
 from learner.job.secure_sums import MIN_MEMBERS
 from learner.job.settings import Job
-from learner.metadata.answer import asked_threshold, revealed
+from learner.metadata.totals import revealed
 from learner.programs import DIED, ProgramFailed
 from learner.questions import CheckCode
 from learner.sandbox.confinement import Reach, not_prevented, readable_places
@@ -78,24 +73,22 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
     """The network's job, or that of a `run` from model.list."""
     job = _with_run(node, run) or job
     board = job.board
-    if (study := study_run(job)) is not None:
-        await study.records.wait_for_preview()
+    await job.extension.wait_for_comparison()
     if run and (board.posted is None or run != board.posted.run):
         return await _earlier(job, run)
     if (posted := board.posted) is None:
         return {"version": 0, "job": None}
-    study = study_run(job)
+    study = job.extension.approval_details(node.store)
     author = posted.brief()["author"]
     changes = board.changes
-    approved = board.approved_job if posted.job.study.sites else None
     choice = job.defaults.current()
     return {
         **posted.brief(),
         "unapproved": board.unapproved,
         "restored": board.is_restored,
         "no_regression": why_too_many_terms(posted.job).text,
-        "data_change": study.records.question() if study else None,
-        "lower_threshold": threshold.request(job.local, posted),
+        "data_change": job.extension.data_change,
+        "lower_threshold": job.extension.lower_threshold,
         "outside": job.local.is_outside,
         "private_data": board.private_data(posted.job),
         "unmeasured": [*job.config.data.unmeasured],
@@ -103,8 +96,8 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
         "changes": None if changes is None else list(changes.values()),
         "withdrawal": board.withdrawal,
         "changed_keys": list(changes or ()),
-        "amendments": changes_in_words(approved, posted.job) if approved else [],
-        "other_group": sites_that_differ(node.store, posted.job),
+        "amendments": list(study.amendments),
+        "other_group": list(study.other_group),
         "code": await _code(job, posted.job, board.approved_job),
         "base": described(posted.job.base, job.config),
         "sums": secure_sums.described(job),
@@ -186,7 +179,12 @@ async def _code(job: LocalJob, settings: Job, before: Job | None) -> BroughtCode
     }
 
 
-@method("job.approve", on_page=True, errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+@method(
+    "job.approve",
+    on_page=True,
+    errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED],
+    audit=Audit(shows=("run", "later", "code", "members", "unseen", "least_records")),
+)
 async def approve(
     node: Node,
     job: LocalJob,
@@ -221,10 +219,7 @@ async def approve(
             page="The study has changed meanwhile. Reload the page, and read it again.",
         )
         raise job_invalid(message)
-    with meaning(job):
-        await check_matched(node, job)
-    if least_records:
-        _check_threshold(job, posted, least_records)
+    await node.application.check_approval(job, least_records)
     named = None if unseen else _named(job, members)
     if posted.job.privacy.secure_aggregation and not (
         job.board.unapproved or later or least_records
@@ -238,12 +233,11 @@ async def approve(
             raise refused(READ_FIRST.format(**brought, start=brought["hash"][:MIN_HASH]))
     if run in job.board.changed_records and job.board.is_standing(posted):
         later = later or bool(job.board.approval.kind)  # only the data were in question
-    study = study_run(job)
     stays_lowered = job.board.approval.lowered_for == run and not job.board.unapproved
     lowers = bool(least_records) or stays_lowered
     await job.spreader.approve(posted, later=later, members=named, lowers=lowers)
-    if study is not None and study.run == run:
-        study.records.approve(data_digest)
+    if job.run == run:
+        job.extension.approve_change(data_digest)
     try:
         job.withdrawals.end()
     except OSError as error:
@@ -252,17 +246,6 @@ async def approve(
     if warning := unlimited(job):
         answer |= {"warning": str(warning), "page_warning": str(warning.for_page())}
     return answer
-
-
-def _check_threshold(job: LocalJob, posted: PostedJob, least_records: int) -> None:
-    """Raise RpcError unless the owner can approve this threshold for the run."""
-    if least_records != asked_threshold(posted.job):
-        remedy = Remedy("see: gossipctl job approve --full", page="read its terms again")
-        text = f"the study does not ask for the threshold {least_records}"
-        raise refused(Message(text, remedy))
-    request = threshold.request(job.local, posted)
-    if request and request["is_too_late"]:
-        raise refused(threshold.TOO_LATE)
 
 
 def _named(job: LocalJob, members: list[str] | None) -> frozenset[str]:
@@ -281,7 +264,9 @@ def _named(job: LocalJob, members: list[str] | None) -> frozenset[str]:
     return frozenset(members)
 
 
-@method("job.submit", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+@method(
+    "job.submit", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED], audit=Audit(shows=("fresh",))
+)
 async def submit(
     current: LocalJob,
     /,
@@ -322,7 +307,7 @@ async def post(
         answer["withdrawal"] = text_with_job(STILL_OUT, job.local.added_name)
     elif approval := await _own_approval(job, waits=is_repeat):
         answer["approval"] = text_with_job(approval, job.local.added_name)
-    if request := threshold.request(job.local, posted):
+    if request := job.extension.lower_threshold:
         answer["threshold"] = on_threshold(request)
     if wire.reason:
         answer["wire"] = f"{wire.wire}: {wire.reason}"
@@ -341,12 +326,12 @@ async def _own_approval(job: LocalJob, *, waits: bool) -> str:
     """Say whether the run that the owner has just posted asks that owner, and why; else ''.
 
     If it `waits`, the learner has a limited time to compare the records."""
-    study = study_run(job)
+    run = job.run
 
     def is_comparing() -> bool:
-        if not waits or study is None or job.run != study.run or not job.is_trained:
+        if not waits or job.run != run or not job.is_trained:
             return False
-        return study.will_compute and study.records.is_undecided and not job.obstacle
+        return job.extension.may_find_change and not job.obstacle
 
     with trio.move_on_after(COMPARISON_S):
         while is_comparing() and job.local.progress.state != "failed":
@@ -355,7 +340,7 @@ async def _own_approval(job: LocalJob, *, waits: bool) -> str:
         return NOT_COMPARED.format(job.local.least_records)
     if not job.board.unapproved:
         return ""
-    change = study.records.question() if study else None
+    change = job.extension.data_change
     reason = change["text"] if change else as_sentences(Message(job.board.unapproved)).text
     return ASKS_OWNER.format(reason)
 

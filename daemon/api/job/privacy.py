@@ -9,7 +9,7 @@ from dataclasses import asdict
 from typing import Annotated, cast
 
 from daemon.advice import secure_sums
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, job_invalid, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.privacy.leak_meter import RESULT
@@ -90,7 +90,11 @@ async def sent(
     return {"sent": rows}
 
 
-@method("privacy.confirm", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+@method(
+    "privacy.confirm",
+    errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED],
+    audit=Audit(shows=("epsilon",)),
+)
 async def confirm(
     node: Node,
     job: LocalJob,

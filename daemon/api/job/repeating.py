@@ -25,7 +25,7 @@ from typing import Annotated
 
 from daemon.advice.job_checks import read_again
 from daemon.api.job.posting import post
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, job_invalid, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import PostedJob
@@ -33,11 +33,10 @@ from daemon.job.state.roster import Standing, fewest_sites, missing
 from gossipd.api.jobs import BegunStudy, RepeatedJob, ResubmittedJob
 from gossipd.api.parameters import AbsentSites, AddedSites
 from gossipd.messages import Message, Remedy
-from gossipd_study.extension import study_run
 from learner.job.sections.study import Study, check_study, site_name
 from learner.job.secure_sums import MAX_MEMBERS, whole_rounds
 from learner.job.settings import Job
-from learner.metadata.answer import has_plain_totals
+from learner.metadata.totals import has_plain_totals
 from learner.schema import suggestion
 
 EXCLUDED_KEY = "excluded_sites"  # in the store: those that this owner has dropped by name
@@ -59,7 +58,9 @@ HAS_BEGUN = Message(
 )
 
 
-@method("job.begin", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+@method(
+    "job.begin", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED], audit=Audit(shows=("without",))
+)
 async def begin(job: LocalJob, /, without: AbsentSites = None) -> BegunStudy:
     """Let a study begin without some sites of its roster.
 
@@ -70,8 +71,7 @@ async def begin(job: LocalJob, /, without: AbsentSites = None) -> BegunStudy:
     study = settings.study
     if not study.sites:
         raise job_invalid(NO_ROSTER)
-    totals = study_run(job)
-    if progress.start.has_begun or (totals is not None and totals.group.keys):
+    if progress.start.has_begun or job.extension.has_fixed_group:
         raise refused(HAS_BEGUN)
     names = (
         _on_roster(without, study) if without else [s.name for s in missing(progress.start.roster)]
@@ -93,7 +93,11 @@ async def begin(job: LocalJob, /, without: AbsentSites = None) -> BegunStudy:
     return {**result, "without": list(left_out), "asks_again": asks_again}
 
 
-@method("job.repeat", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+@method(
+    "job.repeat",
+    errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED],
+    audit=Audit(shows=("continues", "without", "add")),
+)
 async def repeat(
     job: LocalJob,
     /,

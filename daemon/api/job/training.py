@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Any, cast
 
 from daemon.advice.delays import hold_up, waiting_to_json
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.training import preparation
@@ -127,7 +127,7 @@ async def start(node: Node, job: LocalJob, /) -> TrainingState:
     return {"state": job.local.progress.state}
 
 
-@method("train.stop", errors=[Code.NOT_TRAINING])
+@method("train.stop", errors=[Code.NOT_TRAINING], audit=Audit(is_always_possible=True))
 async def stop(job: LocalJob, /) -> StoppedTraining:
     """Save a checkpoint and end the learner, also after restarts of the daemon."""
     _needs_learner(job)
@@ -138,7 +138,9 @@ async def stop(job: LocalJob, /) -> StoppedTraining:
     }
 
 
-@method("train.pause", on_page=True, errors=[Code.NOT_TRAINING])
+@method(
+    "train.pause", on_page=True, errors=[Code.NOT_TRAINING], audit=Audit(is_always_possible=True)
+)
 async def pause(job: LocalJob, /) -> PausedTraining:
     """Pause after the current batch; the learner keeps its state."""
     _needs_learner(job)
@@ -156,7 +158,11 @@ async def resume(job: LocalJob, /) -> ResumedTraining:
     return {"paused": False, "state": local.progress.state, "still": for_all}
 
 
-@method("train.prepare", errors=[Code.NETWORK_REFUSED, Code.UNKNOWN_RUN])
+@method(
+    "train.prepare",
+    errors=[Code.NETWORK_REFUSED, Code.UNKNOWN_RUN],
+    audit=Audit(shows=("version", "run")),
+)
 async def prepare(
     job: LocalJob,
     /,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from daemon.advice.secure_sums import LEAVING
 from daemon.api.job.copies import delete_copies, find_copies
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, WithoutDaemon, method
 from daemon.control.errors import Code, RpcError, job_invalid
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
@@ -29,13 +29,25 @@ EXPOSED = (
 )
 
 
-@method("job.decline", on_page=True, errors=[Code.JOB_INVALID])
+@method(
+    "job.decline",
+    on_page=True,
+    errors=[Code.JOB_INVALID],
+    audit=Audit(shows=("delete",), is_always_possible=True),
+    without_daemon=WithoutDaemon.WRITES,
+)
 async def decline(node: Node, job: LocalJob, /, delete: DeletesCopies = False) -> Withdrawal:
     """Say no to the job. As job.withdraw, but the others read that this site has declined."""
     return await _end_participation(node, job, DECLINED, delete=delete)
 
 
-@method("job.withdraw", on_page=True, errors=[Code.JOB_INVALID])
+@method(
+    "job.withdraw",
+    on_page=True,
+    errors=[Code.JOB_INVALID],
+    audit=Audit(shows=("delete",), is_always_possible=True),
+    without_daemon=WithoutDaemon.WRITES,
+)
 async def withdraw(node: Node, job: LocalJob, /, delete: DeletesCopies = False) -> Withdrawal:
     """End the approval of the job and all its later versions, until job.approve."""
     return await _end_participation(node, job, WITHDRAWN, delete=delete)

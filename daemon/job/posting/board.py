@@ -54,7 +54,7 @@ from learner.job.defaults import is_fallback
 from learner.job.reading import job_from_json
 from learner.job.reasons import CODE, LARGE_BASE, PRIVACY, UNMASKED
 from learner.job.settings import Job
-from learner.metadata.answer import asked_threshold, has_plain_totals, has_totals
+from learner.metadata.totals import asked_threshold, has_plain_totals, has_totals
 from learner.sandbox.confinement import unconfined_refusal
 from learner.schema import SchemaError, as_table, flat, toml_value
 from overlay.identity.certificates import read_chain

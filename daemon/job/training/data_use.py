@@ -18,7 +18,7 @@ from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.storage import audit
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
-from learner.metadata.answer import asked_threshold, has_totals
+from learner.metadata.totals import asked_threshold, has_totals
 
 USED = "data.used"
 CHANGED = "totals.data_changed"

@@ -43,7 +43,7 @@ from learner.job.defaults import (
     without_correction,
 )
 from learner.job.settings import Job
-from learner.metadata.answer import has_totals
+from learner.metadata.totals import has_totals
 
 POLL_S = 1.0  # the members' versions are not among the news of an added job
 # A guess at how long the other peers need to hear that a run gives way, and to save a small model.

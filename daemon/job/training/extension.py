@@ -1,54 +1,101 @@
 """The interface through which a study adds its own work to a job.
 
-A job knows rounds, exchanges and sums. A study (`daemon.study`) stands above it: it computes totals
-with the job's learner, over the job's links. The catalogue gives each job such an extension.
+A job knows rounds, exchanges and sums. A study stands above it: it computes totals with the job's
+learner, over the job's links. The application (`daemon.application`) gives each job an extension.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from contextlib import AbstractAsyncContextManager
-from typing import Protocol
+from dataclasses import dataclass
+from typing import Literal
 
-from daemon.config.settings import Config
-from daemon.job.posting.board import JobBoard, PostedJob
-from daemon.job.posting.notices import Notices
+from daemon.job.posting.board import PostedJob
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.gate import AllowedMessages
-from daemon.job.state.local_peer import LocalPeer
-from overlay.transfer.data_link import Blob
+from daemon.storage.store import Store
+from gossipd.api.approval import DataChange, LowerThreshold
+from gossipd.messages import NO_MESSAGE, Message, Remedy, Tone
+from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Want
 
 # Opens a learner that has read a job's table, and has no model.
 OpenTable = Callable[[PostedJob], AbstractAsyncContextManager[Learner]]
 
 
-class Extension(Protocol):
-    """Work beside training. Each method is about the run that is posted now."""
+@dataclass(frozen=True, slots=True)
+class Stage:
+    """How far a study's answer is, and the sites that it waits for. See the method job.results."""
+
+    state: Literal["none", "not yet", "waiting", "computing", "done", "failed"]
+    reason: Message = NO_MESSAGE
+    waits_for: tuple[str, ...] = ()
+
+
+NO_TOTALS = Stage(
+    "none",
+    Message(
+        "the job asks for no evaluation or statistics",
+        Remedy("gossipd init --sites drafts them", page=""),
+    ),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """A study's answer in a few sentences. It `judges_model` if it has figures of the model."""
+
+    tone: Tone
+    message: Message
+    judges_model: bool
+
+
+@dataclass(frozen=True, slots=True)
+class StudyApproval:
+    """How a study differs from earlier ones, for its approval. These are keys of job.show."""
+
+    amendments: tuple[str, ...] = ()
+    other_group: tuple[str, ...] = ()
+
+
+class Extension:
+    """Work beside training. Each method is about the run that is posted now.
+
+    This class has no such work, as is right for a job without totals. The study overrides it."""
+
+    # For the job's tasks.
 
     @property
     def streams(self) -> Collection[str]:
         """The names of the streams that `provide` serves."""
+        return ()
 
     @property
     def needs_learner(self) -> bool:
         """Whether the learner must stay, even if training has ended."""
+        return False
 
     @property
     def is_complete(self) -> bool:
         """Whether this peer has the result of the work."""
+        return False
 
     def begin_run(self) -> AllowedMessages:
         """End the work for the last run. Returns what the new run's work may send."""
+        return AllowedMessages()
 
     def last_group(self) -> str:
         """Return the sites with which this peer last computed totals, separated by commas."""
+        return ""
 
     def try_again(self) -> bool:
         """Forget a failure. Returns whether there was one."""
+        return False
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """Return the blob that a neighbour requests, and record it. Raises FetchFailed."""
+        raise FetchFailed("this job has no totals")
 
     async def run(self, open_table: OpenTable) -> None:
         """Do the background work of one run after the other, until cancelled."""
@@ -61,5 +108,52 @@ class Extension(Protocol):
     async def compute(self, learner: Learner) -> None:
         """Wait until the work is due, and do it with this learner. Raises LearnerDied."""
 
+    # For the status and the doctor.
 
-MakeExtension = Callable[[LocalPeer, Notices, JobBoard, Config], Extension]
+    @property
+    def has_fixed_group(self) -> bool:
+        """Whether the sites have exchanged the keys of their totals, so that none can drop out."""
+        return False
+
+    def stage(self) -> Stage:
+        """Say how far the answer is."""
+        return NO_TOTALS
+
+    def verdict(self) -> Verdict | None:
+        """Return the answer in words; None until there is one."""
+        return None
+
+    def own_figure(self) -> list[str]:
+        """Return sentences on how the finished model does on this site's held-out records."""
+        return []
+
+    def warnings(self) -> dict[str, Message]:
+        """Return what the owner should know although the job runs, by the doctor's subject."""
+        return {}
+
+    # For the approval.
+
+    def approval_details(self, store: Store) -> StudyApproval:
+        """Compare the study with the last approved one. `store` is that of all jobs."""
+        return StudyApproval()
+
+    @property
+    def lower_threshold(self) -> LowerThreshold | None:
+        """The study's request to lower this site's threshold for small numbers."""
+        return None
+
+    @property
+    def data_change(self) -> DataChange | None:
+        """The change of this site's records that waits for the owner's approval."""
+        return None
+
+    @property
+    def may_find_change(self) -> bool:
+        """Whether the next learner may still find a change about which the owner is asked."""
+        return False
+
+    async def wait_for_comparison(self) -> None:
+        """Wait a limited time if the records are being compared for an approval."""
+
+    def approve_change(self, digest: str | None) -> None:
+        """Approve the `data_change` with this digest, or with None any that waits."""

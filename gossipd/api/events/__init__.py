@@ -1,5 +1,8 @@
 """The events of the control API, and the data of each kind.
 
+Each module declares its kinds in two tables. The daemon logs those in WARNINGS as warnings, because
+the owner should check them.
+
 A key called `from` is declared in a base of its own, because a class body cannot have that name.
 """
 
@@ -8,7 +11,19 @@ from collections.abc import Mapping
 from gossipd.api.events import jobs, network, node, training
 from gossipd.api.node import Event
 
-__all__ = ["EVENTS", "Event"]
+__all__ = ["EVENTS", "WARNINGS", "Event"]
 
 # The type of `data`, by kind.
-EVENTS: Mapping[str, object] = {**network.EVENTS, **jobs.EVENTS, **training.EVENTS, **node.EVENTS}
+WARNINGS: Mapping[str, object] = {
+    **network.WARNINGS,
+    **jobs.WARNINGS,
+    **training.WARNINGS,
+    **node.WARNINGS,
+}
+EVENTS: Mapping[str, object] = {
+    **network.INFORMATION,
+    **jobs.INFORMATION,
+    **training.INFORMATION,
+    **node.INFORMATION,
+    **WARNINGS,
+}

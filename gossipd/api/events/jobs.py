@@ -198,28 +198,17 @@ class CircleApprovedEvent(TypedDict):
     peers: Annotated[list[str], "the ids of these members"]
 
 
-EVENTS: Mapping[str, object] = {
+INFORMATION: Mapping[str, object] = {
     "job.submitted": JobSubmittedEvent,
     "job.received": JobReceivedEvent,
     "job.approved": JobApprovedEvent,
     "job.withdrawn": JobWithdrawnEvent,
-    "job.ignored": Annotated[
-        ReasonEvent, "The job that the daemon was started with is not submitted."
-    ],
-    "job.unreadable": Annotated[
-        JobRejectedEvent, "A neighbour has sent a job that cannot be read."
-    ],
-    "job.unauthorised": Annotated[
-        JobRejectedEvent, "A job lacks the signature of a member that may submit it."
-    ],
     "job.ordered": JobOrderedEvent,
     "job.added": JobAddedEvent,
     "study.begun": StudyBegunEvent,
     "study.answered": StudyAnsweredEvent,
     "study.failed": StudyFailedEvent,
-    "totals.data_changed": TotalsDataChangedEvent,
     "site.results": SiteResultsEvent,
-    "share.withheld": ShareWithheldEvent,
     "base.ready": BaseReadyEvent,
     "base.missing": BaseMissingEvent,
     "base.refused": BaseRefusedEvent,
@@ -230,6 +219,19 @@ EVENTS: Mapping[str, object] = {
     "privacy.confirmed": PrivacyConfirmedEvent,
     "privacy.reset": PrivacyResetEvent,
     "sum.failed": SumFailedEvent,
-    "circle.lacks": CircleLacksEvent,
     "circle.approved": CircleApprovedEvent,
+}
+WARNINGS: Mapping[str, object] = {
+    "job.ignored": Annotated[
+        ReasonEvent, "The job that the daemon was started with is not submitted."
+    ],
+    "job.unreadable": Annotated[
+        JobRejectedEvent, "A neighbour has sent a job that cannot be read."
+    ],
+    "job.unauthorised": Annotated[
+        JobRejectedEvent, "A job lacks the signature of a member that may submit it."
+    ],
+    "totals.data_changed": TotalsDataChangedEvent,
+    "share.withheld": ShareWithheldEvent,
+    "circle.lacks": CircleLacksEvent,
 }

@@ -143,7 +143,7 @@ class AverageProblemEvent(TypedDict):
     peers: Annotated[list[str], "the ids of the members that the reason is about"]
 
 
-EVENTS: Mapping[str, object] = {
+INFORMATION: Mapping[str, object] = {
     "member.joined": Annotated[
         MemberEvent, "This peer has learned of a member for the first time."
     ],
@@ -161,9 +161,6 @@ EVENTS: Mapping[str, object] = {
     "link.down": LinkDownEvent,
     "relay.changed": RelayChangedEvent,
     "relay.chosen": RelayChosenEvent,
-    "dial.failed": DialFailedEvent,
-    "peer.misbehaved": PeerMisbehavedEvent,
-    "peer.incompatible": PeerIncompatibleEvent,
     "network.joined": NetworkJoinedEvent,
     "network.revoked": NetworkRevokedEvent,
     "network.taken_over": NetworkTakenOverEvent,
@@ -173,10 +170,15 @@ EVENTS: Mapping[str, object] = {
     "invitation.previewed": InvitationPreviewedEvent,
     "invitation.cancelled": InvitationCancelledEvent,
     "certificate.renewed": CertificateRenewedEvent,
+    "average.retry": Annotated[AverageProblemEvent, "A sum was given up, and is tried again."],
+    "average.failed": Annotated[AverageProblemEvent, "An average has ended with an error."],
+}
+WARNINGS: Mapping[str, object] = {
+    "dial.failed": DialFailedEvent,
+    "peer.misbehaved": PeerMisbehavedEvent,
+    "peer.incompatible": PeerIncompatibleEvent,
     "certificate.not_renewed": Annotated[
         ReasonEvent, "This peer's certificate could not be renewed."
     ],
     "identity.duplicated": Annotated[ReasonEvent, "Another daemon uses this peer's identity."],
-    "average.retry": Annotated[AverageProblemEvent, "A sum was given up, and is tried again."],
-    "average.failed": Annotated[AverageProblemEvent, "An average has ended with an error."],
 }

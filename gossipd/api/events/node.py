@@ -45,19 +45,21 @@ class ClockWrongEvent(TypedDict):
     reason: Annotated[str, "the problem, in words"]
 
 
-EVENTS: Mapping[str, object] = {
+INFORMATION: Mapping[str, object] = {
     "gap": GapEvent,
     "owner.called": OwnerCalledEvent,
+    "store.recovered": Annotated[ReasonEvent, "The database can be written again."],
+    "config.reloaded": ConfigReloadedEvent,
+}
+WARNINGS: Mapping[str, object] = {
     "disk.full": Annotated[
         ReasonEvent, "The database cannot be written, because the disk is full."
     ],
     "store.failed": Annotated[
         ReasonEvent, "The database has failed for another reason than a full disk."
     ],
-    "store.recovered": Annotated[ReasonEvent, "The database can be written again."],
     "store.damaged": Annotated[ReasonEvent, "The database was found damaged."],
     "metrics.lost": MetricsLostEvent,
-    "config.reloaded": ConfigReloadedEvent,
     "config.rejected": Annotated[
         ReasonEvent, "The configuration has mistakes, so the old one stays after SIGHUP."
     ],

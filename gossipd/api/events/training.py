@@ -160,7 +160,7 @@ class RobustTooSmallEvent(TypedDict):
     reason: Annotated[str, "the problem and its remedy, in words"]
 
 
-EVENTS: Mapping[str, object] = {
+INFORMATION: Mapping[str, object] = {
     "train.state": TrainStateEvent,
     "train.round": Annotated[RoundMetrics, "A round has ended."],
     "train.resumed": Annotated[PositionEvent, "Training goes on from a checkpoint of this run."],
@@ -176,27 +176,29 @@ EVENTS: Mapping[str, object] = {
     "train.continued": TrainContinuedEvent,
     "train.rejoined": TrainRejoinedEvent,
     "train.finished": TrainFinishedEvent,
-    "train.finished_alone": TrainFinishedAloneEvent,
-    "train.failed": TrainFailedEvent,
-    "train.retry": TrainRetryEvent,
-    "train.warning": TrainWarningEvent,
     "learner.started": LearnerStartedEvent,
-    "learner.died": Annotated[DiedEvent, "The learner has died, and will be started again."],
     "script.started": ScriptStartedEvent,
     "script.ended": ScriptEndedEvent,
     "script.died": Annotated[
         DiedEvent, "The training script has crashed, and will be started again."
     ],
     "model.imported": ModelImportedEvent,
+    "peer.blocked": Annotated[
+        BlockEvent, "The owner has excluded a peer from this peer's training."
+    ],
+    "peer.unblocked": Annotated[BlockEvent, "The owner has included a blocked peer again."],
+}
+WARNINGS: Mapping[str, object] = {
+    "train.finished_alone": TrainFinishedAloneEvent,
+    "train.failed": TrainFailedEvent,
+    "train.retry": TrainRetryEvent,
+    "train.warning": TrainWarningEvent,
+    "learner.died": Annotated[DiedEvent, "The learner has died, and will be started again."],
     "checkpoint.failed": Annotated[ReasonEvent, "The model could not be saved."],
     "checkpoint.skipped": Annotated[
         ReasonEvent, "The model was not saved, because the learner did not answer."
     ],
     "peer.refused": PeerRefusedEvent,
     "peer.suspicious": PeerSuspiciousEvent,
-    "peer.blocked": Annotated[
-        BlockEvent, "The owner has excluded a peer from this peer's training."
-    ],
-    "peer.unblocked": Annotated[BlockEvent, "The owner has included a blocked peer again."],
     "robust.too_small": RobustTooSmallEvent,
 }

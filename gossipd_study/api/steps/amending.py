@@ -17,7 +17,7 @@ from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from gossipd.api.parameters import FormChanges
 from gossipd.api.steps import StepState
-from gossipd_study.api.amended_columns import matched_meanings
+from gossipd_study.amended_columns import matched_meanings
 from gossipd_study.api.steps.data import (
     READING,
     data_in_use,
@@ -30,6 +30,7 @@ from gossipd_study.api.steps.founding import draft, save
 from gossipd_study.api.steps.offers import may_amend, may_rematch
 from gossipd_study.api.steps.status import state_of
 from gossipd_study.api.steps.working import changed, working, wrong
+from gossipd_study.application import steps_of
 from gossipd_study.page.steps import doubts
 from gossipd_study.page.steps.state import Chosen
 from learner.job.data_sources import path_of
@@ -63,7 +64,7 @@ async def amend(
     async with working(node, READING):
         if job.posted is None or not may_amend(node, job):
             raise wrong("", NOT_THE_FOUNDER)
-        state = node.steps.state
+        state = steps_of(node).state
         chosen = await read_chosen(node, replace(_reopened_data(node, job), amends=True), None)
         # A repeat or a further invitation may have changed the sites since the last submission.
         listed = job.posted.job.study.sites
@@ -82,7 +83,7 @@ async def amend(
         )
     if step != "outcome" and (values.outcome or chosen.file["kind"] != "table"):
         await draft(node)
-        if not doubts.unanswered(node.steps.state):
+        if not doubts.unanswered(steps_of(node).state):
             await save(node, step=step)
     return await state_of(node)
 
@@ -100,10 +101,10 @@ async def rematch(node: Node, job: LocalJob, /) -> StepState:
 
 def _reopened_data(node: Node, job: LocalJob) -> Chosen:
     """Return the upload in use, with all that its owner has said of it. Raises NoUpload."""
-    state = node.steps.state
+    state = steps_of(node).state
     data = data_in_use(node)
     path = path_of(data.source)
-    if Path(path) == node.steps.uploads.path(state.in_use):
+    if Path(path) == steps_of(node).uploads.path(state.in_use):
         sheet = data.source.partition(f"{path}#")[2]
     else:
         sheet = Path(path).name  # a table in a folder
@@ -111,7 +112,11 @@ def _reopened_data(node: Node, job: LocalJob) -> Chosen:
     given = data.own | {"matching": without(matching, unconfirmed(matching))}
     dismissed = state.dismissed if state.dismissed_in == state.in_use else []
     return Chosen(
-        state.in_use, sheet, given, dismissed=dismissed, matched_to=matched_meanings(node, job)
+        state.in_use,
+        sheet,
+        given,
+        dismissed=dismissed,
+        matched_to=matched_meanings(steps_of(node).state, job),
     )
 
 

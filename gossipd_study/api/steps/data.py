@@ -20,14 +20,14 @@ from daemon.advice.invitation import inviter_in, site_in
 from daemon.api.overlay import join
 from daemon.config.remembered import OF_UPLOAD, remember_also
 from daemon.config.settings import DataSettings
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from daemon.previews import ATTACHMENTS_S
 from gossipd.api.steps import ColumnCorrection, ReadingCorrection, StepState
 from gossipd.messages import ASK_OPERATOR, Message
-from gossipd_study.api.amended_columns import (
+from gossipd_study.amended_columns import (
     NOT_ARRIVED,
     ask_again,
     matched_meanings,
@@ -37,11 +37,13 @@ from gossipd_study.api.steps.joining_errors import not_joined
 from gossipd_study.api.steps.offers import is_summing, takes_data
 from gossipd_study.api.steps.status import state_of, study_of
 from gossipd_study.api.steps.working import changed, look, renewed, working, wrong
+from gossipd_study.application import meant_job, steps_of
 from gossipd_study.changes import columns_to_match
 from gossipd_study.home.studies import NO_TICKET
 from gossipd_study.page.steps import doubts
 from gossipd_study.page.steps.state import Chosen, Form, Invited, State, View
 from gossipd_study.page.steps.uploads import leaves_upload, page_text, without_paths
+from gossipd_study.questions import ShowData, Shown
 from learner.job.data_sources import TABLES, parquet_parts, path_of, upload_with
 from learner.job.proposal import (
     PARTS,
@@ -52,7 +54,6 @@ from learner.job.proposal import (
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
 from learner.programs import ProgramFailed
-from learner.questions import ShowData, Shown
 from learner.schema import SchemaError
 from overlay.addresses import is_loopback, split_address
 from overlay.enrolment.messages import Denied, IssuerAway, Unreachable
@@ -85,7 +86,7 @@ class Correction:
     unmeasured: bool = False
 
 
-@method("steps.ticket", on_page=True)
+@method("steps.ticket", on_page=True, audit=Audit(is_repeated=True))
 async def read_invitation(
     node: Node, /, text: Annotated[str, "a ticket, or a mail with one"]
 ) -> StepState:
@@ -134,10 +135,10 @@ async def _parsed(text: str) -> Job:
 
 async def study_to_fit(node: Node) -> Job | None:
     """The job that the data have to fit; None for a founder who has none yet."""
-    if node.steps.state.is_amending:
+    if steps_of(node).state.is_amending:
         return None
-    job = node.meant_job
-    invited = node.steps.state.invited
+    job = meant_job(node)
+    invited = steps_of(node).state.invited
     if job.posted is None:
         return await _parsed(invited.job) if invited else None
     with trio.move_on_after(ATTACHMENTS_S):
@@ -145,7 +146,7 @@ async def study_to_fit(node: Node) -> Job | None:
     raise wrong("upload", NOT_ARRIVED)
 
 
-@method("steps.choose", on_page=True)
+@method("steps.choose", on_page=True, audit=Audit(shows=("upload",)))
 async def choose(
     node: Node, job: LocalJob, /, upload: Annotated[str, "the id that the page got for its upload"]
 ) -> StepState:
@@ -153,7 +154,7 @@ async def choose(
     if not takes_data(job):
         raise wrong("upload", "This study's data cannot be chosen on the page.")
     async with working(node, READING, "upload"):
-        path = node.steps.uploads.path(upload)
+        path = steps_of(node).uploads.path(upload)
         study = await study_to_fit(node)
         data = data_in_use(node)
         given, sheet = {}, ""
@@ -167,11 +168,11 @@ async def choose(
             upload,
             sheet,
             given,
-            amends=node.steps.state.is_amending,
-            matched_to=matched_meanings(node, job),
+            amends=steps_of(node).state.is_amending,
+            matched_to=matched_meanings(steps_of(node).state, job),
         )
         chosen = await read_chosen(node, chosen, study)
-        form = for_headings(node.steps.state.form, chosen.file["headings"])
+        form = for_headings(steps_of(node).state.form, chosen.file["headings"])
         await settle(node, chosen=chosen, draft=None, step="outcome", form=form)
     return await state_of(node)
 
@@ -192,7 +193,7 @@ def _tables_in(folder: Path) -> list[str]:
 
 def source_for(node: Node, chosen: Chosen) -> str:
     """The data source, which lies inside the upload. Raises NoUpload, RpcError."""
-    path, sheet = node.steps.uploads.path(chosen.upload), chosen.sheet
+    path, sheet = steps_of(node).uploads.path(chosen.upload), chosen.sheet
     if not sheet:
         has_pictures = path.is_dir() and not parquet_parts(path)
         return f"folder:{path}" if has_pictures else f"csv:{path}"
@@ -205,7 +206,7 @@ def source_for(node: Node, chosen: Chosen) -> str:
 
 def chosen_data(node: Node) -> Chosen:
     """Raises RpcError if there are none."""
-    if (chosen := node.steps.state.chosen) is None:
+    if (chosen := steps_of(node).state.chosen) is None:
         raise wrong("upload", "Choose your data first.")
     return chosen
 
@@ -267,7 +268,7 @@ async def correct(
         for name, correction in (columns or {}).items():
             given = _corrected(given, chosen, name, correction)
         chosen = replace(chosen, sheet=sheet, given=given)
-        node.steps.change(chosen=await read_chosen(node, chosen, await study_to_fit(node)))
+        steps_of(node).change(chosen=await read_chosen(node, chosen, await study_to_fit(node)))
     return await state_of(node)
 
 
@@ -307,21 +308,21 @@ async def use(node: Node, /) -> StepState:
         chosen, study, invited = (
             chosen_data(node),
             await study_to_fit(node),
-            node.steps.state.invited,
+            steps_of(node).state.invited,
         )
         if study is not None and columns_to_match(chosen.matched_to, study):
-            node.steps.change(chosen=await read_chosen(node, chosen, study))
+            steps_of(node).change(chosen=await read_chosen(node, chosen, study))
             raise wrong("upload", "The study's columns have just changed. Check them again.")
         if study is None or not (chosen.match and chosen.match["fits"]):
             raise wrong("upload", "These data do not fit the study yet. Correct what is marked.")
-        check_answered(node.steps.state)
-        if is_summing(node.meant_job):
+        check_answered(steps_of(node).state)
+        if is_summing(meant_job(node)):
             raise wrong("upload", "The answer is being computed from your data. Wait for it.")
-        if node.meant_job.board.unapproved and chosen.matched_to != matched_meanings(
-            node, node.meant_job
+        if meant_job(node).board.unapproved and chosen.matched_to != matched_meanings(
+            steps_of(node).state, meant_job(node)
         ):
             # Otherwise a return to the approved columns would run with this matching, unasked.
-            await node.meant_job.spreader.end_standing_approval()
+            await meant_job(node).spreader.end_standing_approval()
         before = node.config
         data = settings_of(node, chosen, study.name)
         if invited is not None and node.catalogue.may_change_network():
@@ -366,7 +367,7 @@ async def _join(node: Node, ticket: str) -> None:
         kind = error.data.get("why", "")
         if not kind and error.data.get("outcome") != "unreachable":
             raise
-        invited = node.steps.state.invited
+        invited = steps_of(node).state.invited
         site = invited.study["asker"] if invited else ""
         worded = not_joined(
             error.code, read_ticket(ticket), kind=kind, reason=str(error), site=site
@@ -377,7 +378,7 @@ async def _join(node: Node, ticket: str) -> None:
 
 def data_in_use(node: Node) -> DataSettings:
     """Return the settings of the meant job's data. An added job has none before it is joined."""
-    config = node.meant_job.config
+    config = meant_job(node).config
     if not config.job:
         return node.config.data
     return config.data if config.learner.enabled else DataSettings()
@@ -387,10 +388,10 @@ async def use_data(node: Node, data: DataSettings) -> Node:
     """Give these data to the meant job, and return the node that has them.
 
     Raises RpcError, OSError."""
-    if node.meant_job.id:
+    if meant_job(node).id:
         if not node.config.learner.enabled:
             raise wrong("upload", f"gossipd is set not to train here; {ASK_OPERATOR}.")
-        await node.catalogue.use_data(node.meant_job, data)
+        await node.catalogue.use_data(meant_job(node), data)
         return node
     for job in node.catalogue.jobs():
         shares_data = job.config.data.source == node.config.data.source
@@ -402,8 +403,8 @@ async def use_data(node: Node, data: DataSettings) -> Node:
 
 async def restore_data(node: Node) -> Node:
     """Undo `use_data` for an amendment that was not posted. Raises RpcError, OSError."""
-    state = node.steps.state
-    if state.replaced and state.is_amending and state.replaced.run == node.meant_job.run:
+    state = steps_of(node).state
+    if state.replaced and state.is_amending and state.replaced.run == meant_job(node).run:
         data = DataSettings(**state.replaced.data)
         data = replace(data, unmeasured=tuple(data.unmeasured))
         if data != data_in_use(node):
@@ -414,7 +415,7 @@ async def restore_data(node: Node) -> Node:
 
 def check_further_study(node: Node, study: Job) -> None:
     """Raise RpcError if the meant job is an added one, and cannot be this study."""
-    job = node.meant_job
+    job = meant_job(node)
     if not job.id:
         return
     known = node.site_tickets.listed()
@@ -451,9 +452,9 @@ def configure(node: Node, data: DataSettings) -> None:
 async def settle(node: Node, **changes: Any) -> None:
     """Change the state, and delete the uploads that nothing uses any more. Raises OSError."""
     in_use = upload_with(path_of(data_in_use(node).source))
-    before = node.steps.state.uploads
-    node.steps.change(in_use=in_use.name if in_use else "", **changes)
-    await trio.to_thread.run_sync(node.steps.delete_unused, before)
+    before = steps_of(node).state.uploads
+    steps_of(node).change(in_use=in_use.name if in_use else "", **changes)
+    await trio.to_thread.run_sync(steps_of(node).delete_unused, before)
 
 
 @method("steps.cancel", on_page=True)
@@ -461,6 +462,6 @@ async def cancel(node: Node, /) -> StepState:
     """Go back: delete the chosen data that are not in use yet, or else forget the invitation."""
     async with working(node, "Going back"):
         node = await restore_data(node)
-        state = node.steps.state
+        state = steps_of(node).state
         await settle(node, chosen=None, draft=None, invited=state.invited if state.chosen else None)
     return await state_of(node)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 
 from daemon.api.job import withdrawal
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.node import FIRST_LINK_S, Node
@@ -14,17 +14,21 @@ from gossipd.api.steps import StepState
 from gossipd_study.api.steps.data import join_as_partner, settle
 from gossipd_study.api.steps.status import state_of
 from gossipd_study.api.steps.working import errors_at, renewed, working
+from gossipd_study.application import steps_of
 from learner.job.reasons import DECLINED
 
 
 @method(
-    "steps.decline", on_page=True, errors=[Code.BAD_ADDRESS, Code.JOB_INVALID, Code.JOIN_FAILED]
+    "steps.decline",
+    on_page=True,
+    errors=[Code.BAD_ADDRESS, Code.JOB_INVALID, Code.JOIN_FAILED],
+    audit=Audit(shows=("delete",)),
 )
 async def decline(node: Node, job: LocalJob, /, delete: DeletesCopies = False) -> StepState:
     """As job.decline, also for an invitation whose ticket is not used yet.
 
     The others believe only a member, so this peer then joins with the ticket, without data."""
-    invited = node.steps.state.invited
+    invited = steps_of(node).state.invited
     if invited is None or not node.catalogue.may_change_network():
         with errors_at(""):
             await withdrawal.decline(node, job, delete)

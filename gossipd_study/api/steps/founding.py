@@ -16,13 +16,13 @@ import trio
 from daemon.advice.budgets import of_new_run
 from daemon.advice.secure_sums import described_draft
 from daemon.api.job.posting import checked_job, post, unposted
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code
 from daemon.node import Node
 from gossipd.api.parameters import FormChanges
 from gossipd.api.steps import ReviewedTerms, StepState
 from gossipd.inputs.columns import one_line
-from gossipd_study.api.amended_columns import kept_conversions
+from gossipd_study.amended_columns import kept_conversions
 from gossipd_study.api.steps.approval import view_of
 from gossipd_study.api.steps.data import (
     check_answered,
@@ -42,6 +42,7 @@ from gossipd_study.api.steps.next_version import (
 )
 from gossipd_study.api.steps.status import state_of
 from gossipd_study.api.steps.working import changed, errors_at, look, working, wrong
+from gossipd_study.application import meant_job, steps_of
 from gossipd_study.changes import changes_in_words, meanings_of
 from gossipd_study.choices import (
     CHOSEN_KINDS,
@@ -53,11 +54,11 @@ from gossipd_study.choices import (
 )
 from gossipd_study.page.steps.state import Form, View
 from gossipd_study.page.steps.uploads import page_text
+from gossipd_study.questions import DraftJob, ShowDraft
 from gossipd_study.totals.other_groups import sites_that_differ
 from learner.job.sections.study import MAX_TEXTS, Study, check_study, site_name
 from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 from learner.job.settings import Job
-from learner.questions import DraftJob, ShowDraft
 
 NAME_WORDS, LONGEST_NAME = 4, 48  # of a job's name, which also names its downloads
 UNCHANGED = "Nothing in the plan. The study would be run again."
@@ -67,7 +68,7 @@ CODEBOOK = (
 )
 
 
-@method("steps.save", on_page=True)
+@method("steps.save", on_page=True, audit=Audit(is_repeated=True))
 async def save(
     node: Node,
     /,
@@ -75,13 +76,13 @@ async def save(
     step: Annotated[str, "outcome, columns or study; '' to stay"] = "",
 ) -> StepState:
     """Store some of the page's inputs, and go to a step."""
-    state = node.steps.state
+    state = steps_of(node).state
     if step not in ("", "outcome", *(("columns", "study") if state.draft else ())):
         raise wrong("outcome", "Choose the outcome first; then come the columns and the study.")
     if step == "study":
         check_answered(state)
     with errors_at(""):
-        node.steps.change(form=changed(state.form, form), step=step or state.step)
+        steps_of(node).change(form=changed(state.form, form), step=step or state.step)
     return await state_of(node)
 
 
@@ -90,16 +91,16 @@ async def draft(node: Node, /, form: FormChanges = None) -> StepState:
     """Store the `form`, and draft the columns of a study from the chosen data. Nothing is sent."""
     await save(node, form)
     async with working(node, "Drafting the study from your data", "outcome"):
-        _, view = await look(ShowDraft(_question(node, node.steps.state.form)))
-        node.steps.change(draft=without_upload_paths(view), step="columns")
+        _, view = await look(ShowDraft(_question(node, steps_of(node).state.form)))
+        steps_of(node).change(draft=without_upload_paths(view), step="columns")
     return await state_of(node)
 
 
 def _question(node: Node, form: Form) -> DraftJob:
     """Ask for the draft of a study whose sites are not named yet. Raises RpcError."""
-    current = node.meant_job
-    is_fixed = current.posted is not None and not node.steps.state.is_amending
-    if is_fixed or node.steps.state.invited or current.authors.own_objection():
+    current = meant_job(node)
+    is_fixed = current.posted is not None and not steps_of(node).state.is_amending
+    if is_fixed or steps_of(node).state.invited or current.authors.own_objection():
         raise wrong("", "This site is in a study already, and cannot begin another.")
     chosen = chosen_data(node)
     if chosen.file["kind"] == "table" and not form.outcome:
@@ -134,7 +135,7 @@ async def review(node: Node, /) -> ReviewedTerms:
         answer["private_data"] = chosen_data(node).file["name"]
         answer["sums"] = described_draft(job)
         answer["other_group"] = sites_that_differ(node.store, job)
-    current = node.meant_job
+    current = meant_job(node)
     if current.posted is not None:
         answer["amendments"] = changes_in_words(current.posted.job, job) or [UNCHANGED]
         answer["budget"] = page_text(of_new_run(current, drafted=job))
@@ -175,25 +176,25 @@ async def submit(node: Node, /, form: FormChanges = None) -> StepState:
             node = await submit_amendment(node, job, data)
         else:
             node = await use_data(node, data)
-            await post(node.meant_job, job)
+            await post(meant_job(node), job)
         await settle(
             node,
             chosen=None,
             draft=without_upload_paths(view),
-            submitted=node.steps.state.form,
+            submitted=steps_of(node).state.form,
             dismissed=chosen.dismissed,
             dismissed_in=chosen.upload,
             matched_to=meanings_of(job),
             replaced=None,
         )
-        if job.privacy.secure_aggregation and not node.meant_job.id:
+        if job.privacy.secure_aggregation and not meant_job(node).id:
             require_secure_aggregation(node)
     return await state_of(node)
 
 
 async def _planned(node: Node) -> tuple[Job, View]:
     """The form's job, and its draft for the page. Raises RpcError, ProgramFailed."""
-    steps, form = node.steps, node.steps.state.form
+    steps, form = steps_of(node), steps_of(node).state.form
     question, study = _question(node, form), _study(form)
     _check_options(form, len(study.sites), is_table=chosen_data(node).file["kind"] == "table")
     question = replace(
@@ -222,7 +223,7 @@ async def _planned(node: Node) -> tuple[Job, View]:
         table["data"]["columns"][column["name"]] |= _described(column, form)
     job = await checked_job(node.config, table, None)
     if steps.state.is_amending:
-        job = as_next_version(node, node.meant_job, job)
+        job = as_next_version(node, meant_job(node), job)
     check_further_study(node, job)
     return job, view
 

@@ -20,7 +20,7 @@ import msgspec
 import trio
 
 from daemon.control.access import HAS_HOME, NotAdmitted
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code
 from daemon.job.local_job import LocalJob
 from daemon.job.processes.programs import ask
@@ -38,6 +38,7 @@ from gossipd.system.private import make_private_folder
 from gossipd_study.api.results import results
 from gossipd_study.api.steps.data import source_for, without_upload_paths
 from gossipd_study.api.steps.working import errors_at, look, wrong
+from gossipd_study.application import steps_of
 from gossipd_study.home.directories import data_directories
 from gossipd_study.model_origin import provenance_of
 from gossipd_study.model_questions import (
@@ -61,7 +62,12 @@ Site = Annotated[str, "the site whose base rate to assume; without it, a new one
 Settings = Annotated[RecordSettings | None, "the owner's corrections of the proposed matching"]
 
 
-@method("job.picture", read_only=True, errors=[Code.UNKNOWN_RUN])
+@method(
+    "job.picture",
+    read_only=True,
+    errors=[Code.UNKNOWN_RUN],
+    audit=Audit(has_results=lambda reply: reply["html"]),
+)
 async def picture(job: LocalJob, /, run: RunName = "") -> AnswerPicture:
     """Draw a study's survival curves, ROC curve and forest plot, as its report does."""
     answer = await results(job, run)
@@ -71,7 +77,7 @@ async def picture(job: LocalJob, /, run: RunName = "") -> AnswerPicture:
         return {"html": await ask(DrawAnswer(dict(answer)))}
 
 
-@method("model.describe", on_page=True)
+@method("model.describe", on_page=True, audit=Audit(shows=("model", "run")))
 async def describe(
     node: Node, job: LocalJob, /, model: ModelUpload = "", run: RunName = ""
 ) -> DescribedModel:
@@ -83,11 +89,11 @@ async def describe(
             await _discard(node, model)  # it may be a table of patients
             raise
         provenance = await trio.to_thread.run_sync(provenance_of, file)
-        await trio.to_thread.run_sync(node.steps.delete_unused, set[str]())  # of earlier visits
+        await trio.to_thread.run_sync(steps_of(node).delete_unused, set[str]())  # of earlier visits
     return {**inputs, "origin": provenance.origin}
 
 
-@method("model.predict", on_page=True)
+@method("model.predict", on_page=True, audit=Audit(shows=("upload", "model", "run", "site")))
 async def predict(
     node: Node,
     job: LocalJob,
@@ -101,14 +107,14 @@ async def predict(
     """Let a model answer for one record, in words. The record is not stored."""
     cells = _checked("record", record, dict[str, str])
     async with _model_file(node, job, model, run) as file:
-        path = str(node.steps.uploads.path(upload)) if upload else ""
+        path = str(steps_of(node).uploads.path(upload)) if upload else ""
         try:
             return await look(PredictRecord(_used(node, file, site), cells, path))
         finally:
             await _discard(node, upload)
 
 
-@method("model.match", on_page=True)
+@method("model.match", on_page=True, audit=Audit(shows=("upload", "model", "run")))
 async def match(
     node: Node,
     job: LocalJob,
@@ -129,7 +135,7 @@ async def match(
     )
 
 
-@method("model.validate", on_page=True)
+@method("model.validate", on_page=True, audit=Audit(shows=("upload", "model", "run", "site")))
 async def validate(
     node: Node,
     job: LocalJob,
@@ -170,7 +176,7 @@ async def validate(
 @asynccontextmanager
 async def _model_file(node: Node, job: LocalJob, model: str, run: str) -> AsyncIterator[Path]:
     """Yield the uploaded model, or a temporary export of a run. Raises RpcError, as `errors_at`."""
-    uploads = node.steps.uploads
+    uploads = steps_of(node).uploads
     with errors_at(""):
         if model:
             yield uploads.path(model)
@@ -191,9 +197,9 @@ async def _model_file(node: Node, job: LocalJob, model: str, run: str) -> AsyncI
 
 async def _discard(node: Node, upload: str) -> None:
     """Delete an upload, unless a study uses it."""
-    if upload and upload not in node.steps.needed_uploads():
+    if upload and upload not in steps_of(node).needed_uploads():
         with trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(node.steps.uploads.remove, upload)
+            await trio.to_thread.run_sync(steps_of(node).uploads.remove, upload)
 
 
 def _used(node: Node, file: Path, site: str) -> UsedModel:

@@ -27,7 +27,7 @@ from gossipd.messages import ASK_OPERATOR, Message
 from gossipd_study.api.steps.data import data_in_use, restore_data, use_data
 from gossipd_study.api.steps.offers import is_summing
 from gossipd_study.api.steps.working import wrong
-from gossipd_study.extension import study_run
+from gossipd_study.application import meant_job, steps_of
 from gossipd_study.page.steps.state import Replaced
 from learner.job.settings import Job
 
@@ -44,7 +44,7 @@ def as_next_version(node: Node, job: LocalJob, drafted: Job) -> Job:
     assert job.posted is not None
     _check_own_site(node, job, drafted.study.sites[0])
     drops_masks = node.config.privacy.secure_aggregation and not drafted.privacy.secure_aggregation
-    if drops_masks and not node.steps.state.requires_masks:
+    if drops_masks and not steps_of(node).state.requires_masks:
         raise wrong("secure_aggregation", MASKS_REQUIRED)
     sites = job.local.sites
     is_known_to_others = job.id or sites.invited or job.local.others() or len(sites.held()) > 1
@@ -73,9 +73,7 @@ def consequences(job: LocalJob, amended: Job) -> list[str]:
     assert job.posted is not None
     warnings = []
     progress = job.local.progress
-    study = study_run(job)
-    assert study is not None
-    stage = study.stage()
+    stage = job.extension.stage()
     has_ended = stage.state == "none" and progress.state.startswith("finished")
     if stage.state == "done" and stage.waits_for:
         late = ", ".join(stage.waits_for)
@@ -95,14 +93,14 @@ def consequences(job: LocalJob, amended: Job) -> list[str]:
 async def submit_amendment(node: Node, amended: Job, data: DataSettings) -> Node:
     """Post an amendment with its data; return the node that has them. Raises RpcError, OSError."""
     _check_submission(node, amended, data)
-    state = node.steps.state
-    run = node.meant_job.run
+    state = steps_of(node).state
+    run = meant_job(node).run
     if data != data_in_use(node):
         if state.replaced is None or state.replaced.run != run:
-            node.steps.change(replaced=Replaced(run, state.in_use, asdict(data_in_use(node))))
+            steps_of(node).change(replaced=Replaced(run, state.in_use, asdict(data_in_use(node))))
         node = await use_data(node, data)
     try:
-        await _post_amendment(node, node.meant_job, amended)
+        await _post_amendment(node, meant_job(node), amended)
     except Exception:
         await restore_data(node)
         raise
@@ -111,7 +109,7 @@ async def submit_amendment(node: Node, amended: Job, data: DataSettings) -> Node
 
 def _check_submission(node: Node, amended: Job, data: DataSettings) -> None:
     """Raise RpcError for the refusals that can be known before the data change."""
-    job = node.meant_job
+    job = meant_job(node)
     if data.source != data_in_use(node).source and is_summing(job):
         raise wrong("", IS_SUMMING)
     drops_masks = node.config.privacy.secure_aggregation and not amended.privacy.secure_aggregation
@@ -142,7 +140,7 @@ async def _post_amendment(node: Node, job: LocalJob, amended: Job) -> None:
         raise
     if drops_masks:
         forget_setting(node.config.data_dir, MASKS)
-        node.steps.change(requires_masks=False)
+        steps_of(node).change(requires_masks=False)
     exclude_sites(job, dropped, but=sites)
     if node.credentials.site not in ("", sites[0]):
         await take_site(node, sites[0])
@@ -156,7 +154,7 @@ async def _post_amendment(node: Node, job: LocalJob, amended: Job) -> None:
 def require_secure_aggregation(node: Node) -> None:
     """Train no job without it, as after `gossipd init --secure-aggregation`. Raises OSError."""
     if not node.config.privacy.secure_aggregation:
-        node.steps.change(requires_masks=True)
+        steps_of(node).change(requires_masks=True)
     remember_also(node.config.data_dir, {MASKS: True})
     _reconfigure(node, requires_masks=True)
 

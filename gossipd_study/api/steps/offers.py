@@ -5,6 +5,7 @@ from __future__ import annotations
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing
 from daemon.node import Node
+from gossipd_study.application import steps_of
 from gossipd_study.extension import study_run
 from learner.job.data_sources import missing_path
 
@@ -28,7 +29,7 @@ def is_summing(job: LocalJob) -> bool:
 
 def may_amend(node: Node, job: LocalJob) -> bool:
     """Whether the study was planned on this page, and its founder still has data in it."""
-    state = node.steps.state
+    state = steps_of(node).state
     if job.posted is None or not job.posted.job.study.sites or job.authors.own_objection():
         return False
     was_planned_here = bool((state.submitted or state.form).title)
@@ -41,7 +42,7 @@ def may_rematch(node: Node, job: LocalJob) -> bool:
 
 
 def _can_reopen_data(node: Node, job: LocalJob) -> bool:
-    state = node.steps.state
+    state = steps_of(node).state
     has_upload = bool(state.in_use) and not missing_path(job.config.data.source)
     return state.chosen is None and has_upload and takes_data(job)
 

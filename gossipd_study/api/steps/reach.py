@@ -16,7 +16,7 @@ import trio
 from daemon.address_watch import NAMED, own_addresses
 from daemon.api import relays
 from daemon.api.tickets import ticket_addresses
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError
 from daemon.identity.relays import relay_addresses
 from daemon.node import Node
@@ -25,6 +25,7 @@ from gossipd.messages import Message
 from gossipd_study.api.steps.sites import listening_at, planned_port, write_invitations
 from gossipd_study.api.steps.status import unused_invitations
 from gossipd_study.api.steps.working import working, wrong
+from gossipd_study.application import first_steps
 from overlay.addresses import NOWHERE, is_loopback, is_private, split_address
 from overlay.enrolment.dialling import FAILURES, LIMIT_S, connect
 from overlay.enrolment.tickets import read_ticket
@@ -74,7 +75,7 @@ async def reachability(node: Node, /) -> Reachability:
     check = msgspec.json.decode(stored, type=Check)
     return {
         "way": check.way,
-        "address": node.first_steps.state.address,
+        "address": first_steps(node).state.address,
         "checked": check.checked,
         "unchecked": check.unchecked,
         "warnings": check.warnings,
@@ -83,7 +84,12 @@ async def reachability(node: Node, /) -> Reachability:
     }
 
 
-@method("steps.reach", on_page=True, errors=[Code.NETWORK_REFUSED])
+@method(
+    "steps.reach",
+    on_page=True,
+    errors=[Code.NETWORK_REFUSED],
+    audit=Audit(shows=("way", "address")),
+)
 async def reach(
     node: Node,
     /,
@@ -110,7 +116,7 @@ async def reach(
             check = await _check_address(node)
         else:
             raise wrong("way", "Choose how the other sites reach this computer.")
-        node.first_steps.change(address=address)
+        first_steps(node).change(address=address)
         await node.store.in_thread(node.store.put, {STORED: msgspec.json.encode(check).decode()})
         replaced = await _replace_invitations(node)
     answer = await reachability(node)

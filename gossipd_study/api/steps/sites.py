@@ -15,7 +15,7 @@ from daemon.api import tickets
 from daemon.api.job import repeating as study
 from daemon.api.job.posting import post
 from daemon.config.settings import DEFAULT_PORT
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, refused
 from daemon.identity.invitations import InvitationRefused
 from daemon.identity.relays import relay_addresses
@@ -28,6 +28,7 @@ from gossipd.api.steps import PageInvitation, StepState
 from gossipd.messages import Message
 from gossipd_study.api.steps.status import state_of, unused_invitations
 from gossipd_study.api.steps.working import errors_at, working, wrong
+from gossipd_study.application import first_steps
 from gossipd_study.home.directories import directory_id, studies_folder
 from gossipd_study.page.steps.state import View
 from gossipd_study.page.steps.uploads import page_text
@@ -43,7 +44,12 @@ NO_PORT = (
 FIXED = "gossipd was started with the address {}. Enter that, or ask who runs it to change it."
 
 
-@method("steps.invite", on_page=True, errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+@method(
+    "steps.invite",
+    on_page=True,
+    errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED],
+    audit=Audit(shows=("address", "site")),
+)
 async def invite(
     node: Node,
     job: LocalJob,
@@ -62,7 +68,7 @@ async def invite(
     async with working(node, "Writing the invitations", "site"):
         if job.posted is None or node.registrar is None or not node.credentials.may_enrol:
             raise wrong("site", "Only the founder of a study can invite its sites.")
-        steps = node.first_steps
+        steps = first_steps(node)
         settings = job.posted.job
         made = await unused_invitations(node)
         address = steps.state.address if address is None else address.strip()
@@ -88,7 +94,7 @@ async def write_invitations(node: Node, settings: Job, sites: list[str]) -> None
         answer, warnings = await tickets.make_ticket(node, site=site)
         invitation = _invitation(answer, warnings, table)
         made[invitation["site"]] = invitation
-        node.first_steps.change(invitations=dict(made))
+        first_steps(node).change(invitations=dict(made))
 
 
 def _lacks_site(job: LocalJob, site: str) -> bool:
@@ -183,7 +189,12 @@ def _invitation(answer: NewTicket, warnings: list[Message], job: View) -> PageIn
     }
 
 
-@method("steps.begin", on_page=True, errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+@method(
+    "steps.begin",
+    on_page=True,
+    errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED],
+    audit=Audit(shows=("without",)),
+)
 async def begin(node: Node, job: LocalJob, /, without: AbsentSites = None) -> StepState:
     """As job.begin, with errors in the page's words."""
     with errors_at("without"):
@@ -191,7 +202,12 @@ async def begin(node: Node, job: LocalJob, /, without: AbsentSites = None) -> St
     return await state_of(node)
 
 
-@method("steps.repeat", on_page=True, errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
+@method(
+    "steps.repeat",
+    on_page=True,
+    errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED],
+    audit=Audit(shows=("without", "add")),
+)
 async def repeat(
     node: Node,
     job: LocalJob,

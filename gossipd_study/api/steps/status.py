@@ -19,7 +19,7 @@ from daemon.api.job.copies import find_copies
 from daemon.api.job.posting import show
 from daemon.api.job.repeating import excluded_sites, may_post_again
 from daemon.config.settings import DEFAULT_PORT
-from daemon.control.declaring import method
+from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing, in_words, missing
@@ -35,14 +35,13 @@ from gossipd.api.steps import (
     TermsToApprove,
 )
 from gossipd.messages import Message
-from gossipd_study.answer.in_short import study_message
-from gossipd_study.api.amended_columns import unmatched_columns
+from gossipd_study.amended_columns import unmatched_columns
 from gossipd_study.api.steps import offers
 from gossipd_study.api.steps.approval import view_of
 from gossipd_study.api.steps.offers import is_summing, takes_data
+from gossipd_study.application import first_steps, steps_of
 from gossipd_study.changes import changes_in_words
 from gossipd_study.choices import KINDS
-from gossipd_study.extension import study_run
 from gossipd_study.page.steps import doubts
 from gossipd_study.page.steps.answer import beside_answer
 from gossipd_study.page.steps.site_list import site_list
@@ -50,7 +49,7 @@ from gossipd_study.page.steps.state import Chosen
 from gossipd_study.page.steps.uploads import page_text, without_paths
 from learner.job.data_sources import OWN, missing_path, path_of
 from learner.job.settings import Job
-from learner.metadata.answer import has_totals
+from learner.metadata.totals import has_totals
 from overlay.addresses import split_address
 
 MAX_COLUMNS = 200  # in a status, which is asked for often
@@ -88,18 +87,17 @@ OF_ISSUER = {
 }
 
 
-@method("steps.status", read_only=True)
+@method("steps.status", read_only=True, audit=Audit(has_results=lambda reply: reply["answer"]))
 async def status(node: Node, job: LocalJob, /) -> StepStatus:
     """The owner's step on the page, whom the study waits for, and what the owner may do."""
-    state, progress, posted = node.steps.state, job.local.progress, job.posted
+    state, progress, posted = steps_of(node).state, job.local.progress, job.posted
     step, me, invited = _step(node, job), node.overlay.my_id, None if posted else state.invited
     is_author = invited is None and not job.authors.own_objection()
     absent = [] if progress.start.has_begun else missing(progress.start.roster)
     names = [site.name for site in absent]
     # The founder need not give up the sites that are only late together with those that said no.
     left_out = [site for site in absent if site.peer in progress.withdrawals] or absent
-    study = study_run(job)
-    of_totals = study.stage().waits_for if study and step == "train" else ()
+    of_totals = job.extension.stage().waits_for if step == "train" else ()
     may_post = is_author and posted is not None and may_post_again(job)
     may_begin = may_post and roster.could_begin(job, left_out)
     may_refuse = bool(posted or invited) and not job.board.withdrawal
@@ -113,7 +111,7 @@ async def status(node: Node, job: LocalJob, /) -> StepStatus:
     return {
         "step": step,
         "role": "" if step == "start" else "founder" if is_author else "partner",
-        "busy": node.steps.busy,
+        "busy": steps_of(node).busy,
         "revision": state.revision,
         "tone": top.tone,
         "sentence": without_paths(message.text),
@@ -130,7 +128,7 @@ async def status(node: Node, job: LocalJob, /) -> StepStatus:
         "data": Path(path_of(job.config.data.source)).name if has_data else "",
         "answer": {**beside_answer(job), "alert": _alert(job, top)} if step == "answer" else None,
         "is_amending": state.is_amending,
-        "unmatched": unmatched_columns(node, job),
+        "unmatched": unmatched_columns(steps_of(node).state, job),
         "lost": offers.lost_sites(job) if is_under_way and not is_cut_off else [],
         "dropped": sorted(excluded_sites(job)),
         "may": {
@@ -171,7 +169,7 @@ def _has_outsider(job: LocalJob) -> bool:
 
 
 def _step(node: Node, job: LocalJob) -> str:
-    state, progress, posted = node.steps.state, job.local.progress, job.posted
+    state, progress, posted = steps_of(node).state, job.local.progress, job.posted
     if state.is_amending and takes_data(job):
         return state.step
     if state.chosen is not None and takes_data(job):
@@ -190,8 +188,7 @@ def _step(node: Node, job: LocalJob) -> str:
         sums = secure_sums.described(job) if job.approval_keeper.departed() else None
         if job.board.unapproved or job.approval_keeper.needed() or (sums and sums["question"]):
             return "approve"
-    study = study_run(job)
-    stage = study.stage().state if study else "none"
+    stage = job.extension.stage().state
     if stage == "done" or (stage == "none" and progress.state.startswith("finished")):
         return "answer"
     has_begun = progress.start.has_begun or progress.position.round or progress.state == "training"
@@ -231,8 +228,8 @@ def _headline(node: Node, job: LocalJob, step: str) -> Headline:
 
 def _alert(job: LocalJob, top: Headline) -> str:
     """Return the warning that stands above a study's answer, which must not hide it; or ''."""
-    study = study_run(job)
-    is_answer = study is not None and top.sentence == study_message(study.answer).text
+    verdict = job.extension.verdict()
+    is_answer = verdict is not None and top.sentence == verdict.message.text
     if top.tone == "attention" and not is_answer:
         return page_text(top.message)
     return " ".join(page_text(caution.message) for caution in data_cautions(job))
@@ -297,10 +294,10 @@ def study_of(job: Job) -> StudyOutline:
     }
 
 
-@method("steps.state", on_page=True)
+@method("steps.state", on_page=True, audit=Audit(is_repeated=True))
 async def state_of(node: Node, /) -> StepState:
     """What the owner has entered on the page, and what came of it. Each step returns this."""
-    state = node.steps.state
+    state = steps_of(node).state
     chosen = state.chosen or Chosen("")
     return {
         "revision": state.revision,
@@ -317,7 +314,7 @@ async def state_of(node: Node, /) -> StepState:
         "doubts": doubts.unanswered(state),
         "kinds": [*KINDS],
         "options": OPTIONS,
-        "address": node.first_steps.state.address,
+        "address": first_steps(node).state.address,
         "port": split_address(node.overlay.address)[1] or DEFAULT_PORT,
         "invitations": [*(await unused_invitations(node)).values()],
     }
@@ -328,7 +325,7 @@ async def unused_invitations(node: Node) -> dict[str, PageInvitation]:
     if (registrar := node.registrar) is None:
         return {}
     valid = {(registrar.site_of(one), one.expires_at) for one, _ in await registrar.tickets()}
-    made = cast("dict[str, PageInvitation]", node.first_steps.state.invitations)
+    made = cast("dict[str, PageInvitation]", first_steps(node).state.invitations)
     return {site: one for site, one in made.items() if (site, one["expires_at"]) in valid}
 
 
@@ -347,7 +344,7 @@ async def approval(
     if is_whole and answer["code"] and answer["code"]["text"] is None:
         raise refused("The study's code has not arrived yet. Try again in a minute.")
     if takes_data(job):
-        answer["unmeasured"] = sorted({*answer["unmeasured"], *node.steps.state.empty})
+        answer["unmeasured"] = sorted({*answer["unmeasured"], *steps_of(node).state.empty})
     if not answer["unapproved"]:
         answer["changes"] = None
         answer["amendments"] = []

@@ -6,11 +6,12 @@ from daemon.control.declaring import method
 from daemon.control.errors import Code, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import JobRejected
-from daemon.node import Node, meaning
+from daemon.node import Node
 from gossipd.api.home import NetworkStudies, PlannedStudy, StudySummary
 from gossipd.messages import Message
 from gossipd_study.api.steps.status import status
 from gossipd_study.api.steps.working import working
+from gossipd_study.application import first_steps, steps_of
 from gossipd_study.page.steps.state import Form
 
 # The steps at which the owner has nothing to do, and those at which they have.
@@ -32,8 +33,8 @@ async def studies(node: Node, /) -> NetworkStudies:
     shown = node.catalogue.shown()
     summaries = []
     for job in node.catalogue.jobs():
-        with meaning(job):
-            is_planned = job.posted is None and node.steps.state.chosen is not None
+        with node.application.calling(job):
+            is_planned = job.posted is None and steps_of(node).state.chosen is not None
             if job in shown or is_planned or not (job.id or shown):
                 summaries.append(await _summary(node, job))
     return {
@@ -56,7 +57,7 @@ async def _summary(node: Node, job: LocalJob) -> StudySummary:
     return {
         "job": job.id,
         "run": job.run if job.posted else "",
-        "title": study["title"] if study else node.steps.state.form.title,
+        "title": study["title"] if study else steps_of(node).state.form.title,
         "sites": study["sites"] if study else [],
         "step": step,
         "state": "Needs attention" if is_stuck else (STATES | OWN_STATES)[step],
@@ -90,10 +91,10 @@ async def add(node: Node, /) -> PlannedStudy:
             raise refused(Message.of(error)) from None
         form = Form(
             sites=list(dict.fromkeys([node.credentials.site, *node.site_tickets.listed()])),
-            contact=node.first_steps.state.form.contact,
+            contact=first_steps(node).state.form.contact,
             secure_aggregation=node.config.privacy.secure_aggregation,
         )
-        with meaning(job):
-            if node.steps.state.chosen is None:
-                node.steps.change(form=form)
+        with node.application.calling(job):
+            if steps_of(node).state.chosen is None:
+                steps_of(node).change(form=form)
     return {"job": job.id}

@@ -19,6 +19,7 @@ from daemon.control.errors import Code, RpcError
 from daemon.job.processes.programs import ask
 from daemon.node import Node
 from gossipd.messages import Message
+from gossipd_study.application import steps_of
 from gossipd_study.page.steps.uploads import NoUpload, page_text
 from learner.programs import ProgramFailed
 from learner.protocol.libraries import NO_TORCH, lacks_torch
@@ -78,16 +79,17 @@ async def working(node: Node, doing: str, field: str = "") -> AsyncIterator[None
         await node.stopped()
         scope.deadline = trio.current_time() + (RENEWAL_S if node.wants_restart else 0)
 
+    steps = steps_of(node)
     with errors_at(field), trio.CancelScope(shield=True) as scope:
-        async with node.steps.lock, open_unwrapping_nursery() as nursery:
+        async with steps.lock, open_unwrapping_nursery() as nursery:
             if node.stopping:
                 raise wrong("", INTERRUPTED)
             nursery.start_soon(end_with_node, scope)
-            node.steps.busy = doing
+            steps.busy = doing
             try:
                 yield
             finally:
-                node.steps.busy = ""
+                steps.busy = ""
             nursery.cancel_scope.cancel()
     if scope.cancelled_caught:
         raise wrong("", INTERRUPTED)

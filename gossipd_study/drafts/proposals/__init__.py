@@ -27,6 +27,7 @@ from gossipd_study.drafts.proposals.candidates import MAX_MATCHED_VALUES, Candid
 from gossipd_study.drafts.proposals.names import Renaming, is_described_otherwise, propose_renamings
 from gossipd_study.drafts.proposals.units import propose_factor, unit_doubt
 from gossipd_study.drafts.proposals.values import propose_values, value_questions
+from gossipd_study.questions import ProposeMatching
 from learner.data.tables.encoding import as_rule
 from learner.data.tables.files.codebook import Codebook, Entry
 from learner.data.tables.files.reading import Table
@@ -36,7 +37,6 @@ from learner.data.tables.stored_matching import outdated, stated_unit
 from learner.job.columns import Column, OwnTable, read
 from learner.job.proposal import without
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
-from learner.questions import ProposeMatching
 
 SHOWN_VALUES = 10
 

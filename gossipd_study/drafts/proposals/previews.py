@@ -38,6 +38,7 @@ from gossipd_study.drafts.proposals.match_view import (
     matching_view,
     page_texts,
 )
+from gossipd_study.questions import ShowData, ShowDraft, Shown
 from learner.data.disk import folders
 from learner.data.tables.files.reading import Table
 from learner.data.tables.own_codes import as_meant
@@ -52,7 +53,6 @@ from learner.job.proposal import (
     without,
 )
 from learner.job.settings import Job
-from learner.questions import ShowData, ShowDraft, Shown
 
 
 def show_data(question: ShowData) -> Shown:

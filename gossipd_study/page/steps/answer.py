@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.advice.beyond_totals import beyond_totals
+from daemon.advice.result_headlines import beyond_totals
 from daemon.job.local_job import LocalJob
 from gossipd.api.steps import AnswerWording
 from gossipd_study.answer.in_short import cautions, of_study, on_within, regression_failure

@@ -21,8 +21,8 @@ import trio
 from daemon.storage import audit
 from gossipd.system.private import make_private_folder
 from gossipd_study.page.steps.uploads import ID, Uploads
+from gossipd_study.questions import DraftJob
 from learner.job.data_sources import missing_path, path_of, upload_with
-from learner.questions import DraftJob
 from overlay.identity.keys import write_secret
 
 log = logging.getLogger("gossipd")
@@ -73,7 +73,7 @@ class Chosen:
     """Uploaded data that are not in use yet. `sheet` is that of a workbook, or the table in a
     folder. `dismissed` are the ids of the doubts to which the owner has said no. With `amends`, the
     founder drafts the study's next version from them. The others are as in
-    `learner.questions.Shown`."""
+    `gossipd_study.questions.Shown`."""
 
     upload: str
     sheet: str = ""

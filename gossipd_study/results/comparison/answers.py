@@ -1,14 +1,14 @@
-"""Answers `gossipctl compare` (`learner.questions.Compare`)."""
+"""Answers `gossipctl compare` (`gossipd_study.questions.Compare`)."""
 
 from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
 
+from gossipd_study.questions import Compare
 from gossipd_study.results.comparison.figures import ALONE, AT_HOME
 from gossipd_study.results.comparison.models import compared
 from gossipd_study.results.comparison.scripts import compared_script
-from learner.questions import Compare
 
 
 def answer(question: Compare) -> dict[str, Any]:

@@ -7,8 +7,9 @@ A study's evaluation compares these models on each site's records:
 - NEW_SITE is trained by all sites except this one.
 
 With cross-validation, the models are trained anew for each fold. Otherwise they predict the site's
-held-out records. Each `yield` sums a vector over all sites (`gossipd_study.statistics.computation`). In
-shapes, n is the number of records and k that of a model's outputs.
+held-out records. Each `yield` sums a vector over all sites
+(`gossipd_study.statistics.computation`). In shapes, n is the number of records and k that of a
+model's outputs.
 
 Rules kept here:
 - records that belong together, such as those of one patient, are a group, and stay in one fold.

@@ -7,8 +7,8 @@ records is those of one patient; the class `Group` is the sites that compute tog
 model is the one that all sites have trained together.
 
 Rules kept here:
-- the result follows only from sums over the sites (`gossipd_study.statistics.computation`), so it is the
-  same at every site;
+- the result follows only from sums over the sites (`gossipd_study.statistics.computation`), so it
+  is the same at every site;
 - a metric that too few sites contribute to is dropped before it is summed, because the sum would
   reveal their own figures;
 - each site's owner sets the minimum of groups behind a figure. A figure that misses the highest of

@@ -54,6 +54,6 @@ def test_no_global_flag_hides_a_flag_of_a_command_or_its_abbreviation():
 def test_the_help_has_each_command_once_and_the_daily_ones_first():
     text = PARSER.format_help()
     listed = re.findall(r"^  ([a-z]+) ", text, re.MULTILINE)
-    assert sorted(listed) == sorted(name for names in gossipctl.SUBJECTS.values() for name in names)
+    assert sorted(listed) == sorted(PARSER._commands.choices)
     assert listed[0] == "status"
     assert "every day:\n  status" in text

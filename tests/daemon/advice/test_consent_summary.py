@@ -13,7 +13,7 @@ from gossipd_study.drafts.drafted_job import draft_job
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
 from learner.job.settings import Privacy
-from learner.metadata.answer import revealed
+from learner.metadata.totals import revealed
 from learner.schema import as_table
 
 SITES = ("Cleveland", "Budapest", "Zurich")

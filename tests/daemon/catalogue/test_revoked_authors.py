@@ -8,7 +8,7 @@ import trio
 
 from cli.control.catalogue import jobs
 from daemon.api.catalogue import named
-from daemon.api.methods import table
+from daemon.api.methods import MethodTable
 from daemon.catalogue import Terms
 from daemon.config.settings import Config, LearnerSettings, NodeSettings, OverlaySettings
 from daemon.main import run_node
@@ -34,7 +34,7 @@ async def running(folder, *tickets):
 
 
 async def call(node, method, **parameters):
-    return await table(node, node.catalogue.first, None)[method].handler(**parameters)
+    return await MethodTable(node, node.catalogue.first)[method].handler(**parameters)
 
 
 async def until(node, condition):

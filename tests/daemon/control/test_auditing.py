@@ -12,8 +12,9 @@ import trio
 
 from daemon.api import methods
 from daemon.config.settings import Config, NodeSettings, OverlaySettings
-from daemon.control.auditing import REPEATS_S, RESULTS, WHO, Auditor, note_policy, note_run
+from daemon.control.auditing import REPEATS_S, WHO, Auditor, note_policy, note_run
 from daemon.control.errors import RpcError
+from daemon.control.jsonrpc import Audit
 from daemon.main import run_node
 from daemon.storage import audit
 from gossipd import connect
@@ -36,8 +37,8 @@ async def test_every_method_that_is_not_read_only_has_its_entry_before_it_acts(
     monkeypatch.setattr(methods, "about", lambda one, _: replace(one, handler=entries))
     job, seen = SimpleNamespace(id="", posted=True, name="ward", run="1-a"), []
     WHO.set("token ann")
-    for name, one in methods.table(None, job, None, Auditor(tmp_path)).items():
-        if name in RESULTS:
+    for name, one in methods.MethodTable(None, job, Auditor(tmp_path)).items():
+        if one.audit.has_results:
             continue
         seen += [("token ann", name)] * (not one.read_only)
         found = await one.handler(text="secret", peer="gossipd-ticket-secret")
@@ -94,9 +95,11 @@ def test_a_crash_while_writing_is_no_damage(log):
 async def test_without_an_entry_nothing_leaves_but_the_owner_can_stop(tmp_path, caplog):
     (tmp_path / audit.FILE).mkdir()
     with pytest.raises(RpcError, match="nothing was done"):
-        async with Auditor(tmp_path).recorded("model.export", "", {}):
+        async with Auditor(tmp_path).recorded("model.export", "", {}, Audit()):
             pytest.fail("it was exported")
-    async with Auditor(tmp_path).recorded("node.stop", "", {}):
+    async with Auditor(tmp_path).recorded(
+        "node.stop", "", {}, methods.declared()["node.stop"].audit
+    ):
         assert "node.stop" in caplog.text
 
 

@@ -12,6 +12,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from daemon.api.job.posting import checked_job
 from daemon.identity import credentials
 from gossipd_study.api.steps import data, founding, working
+from gossipd_study.application import steps_of
 from learner import programs
 from overlay.enrolment.protocol import Enrolled
 from overlay.machine.events import Join
@@ -51,7 +52,7 @@ class Site:
             privacy=asdict(config.privacy),
         )
         self.peer.node._read_config = lambda: next_start(self.folder).config
-        self.peer.node.steps.tidy(config.data.source)
+        steps_of(self.peer.node).tidy(config.data.source)
         self.is_up = True
         for other in running[1:]:  # in memory, addresses change with each start
             self.peer.overlay.step(Join((other.overlay.address,)))

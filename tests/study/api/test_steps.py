@@ -18,6 +18,7 @@ from daemon.config.remembered import recall, remember, remember_also
 from daemon.control.errors import RpcError
 from daemon.previews import preview
 from gossipd_study.api.steps import data, working
+from gossipd_study.application import steps_of
 from gossipd_study.extension import study_run
 from gossipd_study.page.steps.answer import beside_answer
 from gossipd_study.page.steps.state import Steps
@@ -63,7 +64,7 @@ def ward(*, german=False):
 
 def place(peer, name, upload=""):
     upload = upload or secrets.token_hex(16)
-    file = peer.node.steps.uploads.place(upload, name)
+    file = steps_of(peer.node).uploads.place(upload, name)
     file.parent.mkdir(parents=True, exist_ok=True)
     return upload, file
 
@@ -104,7 +105,7 @@ async def test_a_founder_corrects_and_describes_the_columns_of_a_study(peers):
         assert await step(a) == "columns"
         labels = {"sex": {"male": "men", "rare": "one patient"}}
         await a.call("steps.save", form={"descriptions": {"chol (mg/dl)": "fat"}, "labels": labels})
-        assert Steps(a.config.data_dir).state == a.node.steps.state
+        assert Steps(a.config.data_dir).state == steps_of(a.node).state
 
         await a.call("steps.submit", form={"secure_aggregation": True, "statistics": True})
         job = a.job.posted.job
@@ -199,7 +200,7 @@ async def test_a_pasted_mail_shows_the_study_and_keeps_its_ticket(peers, monkeyp
         for before in ("data", "start"):
             await b.call("steps.cancel")
             assert await step(b) == before
-        assert not [*b.node.steps.uploads.folder.glob("*/*")]
+        assert not [*steps_of(b.node).uploads.folder.glob("*/*")]
 
 
 async def test_a_file_in_the_studys_unit_gets_no_factor_of_an_earlier_file(peers):
@@ -236,7 +237,7 @@ async def test_a_partner_matches_names_values_and_units_once(peers):
         found = (await b.call("steps.match", columns={"age": {"unmeasured": True}}))["match"]
         assert (found["fits"], found["rows"][0][0]) == (True, "")
         await b.call("steps.use")
-        (kept,) = b.node.steps.uploads.folder.glob("*/*")
+        (kept,) = steps_of(b.node).uploads.folder.glob("*/*")
         assert b.node.config.data.source == f"csv:{kept}"
         assert next_start(b.config.data_dir).config.data == b.node.config.data
 
@@ -341,7 +342,7 @@ async def test_a_comparison_needs_its_control_group(peers):
         await a.call("steps.save", form=STUDY | {"statistics": True, "compare": "sex"})
         with pytest.raises(RpcError, match="to which the others are compared"):
             await a.call("steps.review")
-        control = a.node.steps.state.chosen.file["values"]["sex"][1]
+        control = steps_of(a.node).state.chosen.file["values"]["sex"][1]
         await a.call("steps.save", form={"reference": control})
         assert "the regression keeps" in " ".join((await a.call("steps.review"))["notes"])
         await a.call("steps.submit")
@@ -365,7 +366,7 @@ async def test_a_start_deletes_the_uploads_that_are_neither_in_use_nor_chosen(pe
         a = await founder(start)
         await choose(a, ward())
         place(a, "left behind.csv")[1].touch()
-        state, folder = a.node.steps.state, a.node.steps.uploads.folder
+        state, folder = steps_of(a.node).state, steps_of(a.node).uploads.folder
         (other := folder.parent / "other.csv").touch()
         for source in a.node.config.data.source, "", "csv:typo.csv", f"csv:{other}":
             kept = {state.chosen.upload} if other.name in source else state.uploads
@@ -384,7 +385,7 @@ async def test_a_step_ends_without_its_page_but_not_without_its_daemon(peers):
             await trio.sleep(0.5)
             assert (await a.call("steps.status"))["busy"]
             a.node.stop()
-        assert a.node.steps.state.draft is None
+        assert steps_of(a.node).state.draft is None
 
 
 def next_start(data_dir, file=None, **flags):

@@ -4,10 +4,10 @@ import tomllib
 
 import pytest
 
-from gossipd_study.answer.statistics import revealed
 from gossipd_study.drafts.drafted_job import draft_job
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_table, job_from_toml
+from learner.metadata.totals import revealed_by_statistics
 from learner.schema import SchemaError
 from tests.study.statistics.site_tables import cohort
 
@@ -35,7 +35,7 @@ def test_the_regression_suits_the_outcome(tmp_path, outcome, time, kind):
     assert (job.statistics.regression, job.statistics.curves) == (kind, bool(time))
     assert job.study.evaluation == "cross-validation"
     assert job.model.site_intercepts == (() if time else ("A", "B"))
-    assert ("time of every event" in " ".join(revealed(job))) == bool(time)
+    assert ("time of every event" in " ".join(revealed_by_statistics(job))) == bool(time)
 
 
 @pytest.mark.long

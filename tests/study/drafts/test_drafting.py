@@ -4,10 +4,10 @@ import pytest
 
 from gossipd_study.drafts.column_draft import as_toml
 from gossipd_study.drafts.drafting import draft
-from gossipd_study.drafts.rare_values import figures
 from learner.data.tables.files.notation import Unclear
 from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit
+from learner.data.tables.own_scales import own_scales
 from learner.job import columns
 
 
@@ -83,7 +83,7 @@ def test_what_few_patients_have_stays_with_their_owner(table):
 def test_figures_for_a_common_scale_count_patients(table, rows_of_patient, least, shown):
     made = table(300, patient=lambda n: n // rows_of_patient, age=lambda n: n % 70)
     wanted = {"patient": columns.Column("group"), "age": columns.Column("number")}
-    assert figures(fit(made, wanted), least=least).keys() == shown
+    assert own_scales(fit(made, wanted), least=least).keys() == shown
 
 
 def test_units_come_from_the_name_or_the_cells(table):

@@ -6,9 +6,9 @@ import re
 import pytest
 
 from gossipd_study.drafts.proposals.previews import show_data, show_draft
+from gossipd_study.questions import DraftJob, ShowData, ShowDraft
 from learner.errors import LearnerError
 from learner.job.reading import job_from_toml
-from learner.questions import DraftJob, ShowData, ShowDraft
 from tests.study.drafts.tables import AGES, write_table
 
 TERMINAL_WORDS = re.compile(r"--[a-z]|\[data|data\.[a-z]|\bjob|\bpeer|toml|kind =|gossip")

@@ -16,6 +16,7 @@ from gossipd_study.answer.outcome_words import outcome_of, risk_text, within
 from gossipd_study.drafts.proposals.previews import show_data
 from gossipd_study.model_questions import DescribeModel, PredictRecord, UsedModel, Validate
 from gossipd_study.page.drawing import DrawValidation
+from gossipd_study.questions import ShowData
 from gossipd_study.report.pictures import draw_validation
 from gossipd_study.results import one_record
 from gossipd_study.results.model_inputs import describe
@@ -27,7 +28,6 @@ from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_table
 from learner.protocol.messages import Configure, Export
-from learner.questions import ShowData
 from learner.session import Session
 
 RUN = "3-0123456789abcdef"

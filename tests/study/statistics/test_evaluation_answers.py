@@ -8,7 +8,6 @@ import pytest
 import torch
 
 from benchmarks.honesty.study import trained
-from gossipd_study.answer.study_evaluation import revealed
 from gossipd_study.statistics.computation import Group, run_together
 from gossipd_study.statistics.evaluation import evaluate
 from gossipd_study.statistics.evaluation.answers import answers_of, instability_of
@@ -16,6 +15,7 @@ from gossipd_study.statistics.evaluation.plan import MAX_VALUES, plan_for
 from gossipd_study.statistics.evaluation.training import UNIT, mean_of, trained_together
 from learner.data.dataset import Dataset
 from learner.job.settings import Job
+from learner.metadata.totals import revealed_by_evaluation
 from learner.training.assembly import model_for, one_peer_on
 
 SITES = ("a", "b", "c")
@@ -151,8 +151,8 @@ def test_secure_aggregation_allows_no_sum_that_would_reveal_an_update():
     assert "no sum of fewer than 3 sites" in planned(job).notes[0]
     assert "covers most records" in planned(job, sites=4).notes[0]
     assert planned(job, sites=4, records=2000).leaves_out
-    assert "without each site" not in " ".join(revealed(job))
-    assert "two contributors" in " ".join(revealed(job_with()))
+    assert "without each site" not in " ".join(revealed_by_evaluation(job))
+    assert "two contributors" in " ".join(revealed_by_evaluation(job_with()))
 
 
 def test_costs_are_bounded_and_the_notes_say_how():

@@ -4,6 +4,7 @@ import pytest
 
 from gossipd_study.answer.effects import outcome_name
 from gossipd_study.answer.in_short import cautions, of_one_site, of_study, on_within, study_message
+from gossipd_study.answer.stored import PAGE_WORDING
 from gossipd_study.answer.study_evaluation import (
     ALONE,
     CONSTANT,
@@ -12,7 +13,6 @@ from gossipd_study.answer.study_evaluation import (
     Figure,
     StudyEvaluation,
 )
-from learner.metadata.answer import PAGE_WORDING
 from tests.study.statistics.site_tables import answer, cohort
 
 ABOUT = {"records": 240, "sites": ["A", "B", "C"]}

@@ -11,7 +11,7 @@ from daemon.advice.consent_summary import warnings
 from gossipd_study.extension import study_run
 from learner.job.analysis import MAX_TERMS, why_too_many_terms
 from learner.job.reading import job_from_table
-from learner.metadata.answer import revealed
+from learner.metadata.totals import revealed
 
 REASON = f"has {MAX_TERMS + 1} terms, and the limit is {MAX_TERMS}"
 

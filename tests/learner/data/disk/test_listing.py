@@ -7,11 +7,11 @@ import pytest
 from PIL import Image
 
 from gossipd_study.drafts.check import check
+from gossipd_study.questions import CheckData
 from learner.data.disk import folders, left_out
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.programs import ask
-from learner.questions import CheckData
 from learner.sandbox import confinement
 
 

@@ -18,6 +18,7 @@ from pyarrow import parquet
 
 from benchmarks.tables.variants import workbook
 from gossipd.inputs import limits
+from gossipd_study.questions import CheckData
 from learner.data.held_out import digests
 from learner.data.tables.files import text_form
 from learner.data.tables.files.notation import Unclear
@@ -26,7 +27,6 @@ from learner.data.tables.groups import ids_in
 from learner.errors import LearnerError
 from learner.job.data_sources import path_of, source_of
 from learner.programs import ask
-from learner.questions import CheckData
 from learner.sandbox.confinement import Reach
 
 PLAIN = b"age,sex\n54,f\n31,m\n"

@@ -10,10 +10,10 @@ import pytest
 from gossipd_study.drafts.column_draft import as_toml
 from gossipd_study.drafts.columns import drafted_columns
 from gossipd_study.drafts.drafting import draft
-from gossipd_study.drafts.rare_values import figures
 from gossipd_study.drafts.table_report import describe
 from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit, samples
+from learner.data.tables.own_scales import own_scales
 from learner.data.tables.suspicions import missing_codes
 from learner.job import columns
 from learner.job.columns import OwnTable, check_own
@@ -228,7 +228,7 @@ def test_a_column_that_the_founder_lacks_gets_its_scale_from_the_others(table, j
     found = fit(table({"x": chol}, 300), wanted)
     assert not found.problems
     assert "the job has no scale for it" in str(found.notes[0])
-    shared = figures(found)
+    shared = own_scales(found)
     assert not samples(found).x[:, 2:].any()
     found = fit(table({"x": chol}), columns.read(as_table(agreed(wanted, [shared]))))
     assert samples(found).x[:, 2].std() == pytest.approx(1, abs=0.2)
@@ -238,7 +238,7 @@ def test_an_agreed_scale_keeps_the_other_keys(table, job):
     makers = {"cost": lambda n: 1.04 ** (n % 300), "sex": cycle(1, 2), "ward": cycle("a", "b")}
     wanted = job(makers, 300)
     assert wanted["cost"].log_around
-    shared = figures(fit(table(makers, 300), wanted))
+    shared = own_scales(fit(table(makers, 300), wanted))
     assert columns.read(as_table(agreed(wanted, [shared]))) == wanted
 
 

@@ -13,11 +13,10 @@ import trio
 
 from daemon.control.errors import refused
 from daemon.job.local_job import LocalJob
-from daemon.node import Node
 from daemon.previews import ATTACHMENTS_S
 from gossipd.messages import Message, Remedy
 from gossipd_study.changes import Columns, columns_to_match, meanings_of, units_and_labels
-from gossipd_study.page.steps.state import Chosen, View
+from gossipd_study.page.steps.state import Chosen, State, View
 from learner.job.data_sources import missing_path
 from learner.job.proposal import without
 from learner.job.settings import Job
@@ -35,9 +34,8 @@ UNMATCHED = Message(
 )
 
 
-def matched_meanings(node: Node, job: LocalJob) -> Columns:
+def matched_meanings(state: State, job: LocalJob) -> Columns:
     """Return what the columns meant when the upload in use was matched; {} if that is unknown."""
-    state = node.steps.state
     if not state.in_use:
         return {}
     if state.matched_to:
@@ -46,16 +44,16 @@ def matched_meanings(node: Node, job: LocalJob) -> Columns:
     return meanings_of(approved) if approved else {}
 
 
-def unmatched_columns(node: Node, job: LocalJob) -> list[str]:
+def unmatched_columns(state: State, job: LocalJob) -> list[str]:
     """Return the columns to check before an approval, apart from those of an attachment."""
     if job.posted is None or not _waits_with_data(job):
         return []
-    return columns_to_match(matched_meanings(node, job), job.posted.job)
+    return columns_to_match(matched_meanings(state, job), job.posted.job)
 
 
-async def check_matched(node: Node, job: LocalJob) -> None:
+async def check_matched(state: State, job: LocalJob) -> None:
     """Raise RpcError if an approval would use a matching that was made for other columns."""
-    meanings = matched_meanings(node, job)
+    meanings = matched_meanings(state, job)
     if job.posted is None or not meanings or not _waits_with_data(job):
         return
     with trio.move_on_after(ATTACHMENTS_S):

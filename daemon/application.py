@@ -1,0 +1,126 @@
+"""The one place where a daemon finds the study package, and all that it asks of that package.
+
+The study is an application on top of the daemon: it adds a page, methods, and totals to jobs. There
+is one application, so it is found by name, without a registry.
+
+Without the package, a daemon trains as usual, and refuses every job that has totals.
+"""
+
+from __future__ import annotations
+
+import pkgutil
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+
+from daemon.config.settings import Config
+from daemon.control.app import Service
+from daemon.control.auditing import Auditor
+from daemon.control.refusals import Refusals
+from daemon.control.transfers import Transfers
+from daemon.events import EventLog
+from daemon.job.local_job import LocalJob
+from daemon.job.posting.board import JobBoard
+from daemon.job.posting.notices import Notices
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.training.extension import Extension
+from gossipd.api.sites import SiteFigures, SitesTotal
+from gossipd.launch import has_study
+
+STUDY_APPLICATION = "gossipd_study.application:StudyApplication"
+STUDY_API = "gossipd_study.api"  # searched for @method, like daemon.api
+
+
+@dataclass(frozen=True, slots=True)
+class ControlServer:
+    """The parts that the control API shares with a further listener, such as the page's."""
+
+    service: Service
+    events: EventLog
+    transfers: Transfers
+    auditor: Auditor
+    refusals: Refusals
+    nursery: trio.Nursery
+
+
+@dataclass(frozen=True, slots=True)
+class Upload:
+    """A copy of the owner's data that the page has made. The sets have the ids of jobs: those that
+    will need it, and those for which the owner is choosing it right now."""
+
+    folder: Path
+    needed_by: frozenset[str]
+    chosen_for: frozenset[str]
+
+
+class Application:
+    """What runs on top of a daemon. It lives as long as the process, so it outlives each `Node`.
+
+    This class adds nothing to the daemon. The study overrides it."""
+
+    def __init__(self, config: Config) -> None:
+        self.config = config
+
+    # Jobs.
+
+    def extend(
+        self, local: LocalPeer, notices: Notices, board: JobBoard, config: Config
+    ) -> Extension:
+        """Return the work that a job does beside training."""
+        return Extension()
+
+    async def follow(self, job: LocalJob) -> None:
+        """Run the application's own tasks for a job, until cancelled."""
+
+    def site_figures(self, job: LocalJob) -> tuple[list[SiteFigures], SitesTotal | None]:
+        """Return the figures that the sites of the current run show each other, and their total."""
+        return [], None
+
+    async def check_approval(self, job: LocalJob, least_records: int) -> None:
+        """Raise RpcError unless the owner can approve the job, and `least_records` if not 0."""
+
+    # The control API.
+
+    def serve(self, server: ControlServer) -> None:
+        """Take the parts with which to open further listeners."""
+
+    @contextmanager
+    def calling(self, job: LocalJob) -> Iterator[None]:
+        """Mark the block as a client's call about this job."""
+        yield
+
+    def on_token_revoked(self, holder: str) -> None:
+        """End all access that a token's `holder` (as the audit log names it) has given out."""
+
+    # The owner's data.
+
+    def uploads(self, jobs: list[LocalJob]) -> list[Upload]:
+        """List the uploads of the data directory, with their use by these jobs."""
+        return []
+
+    @asynccontextmanager
+    async def deleting_uploads(self, job: LocalJob) -> AsyncIterator[None]:
+        """Keep the page from choosing data during the block, and then let it forget the job's rows.
+
+        Raises OSError."""
+        yield
+
+    async def delete_unused_uploads(self, source: str) -> None:
+        """Tidy up at the start of a daemon whose data are this `source`."""
+
+    async def erase(self, config: Config) -> Config:
+        """Empty the data directory of a node that has ended (`Node.erase`).
+
+        Returns the configuration with which the daemon goes on. Raises OSError and SchemaError."""
+        raise NotImplementedError("only the study erases a directory")
+
+
+def find_application(config: Config) -> Application:
+    """Return the study, or the empty application if its package is not installed."""
+    kind: type[Application] = (
+        pkgutil.resolve_name(STUDY_APPLICATION) if has_study() else Application
+    )
+    return kind(config)

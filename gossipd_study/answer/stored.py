@@ -1,0 +1,33 @@
+"""The form in which a study's answer is stored.
+
+It is one JSON object: `records`, the fields of `statistics.StudyStatistics`, `evaluation`
+(`study_evaluation`), and the `standing` against the constant answer.
+
+Its notes and the regression's failure are strings in the terminal's wording. Where the page words
+one differently, the stored answer also has that wording, under PAGE_WORDING. Answers of 0.3.0 lack
+this key, and read the same in both places.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from gossipd.messages import Message
+
+PAGE_WORDING = "page_wording"
+
+
+def page_wording(messages: Iterable[Message]) -> dict[str, str]:
+    """Map the terminal's wording of each message to the page's, where they differ."""
+    wording = {}
+    for message in messages:
+        on_page = str(message.for_page())
+        if on_page != str(message):
+            wording[str(message)] = on_page
+    return wording
+
+
+def stored_message(answer: Mapping[str, Any], text: str) -> Message:
+    """Return a note or failure of an answer with both of its wordings."""
+    return Message(text, page=answer.get(PAGE_WORDING, {}).get(text))

@@ -1,0 +1,41 @@
+"""The one place where a learner finds the study package.
+
+A learner loads it at the first command about totals, so other jobs do not pay for it.
+"""
+
+from __future__ import annotations
+
+import pkgutil
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Protocol
+
+from learner.protocol.channel import Received
+from learner.protocol.messages import Compute, Message, ReadRows, Reply, TakeTotal
+from learner.protocol.records import CompareRecords
+
+if TYPE_CHECKING:
+    from learner.session import Session
+
+STUDY_COMMANDS = "gossipd_study.statistics.study:StudyCommands"
+StudyCommand = ReadRows | CompareRecords | Compute | TakeTotal
+
+
+@dataclass(frozen=True, slots=True)
+class Training:
+    """What a study needs of a learner with a model: which `table` to read, and the `session`."""
+
+    table: ReadRows
+    session: Session
+
+
+class Study(Protocol):
+    """One site's part in the totals of a study."""
+
+    def answer(self, command: Message, payload: Received) -> tuple[Reply, memoryview]:
+        """Carry out a StudyCommand, and return the reply with its payload. Raises LearnerError."""
+
+
+def load_study(training: Training | None = None) -> Study:
+    """Begin a site's part. A job without a model has no `training`, and sends `ReadRows` first."""
+    study: Study = pkgutil.resolve_name(STUDY_COMMANDS)(training)
+    return study
