@@ -16,7 +16,7 @@ from learner.protocol.records import CompareRecords
 if TYPE_CHECKING:
     from learner.session import Session
 
-STUDY_COMMANDS = "gossipd_study.statistics.study:StudyCommands"
+STUDY_COMMANDS = "gossipd_study.learner_commands:StudyCommands"
 StudyCommand = ReadRows | CompareRecords | Compute | TakeTotal
 
 

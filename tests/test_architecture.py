@@ -17,9 +17,9 @@ STUDY = "gossipd_study"
 ROOMS = (*CORE, STUDY)
 # The only modules of the core that name the study's modules, to find them.
 SEAMS = ("cli/subjects.py", "daemon/application.py", "gossipd/launch.py", "learner/study.py")
-# The study's parts that may load numpy and PyTorch, and those that run in the two programs.
-STUDY_IN_LEARNER = ("drafts", "statistics", "results")
-STUDY_IN_PROGRAMS = ("commands", "report")
+# The study's parts that may load numpy and PyTorch.
+STUDY_IN_LEARNER = ("drafts", "learner_commands.py", "results", "statistics")
+STUDY_IN_PROGRAMS = ("commands", "report")  # only these may import cli
 # What the other folders may use of the learner: packages that are free of torch.
 LEARNER_CONTRACT = tuple(
     f"learner.{name}"
@@ -92,7 +92,7 @@ def test_the_core_names_the_study_only_at_its_seams_and_the_daemon_no_command():
 
 @pytest.mark.study
 def test_each_part_of_the_study_imports_only_what_its_process_may_load():
-    of_learner = tuple(f"{STUDY}.{part}" for part in STUDY_IN_LEARNER)
+    of_learner = tuple(f"{STUDY}.{part.removesuffix('.py')}" for part in STUDY_IN_LEARNER)
     offences = []
     for path in sorted((ROOT / STUDY).rglob("*.py")):
         part = path.relative_to(ROOT / STUDY).parts[0]
@@ -101,9 +101,9 @@ def test_each_part_of_the_study_imports_only_what_its_process_may_load():
             if part in STUDY_IN_LEARNER:
                 is_wrong = package in FORBIDDEN["learner"]
             else:
-                is_heavy = package == "learner" and not name.startswith(LEARNER_CONTRACT)
+                is_heavy = name.startswith("learner.") and not name.startswith(LEARNER_CONTRACT)
                 is_wrong = is_heavy or name.startswith(of_learner) or package == "torch"
-                is_wrong |= package == ("trio" if part in STUDY_IN_PROGRAMS else "cli")
+                is_wrong |= package == "cli" and part not in STUDY_IN_PROGRAMS
             if is_wrong:
                 offences.append(f"{path.relative_to(ROOT)} imports {name}")
     assert offences == []

@@ -134,7 +134,7 @@ PROOFS = {
         gossipd/bases/test_contents.py
     """,
     "A model file contains code": """
-        cli/results/test_prediction.py
+        study/commands/test_prediction.py
     """,
     "Other users or websites call the control API": """
         system/test_control_attacks.py
@@ -145,7 +145,7 @@ PROOFS = {
             test_who_reads_nothing_does_not_keep_the_daemon_from_leaving
     """,
     "Others open the dashboard": """
-        gossipd_study/page/test_page.py
+        study/page/test_page.py
         system/test_dashboard.py
             test_a_wrong_token_and_a_foreign_page_are_refused
     """,

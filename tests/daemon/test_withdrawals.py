@@ -16,7 +16,7 @@ from daemon.control.errors import RpcError
 from daemon.job.posting import withdrawals
 from daemon.migration import VERSION
 from daemon.reader import open_reader
-from gossipd_study.statistics.study import StudyCommands
+from gossipd_study.learner_commands import StudyCommands
 from learner.job.settings import Partition, Privacy, Study
 from overlay.transfer.data_link import FetchFailed
 

@@ -10,8 +10,8 @@ from daemon.job.posting.board import JobBoard, kind_of
 from gossipd.messages import Message
 from gossipd_study.answer.stored import PAGE_WORDING
 from gossipd_study.extension import study_run
+from gossipd_study.learner_commands import StudyCommands
 from gossipd_study.page.steps.answer import beside_answer
-from gossipd_study.statistics.study import StudyCommands
 from gossipd_study.totals.exchange import Totals
 from gossipd_study.totals.study_run import StudyRun
 from learner.job.settings import Gossip, Partition, Study

@@ -1,8 +1,8 @@
 """Computes a study's answer in the learner process, one step for each command of the daemon.
 
 The answer is the job's statistics and the evaluation of its model. Both are generators that yield
-this site's terms, and need their total over all sites to go on (see `computation`). The learner has
-the data and the daemon has the network, so they take turns:
+this site's terms, and need their total over all sites to go on (`statistics.computation`). The
+learner has the data and the daemon has the network, so they take turns:
 
 - `ReadRows` loads the site's table;
 - `CompareRecords` counts how the site's records differ from those that its owner has approved,
