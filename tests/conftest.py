@@ -8,6 +8,7 @@ import functools
 import gc
 import json
 import os
+import re
 import shutil
 import sys
 import tempfile
@@ -18,6 +19,7 @@ import trio
 from hypothesis import HealthCheck, settings
 
 from gossipd.bases.hub import cache
+from gossipd.launch import has_study
 from tests import published_api
 
 if sys.platform == "linux":
@@ -124,6 +126,14 @@ def pytest_runtest_setup(item):
     if item.get_closest_marker("long") and not is_cold:
         forks.install()
         os.environ[forks.SETTINGS] = FORKS
+
+
+def pytest_ignore_collect(collection_path):
+    """Without the study (.ci/without-study), leave out the files that import it or its tests."""
+    if collection_path.suffix != ".py" or has_study():
+        return None
+    text = collection_path.read_text("utf-8")
+    return bool(re.search(r"^from (gossipd_study|tests\.study)", text, re.MULTILINE)) or None
 
 
 @pytest.hookimpl(wrapper=True)
