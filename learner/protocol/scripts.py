@@ -1,0 +1,32 @@
+"""The learner's commands for a job that the owner's training script trains."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class AwaitScript:
+    """Wait until a training script is attached, after the last one has ended. Answered by
+    ScriptAttached, or by Working."""
+
+
+@dataclass(frozen=True, slots=True)
+class ScriptAttached:
+    """A script with this number of training samples is attached."""
+
+    samples: int
+
+
+@dataclass(frozen=True, slots=True)
+class TellScript:
+    """Tell the training script, if there is one, to `pause`, `resume` or `finish`, that its model
+    cannot be trained (`refuse`), or something for its owner (`say`). Answered by ScriptTold."""
+
+    word: str
+    reason: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ScriptTold:
+    """The script has been told."""
