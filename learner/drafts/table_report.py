@@ -21,8 +21,9 @@ from learner.data.tables.files.cells import Numbers, number_text
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import Table, missing
 from learner.data.tables.forms import as_codes
-from learner.data.tables.matching import Samples, fit, samples
+from learner.data.tables.matching import fit
 from learner.data.tables.own_codes import as_meant, unknown_columns
+from learner.data.tables.samples import Samples, samples
 from learner.drafts import meanings
 from learner.drafts.codebook import codebook_of
 from learner.drafts.column_draft import Draft

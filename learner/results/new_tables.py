@@ -32,7 +32,8 @@ from learner.data.tables.events import happened, time_and_event
 from learner.data.tables.files.cells import Mask, Places, of_texts
 from learner.data.tables.files.notation import LossNote
 from learner.data.tables.files.reading import Table, missing
-from learner.data.tables.matching import Fit, fit, inputs, records_of
+from learner.data.tables.matching import Fit, fit
+from learner.data.tables.samples import inputs, records_of
 from learner.data.tables.source import parts_of
 from learner.data.tables.suspicions import MIN_COMPARED_ROWS
 from learner.errors import LearnerError

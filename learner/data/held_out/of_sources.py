@@ -1,4 +1,4 @@
-"""The `Records` of arrays, readers and pictures. Tables make their own (`tables.matching`)."""
+"""The `Records` of arrays, readers and pictures. Tables make their own (`tables.samples`)."""
 
 from __future__ import annotations
 

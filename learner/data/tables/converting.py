@@ -95,7 +95,7 @@ class Conversion:
         return cells
 
     def values(self, cells: Cells, empty: Mask) -> Numbers:
-        """The values as `matching.Fit` has them; `empty` are the rows that have none."""
+        """The values as `table_fit.Fit` has them; `empty` are the rows that have none."""
         self._check_brackets()
         listed = filter(rules.SHEET_ERROR.fullmatch, cells.texts)  # also those of other parts
         if errors := [text for text in listed if cells.rows_with([text]).any()]:

@@ -22,7 +22,7 @@ ROWS_AT_ONCE = 100_000
 
 
 def write_inputs(x: Any, column: Column, values: Numbers, texts: Cells | None = None) -> None:
-    """Fill x, float32 [n, the column's inputs] of zeros. `values` are as in `matching.Fit`; a
+    """Fill x, float32 [n, the column's inputs] of zeros. `values` are as in `table_fit.Fit`; a
     column of kind text also has its `texts`, or else gets only its flag (`write_encoded`)."""
     gaps = numpy.flatnonzero(numpy.isnan(values))
     if column.kind == "category":

@@ -71,7 +71,7 @@ def count_reading(account: Account, table: Table) -> None:
 
 def count_cells(account: Account, name: str, column: Column, cells: Cells, values: Numbers) -> None:
     """Add the cells of a column that got no value, or the value of other cells. `values` are as in
-    `matching.Fit`."""
+    `table_fit.Fit`."""
     gaps = numpy.isnan(values)
     words = {
         text: count

@@ -19,8 +19,8 @@ from learner.data.disk.folders import Look
 from learner.data.disk.listing import ids_of
 from learner.data.disk.picture_groups import groups_of
 from learner.data.held_out import digests
-from learner.data.tables.matching import Fit
 from learner.data.tables.picture_paths import files_in
+from learner.data.tables.table_fit import Fit
 from learner.job.columns import OwnTable
 from learner.job.settings import Data
 

@@ -21,7 +21,8 @@ from learner.data.tables import picture_inputs, plain_numbers
 from learner.data.tables.converting import Problem
 from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.reading import Table, missing, read
-from learner.data.tables.matching import Fit, Samples, fit, samples
+from learner.data.tables.matching import Fit, fit
+from learner.data.tables.samples import Samples, samples
 from learner.errors import LearnerError
 from learner.job import columns as meaning
 from learner.job.columns import OwnTable

@@ -13,7 +13,8 @@ from gossipd.inputs.columns import UNSEEN, read_columns, row_inputs
 from learner.data.account import Account, Lost
 from learner.data.tables.files.notation import Unclear
 from learner.data.tables.files.reading import read
-from learner.data.tables.matching import fit, inputs, samples
+from learner.data.tables.matching import fit
+from learner.data.tables.samples import inputs, samples
 from learner.data.tables.source import by_columns
 from learner.drafts.column_draft import as_toml
 from learner.drafts.columns import drafted_columns

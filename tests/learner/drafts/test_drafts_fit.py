@@ -13,7 +13,7 @@ import pytest
 
 import gossipd
 from gossipd.inputs.columns import one_line
-from learner.data.tables import matching
+from learner.data.tables import matching, samples
 from learner.data.tables.source import opened
 from learner.drafts.check import check
 from learner.drafts.drafted_job import draft_job
@@ -53,7 +53,7 @@ def outcome(seed, folder):
     rows, notes = table.rows.tolist(), table.notes
     assert len(rows) == len(case.rows) or notes, "rows are missing without a note"
     found = matching.fit(table, read(job.data.columns), OwnTable())
-    x = matching.inputs(found, numpy.ones(len(rows), numpy.bool_))
+    x = samples.inputs(found, numpy.ones(len(rows), numpy.bool_))
     assert numpy.isfinite(x).all()
 
     try:

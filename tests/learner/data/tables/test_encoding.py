@@ -5,9 +5,9 @@ import pytest
 
 from gossipd.inputs.columns import continuous, input_names, row_inputs, width
 from gossipd.inputs.words import bucket, words
-from learner.data.tables import matching
 from learner.data.tables.files.reading import read
-from learner.data.tables.matching import fit, inputs
+from learner.data.tables.matching import fit
+from learner.data.tables.samples import inputs
 from learner.errors import LearnerError
 from learner.job import columns
 from learner.schema import SchemaError
@@ -73,7 +73,9 @@ def test_words_of_any_script_and_their_hash_never_change():
 
 
 def test_inputs_beyond_the_memory_are_refused_with_advice(found, monkeypatch):
-    monkeypatch.setattr(matching, "beyond_memory", lambda needed: f"{needed} bytes")
+    monkeypatch.setattr(
+        "learner.data.tables.samples.beyond_memory", lambda needed: f"{needed} bytes"
+    )
     with pytest.raises(LearnerError, match="each bucket is an input: give the job fewer"):
         inputs(found, np.ones(len(ROWS), bool))
 

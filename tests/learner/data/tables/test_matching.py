@@ -2,7 +2,8 @@ import numpy as np
 import pytest
 
 from learner.data.tables.files.reading import read
-from learner.data.tables.matching import fit, samples
+from learner.data.tables.matching import fit
+from learner.data.tables.samples import samples
 from learner.data.tables.source import does_not_fit
 from learner.job import columns
 from learner.job.columns import OwnTable

@@ -8,7 +8,8 @@ import numpy as np
 import pytest
 
 from learner.data.tables.files.reading import read
-from learner.data.tables.matching import fit, samples
+from learner.data.tables.matching import fit
+from learner.data.tables.samples import samples
 from learner.data.tables.suspicions import missing_codes
 from learner.drafts.column_draft import as_toml
 from learner.drafts.columns import drafted_columns

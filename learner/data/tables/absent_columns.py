@@ -1,0 +1,93 @@
+"""Columns of the job that an owner's table lacks: do without them, or say how to name them."""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Mapping
+
+import numpy
+
+from gossipd.inputs import columns as rules
+from gossipd.messages import Message, Remedy
+from gossipd.system import shell
+from learner.data.account import Lost
+from learner.data.messages import OwnSetting, terminal_only
+from learner.data.tables.converting import Problem
+from learner.data.tables.files.cells import Cells
+from learner.data.tables.files.notation import named
+from learner.data.tables.files.reading import Table
+from learner.data.tables.table_fit import Fit
+from learner.job import reasons
+from learner.schema import toml_value
+
+ABSENT = Message("there is no such column")
+WITHOUT = "the model does without it"
+UNMEASURED = Message("is in data.unmeasured", page="is marked as not measured")
+MAX_STATES = 6  # values of a column that may say how follow-up ended
+
+
+def absence_problem(name: str, chosen: str, table: Table, pairs: Mapping[str, str]) -> Problem:
+    """Say that the table lacks the column `name`, and how to name it. `chosen` is the owner's own
+    name for it, or ''."""
+    code = reasons.NO_COLUMN
+    if chosen:
+        finding = f"there is no column {chosen!r}"
+        message = Message(
+            f"{finding}, which data.names says",
+            Remedy("", page="choose another column"),
+            page=f"{finding}, which your matching names",
+        )
+        if renamed := rules.matched([chosen], table.columns).get(chosen):  # in another unit
+            argument = shell.quote(f"{name}={renamed}")
+            advice = f"if it is {renamed!r} now: data check --match {argument}"
+            message = message.with_remedies(terminal_only(advice))
+        if name in table.columns:  # not taken: the owner's factors and values may not be for it
+            advice = "if this table is written as the job says, use --config with an empty file"
+            message = message.with_remedies(terminal_only(advice))
+        return Problem(name, message, code)
+    used = set(pairs.values())
+    rest = [other for other in table.columns if other not in used]
+    if not rest:
+        return Problem(name, ABSENT, code)
+    near = difflib.get_close_matches(name, rest, n=1)
+    which = near[0] if near else rest[0] if len(rest) == 1 else f"one of {named(rest)}"
+    example = near[0] if near else "…"  # a spare column may mean anything: a guess would be pasted
+    if near and rules.plain(near[0]) == rules.plain(name):  # their brackets differ
+        which, example = f"the same as {which}", "…"
+    remedy = OwnSetting(
+        f'if it is {which}, write under [data.names]: "{name}" = "{example}"',
+        page=f"if it is {which}, choose that column",
+    )
+    return Problem(name, ABSENT.with_remedies(remedy), code)
+
+
+def check_absent_event(fitted: Fit, table: Table, name: str, pairs: Mapping[str, str]) -> None:
+    """The table lacks the event's column `name`. That is a problem if it may have another name."""
+    others = sorted(table.columns.keys() - pairs.values())
+    likely = [other for other in others if 1 < len(table.columns[other].counts) <= MAX_STATES]
+    finding = f"{ABSENT}, so every row counts as an event"
+    if not likely:
+        fitted.note(name, finding)
+        return
+    condition = f"If one of {named(likely)} tells censored rows"
+    message = Message(
+        f"{finding}.",
+        OwnSetting(
+            f"{condition}, name it under [data.names]", page=f"{condition}, choose that column"
+        ),
+        OwnSetting(
+            f"if not, write under [data]: unmeasured = {toml_value([name])}",
+            page="if not, mark it as not measured",
+        ),
+    )
+    fitted.problems.append(Problem(name, message, reasons.NO_COLUMN))
+
+
+def treat_as_missing(fitted: Fit, table: Table, name: str, why: Message) -> None:
+    """Take a column as missing in every row."""
+    fitted.values[name] = numpy.full(len(table), numpy.nan)
+    fitted.missing[name] = len(table)
+    fitted.account.add(Lost.COLUMNS, why, name=name)
+    if fitted.columns[name].kind in rules.WRITTEN:
+        fitted.texts[name] = Cells(None, ("",), numpy.zeros(len(table), numpy.int64))
+    fitted.note(name, why.with_remedies(WITHOUT))

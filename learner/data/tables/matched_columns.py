@@ -1,0 +1,172 @@
+"""Read the columns that a table has into its `Fit`: inputs, targets, times to an event and groups.
+
+`converting` turns the cells into numbers. This module checks the result, and notes what is wrong.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import numpy
+
+from gossipd.inputs import columns as rules
+from gossipd.messages import Message, Remedy
+from learner.data.messages import AS_MISSING, OwnSetting
+from learner.data.tables import events, groups, losses, picture_paths
+from learner.data.tables.absent_columns import ABSENT, WITHOUT, absence_problem
+from learner.data.tables.converting import Conversion, Problem
+from learner.data.tables.files.cells import Cells, Mask
+from learner.data.tables.files.reading import Table, missing
+from learner.data.tables.forms import for_column
+from learner.data.tables.own_codes import in_jobs_words, without_words
+from learner.data.tables.table_fit import Fit
+from learner.job import reasons
+from learner.job.columns import Column, OwnTable
+from learner.schema import toml_value
+
+NO_SCALE = Message(
+    "the job has no scale for it, so the model does not see your values.",
+    Remedy(
+        "Its author can write kind, typical and spread; or use gossipctl data share and data agree",
+        page="If it matters, tell the study's contact",
+    ),
+    page="the founder had too few values in it, so the model does not see yours.",
+)
+
+
+def read_column(
+    fitted: Fit, table: Table, name: str, column: Column, here: str, own: OwnTable
+) -> None:
+    """Convert one column and note what is wrong with it."""
+    words = [*map(str, own.values.get(name, {}).values())]
+    conversion = Conversion(table, name, here, column, own)
+    given, note = for_column(conversion.before_labels(table.columns.pop(here)), column, words)
+    if note:
+        fitted.note(name, note)
+    cells = without_words(given, column, words)
+    if column.kind == "picture":
+        cells, finding, are_many = picture_paths.located(table, given)
+        _report(fitted, name, finding, are_many)
+    empty = missing(cells)
+    fitted.values[name] = values = conversion.values(cells, empty)
+    losses.count_cells(fitted.account, name, column, given, values)
+    if column.predict and (column.events or not events.time_and_event(fitted.columns)):
+        fitted.stops += losses.unread_class(name, column, given, values)
+    if column.kind in rules.WRITTEN:
+        fitted.texts[name] = cells.as_texts
+    if column.kind == "category":  # "none" may be one of its values
+        if ((values < 0) | (values >= len(column.values))).any():
+            fitted.unlisted[name] = in_jobs_words(cells, conversion.further_values())
+        empty = numpy.isnan(values)
+    if count := int(empty.sum()):
+        fitted.missing[name] = count
+    if empty.all() and column.predict:
+        fitted.problems.append(Problem(name, Message("has no values here"), reasons.EMPTY))
+    elif empty.all():
+        fitted.note(name, f"has no values here; {WITHOUT}")
+    elif not column.spread:
+        fitted.note(name, NO_SCALE)
+    elif count > len(empty) / 2:
+        fitted.note(name, f"{count} of {len(empty)} values are missing")
+    if column.never_negative and (values < 0).any():
+        message = Message(
+            f"has negative numbers ({table.places(values < 0)})",
+            OwnSetting(
+                f"if they mean unknown, write under [data.missing]: {toml_value(name)} = […]",
+                page=f"if they mean unknown, {AS_MISSING}",
+                field="missing",
+            ),
+            Remedy(
+                "else ask the job's author to remove never_negative",
+                page="else tell the study's contact, who expects none",
+            ),
+        )
+        fitted.problems.append(Problem(name, message, reasons.KIND, names_lines=True))
+    fitted.problems += conversion.problems
+    fitted.notes += conversion.notes
+
+
+def read_time(
+    fitted: Fit, table: Table, cells: Mapping[str, Cells], pairs: Mapping[str, str], own: OwnTable
+) -> dict[Message, Mask]:
+    """Read the time to an event from `cells`, which are by the job's names. Returns the rows
+    without a time, by their reason."""
+    name, event = events.time_and_event(fitted.columns) or ("", "")
+    column = fitted.columns[name]
+    lacking: dict[Message, Mask] = {}
+    for other in filter(None, (column.censored_at, column.since)):
+        if question := table.unclear.get(pairs.get(other, "")):
+            fitted.problems.append(
+                Problem(name, question.prefixed(f"needs {other}: "), reasons.UNCLEAR)
+            )
+            return {}
+        # Without `censored_at`, an owner may have all times in one column.
+        if other not in cells and (other == column.since or other in own.names):
+            problem = absence_problem(other, own.names.get(other, ""), table, pairs)
+            fitted.problems.append(
+                Problem(name, problem.with_column().prefixed("needs "), problem.code)
+            )
+            return {}
+    if column.censored_at or column.since:
+        if event not in fitted.values:
+            return {}
+        has_event = events.happened(fitted.columns[event], fitted.values[event])
+        times, lacking = events.followed(name, column, cells, has_event)
+        if numpy.isnan(times).all():
+            why = losses.either([reason for reason, rows in lacking.items() if rows.any()])
+            fitted.problems.append(Problem(name, why.prefixed("every row has "), reasons.EMPTY))
+            return {}
+        table.columns[pairs[name]] = Cells(times)
+    read_column(fitted, table, name, column, pairs[name], own)
+    lacking[Message("a negative time")] = fitted.values[name] < 0
+    fitted.values[name], finding, are_many = events.without_negative(fitted.values[name], table)
+    _report(fitted, name, finding, are_many)
+    return lacking
+
+
+def read_group(fitted: Fit, table: Table, pairs: Mapping[str, str], own: OwnTable) -> None:
+    """Read the ids of the job's group. A table can do without them: its rows may all be of
+    different patients. Without a group, a column that should be one is noted."""
+    name = next((name for name, column in fitted.columns.items() if column.kind == "group"), "")
+    here = pairs.get(name, "")
+    if here in table.columns:
+        ids, has_id = groups.ids_in(table.columns[here])
+        if empty := int((~has_id).sum()):
+            fitted.note(name, f"{empty} rows have no id; each counts as its own group")
+        fitted.group = (name, ids, has_id) if has_id.any() else None
+        return
+    if name in own.names:
+        fitted.problems.append(absence_problem(name, own.names[name], table, pairs))
+        return
+    predicted = {pairs.get(name) for name, column in fitted.columns.items() if column.predict}
+    likely = groups.repeating(table, table.columns.keys() - predicted, by_name=True)[:1]
+    if name:
+        other = likely[0].name if likely else "…"
+        finding = (
+            f"{ABSENT}, so each row counts as its own group. If rows belong together, the held-out"
+            " figures are too good"
+        )
+        remedy = OwnSetting(
+            f"then write under [data.names]: {toml_value(name)} = {toml_value(other)}",
+            page="then choose that column",
+        )
+        fitted.note(name, Message(finding, remedy))
+    elif likely:
+        finding = (
+            f"{likely[0].name} has {likely[0]}. If it names patients (or customers, devices), the"
+            " held-out figures are too good"
+        )
+        message = Message(
+            f'{finding} until the job has it with kind = "group"',
+            Remedy("", page="then tell the study's contact"),
+            page=finding,
+        )
+        fitted.note("", message)
+
+
+def _report(fitted: Fit, name: str, finding: Message, are_many: bool) -> None:
+    """Many wrong cells are a problem, and a few are a note."""
+    if are_many:
+        fitted.problems.append(Problem(name, finding, reasons.KIND))
+    elif finding:
+        fitted.note(name, finding)

@@ -1,0 +1,130 @@
+"""Turn a table that fits the job (`matching`) into the model's inputs and targets."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+import numpy
+
+from gossipd.inputs import columns as rules
+from gossipd.inputs.limits import beyond_memory
+from gossipd.messages import Message, Remedy
+from learner.data.disk.encoding import CellEncoding
+from learner.data.held_out import digests
+from learner.data.held_out.records import Records, with_groups
+from learner.data.tables import events
+from learner.data.tables.encoding import as_rule, write_encoded, write_inputs
+from learner.data.tables.files.cells import Mask, Places
+from learner.data.tables.files.notation import named
+from learner.data.tables.table_fit import Fit
+from learner.errors import LearnerError
+
+
+@dataclass(frozen=True, slots=True)
+class Samples:
+    """x float32 [n, inputs]; y int64 [n] classes, or float32 [n, k] numbers or labels. `empty`: for
+    each input column the rows in which it has no value."""
+
+    x: Any
+    y: Any
+    records: Records
+    empty: Mapping[str, Places]
+    rows_without_target: int
+
+
+def samples(fitted: Fit, encoding: CellEncoding | None = None) -> Samples:
+    """The model's inputs and what it is to predict, without rows that lack the latter. It takes the
+    values out of `fitted`. Raises ValueError if no row is left."""
+    targets = [name for name, column in fitted.columns.items() if column.predict]
+    usable: Mask = numpy.ones(len(fitted.values[targets[0]]), numpy.bool_)
+    for name in targets:
+        usable &= ~numpy.isnan(fitted.values[name])
+    if not usable.any():
+        raise ValueError(f"no row has a value for {named(targets)}")
+    if left := int((~usable).sum()):
+        some, are = (f"{left} rows", "are") if left > 1 else ("1 row", "is")
+        fitted.note("", f"{some} without {named(targets)} {are} left out")
+    rows = slice(None) if not left else usable
+    read = {name: values for name, values in fitted.values.items() if name not in targets}
+    records = records_of(fitted).only(rows)
+    empty = {name: numpy.flatnonzero(numpy.isnan(values[rows])) for name, values in read.items()}
+    del read
+    y = _targets(fitted, targets, usable)
+    return Samples(inputs(fitted, usable, encoding), y, records, empty, left)
+
+
+def records_of(fitted: Fit) -> Records:
+    """Return the digests and the groups of all rows."""
+    targets = [name for name, column in fitted.columns.items() if column.predict]
+    read = {name: values for name, values in fitted.values.items() if name not in targets}
+    records = Records(
+        digests.of_columns(read),
+        digests.of_columns({name: fitted.values[name] for name in targets}),
+    )
+    if fitted.keys is not None:
+        records = replace(records, keys=fitted.keys, has_halves=False)
+    if fitted.group is not None:
+        name, ids, has_id = fitted.group
+        records = with_groups(records, ids, has_id, name)
+    return records
+
+
+def inputs(fitted: Fit, usable: Mask, encoding: CellEncoding | None = None) -> Any:
+    """The model's inputs for the `usable` rows, float32 [n, inputs]; a base's `encoding` makes
+    those of texts. It takes the values out of `fitted`. Raises LearnerError (data)."""
+    tables: rules.Columns = {name: as_rule(column) for name, column in fitted.columns.items()}
+    if encoding is not None:
+        tables = rules.with_features(tables, encoding.width)
+    width = rules.width(tables)
+    if lack := beyond_memory(4 * width * int(usable.sum())):
+        raise LearnerError(
+            "data",
+            Message(
+                f"{int(usable.sum()):,} rows of {width:,} inputs need {lack}",
+                Remedy(
+                    "each value of a category and each bucket is an input: give the job fewer, set"
+                    ' kind = "left out" for columns with many values, or use fewer rows',
+                    page="use fewer rows, or plan a study without the columns that have many"
+                    " values",
+                ),
+            ),
+        )
+    # A column is in one piece: writing every 20th number of a large table takes much longer.
+    x = numpy.zeros((width, int(usable.sum())), numpy.float32).T
+    begin, are_all, encoded = 0, bool(usable.all()), []
+    by_base = [] if encoding is None else rules.base_columns(tables)
+    for name in rules.read_columns(tables):
+        column, values = fitted.columns[name], fitted.values.pop(name)
+        values = values if are_all else values[usable]
+        end = begin + rules.inputs_of(tables[name])
+        texts = fitted.texts.pop(name).only(usable) if column.kind in rules.WRITTEN else None
+        write_inputs(x[:, begin:end], column, values, None if name in by_base else texts)
+        if texts is not None and name in by_base:
+            encoded.append((x[:, begin:end], values, texts))
+        begin = end
+    if encoding is not None:
+        write_encoded(encoded, encoding)
+    return x
+
+
+def _targets(fitted: Fit, names: list[str], usable: Mask) -> Any:
+    if pair := events.time_and_event(fitted.columns):
+        time, state = (fitted.values.pop(name)[usable] for name in pair)
+        happened = events.happened(fitted.columns[pair[1]], state)
+        if not happened.any():
+            fitted.note(pair[1], "no row has the event, so this table teaches nothing")
+        with numpy.errstate(over="ignore"):  # the task refuses what is infinite
+            return numpy.stack([time, happened], 1).astype(numpy.float32)
+    columns = [fitted.columns[name] for name in names]
+    y = numpy.stack([fitted.values.pop(name)[usable] for name in names], 1)
+    for place, column in enumerate(columns):
+        if column.kind == "yes/no":
+            y[:, place] = y[:, place] > 0
+        elif column.never_negative:
+            y[:, place] /= column.spread
+        elif column.kind == "number":
+            y[:, place] = (y[:, place] - column.typical) / column.spread
+    is_class = len(names) == 1 and columns[0].kind != "number"
+    return y[:, 0].astype(numpy.int64) if is_class else y.astype(numpy.float32)
