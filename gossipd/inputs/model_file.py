@@ -21,6 +21,7 @@ import torch
 from torch import Tensor, nn
 
 from gossipd.inputs import columns as rules
+from gossipd.inputs.metadata_keys import CHECKPOINT, METADATA
 from gossipd.inputs.networks import BUILT_IN, built_in, count_weights, of_torchvision
 from gossipd.inputs.pictures import PictureDamaged, pixels
 from gossipd.inputs.preparation import NEWEST, UNNAMED
@@ -31,8 +32,6 @@ from gossipd.printable import printable, printable_lines
 from gossipd.tasks import task_named
 from gossipd.tasks.scoring import Scoring
 
-METADATA = "gossipd.inputs"
-CHECKPOINT = "gossipd"  # in the metadata of a checkpoint
 MAX_NAMED = 20
 SPARE_WEIGHTS = 10_000_000  # a smaller difference is named layer by layer
 BY_SCRIPT = "a training script made this model"

@@ -16,7 +16,7 @@ from gossipd.tasks.scoring import Scoring
 from learner.data import dataset as data
 from learner.data import partition
 from learner.data.dataset import Dataset
-from learner.data.features.bases import Setting
+from learner.data.features.setting import Setting
 from learner.errors import LearnerError, explaining_gpu_memory
 from learner.job.algorithms import Traits, those
 from learner.job.settings import Job

@@ -29,7 +29,7 @@ import safetensors.torch
 import torch
 from torch import Tensor, nn
 
-from gossipd.inputs.model_file import METADATA
+from gossipd.inputs.metadata_keys import METADATA
 from gossipd.messages import Message, Remedy
 from gossipd.system.files import MAPPING_HOLDS_FILE, system_error, whole_path
 from gossipd.system.private import open_private

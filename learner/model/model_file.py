@@ -24,7 +24,7 @@ import torch
 from torch import Tensor, nn
 
 from gossipd.bases.pin import Base
-from gossipd.inputs.model_file import CHECKPOINT, METADATA
+from gossipd.inputs.metadata_keys import CHECKPOINT, METADATA
 from gossipd.messages import Message, Remedy
 from gossipd.system.files import open_no_link
 from learner.errors import LearnerError

@@ -18,7 +18,7 @@ import torch
 from torch import Tensor
 
 from gossipd.exports.archive import FILES, MAX_BYTES, RECIPE, TENSORS, check_files
-from gossipd.inputs.model_file import METADATA
+from gossipd.inputs.metadata_keys import METADATA
 from gossipd.messages import Message
 from gossipd.system.files import whole_file
 from learner.errors import LearnerError

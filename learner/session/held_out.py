@@ -7,8 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from learner.data import dataset as data
-from learner.data.features.bases import Setting
-from learner.data.features.frozen import Report
+from learner.data.features.setting import Report, Setting
 from learner.data.held_out import history
 from learner.data.held_out.history import Past, past_of
 from learner.errors import LearnerError

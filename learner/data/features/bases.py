@@ -4,11 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
-
-import torch
 
 from gossipd.bases import storage
 from gossipd.bases.encoder import Encoder
@@ -17,8 +13,9 @@ from gossipd.inputs.columns import base_columns, picture_columns, text_columns
 from gossipd.inputs.preparation import WHOLE
 from gossipd.messages import Message, Remedy
 from learner.data.disk.encoding import Encoding
-from learner.data.features.frozen import Frozen, Report
+from learner.data.features.frozen import Frozen
 from learner.data.features.prepared import Prepared
+from learner.data.features.setting import Setting
 from learner.encoders import encoder_of, new_encoder
 from learner.errors import LearnerError
 from learner.job import reasons
@@ -27,21 +24,8 @@ from learner.job.data_sources import OWN
 from learner.job.settings import Job
 
 
-@dataclass(frozen=True, slots=True)
-class Setting:
-    """Where and how a base runs. `bases_dir`: a peer's folder of bases, beside which features are
-    kept; '' for this user's. `device` is asked only if the base has to run."""
-
-    bases_dir: str = ""
-    device: Callable[[], torch.device] = lambda: torch.device("cpu")
-    report: Report = lambda done, total, left_s: None
-
-
-def encoding_of(job: Job, source: str, setting: Setting) -> Encoding | None:
-    """None for a job without a base. `source`: the owner's, '' for the job's. Raises
-    LearnerError."""
-    if job.trains_script or not job.model.base:
-        return None
+def encoding_of(job: Job, source: str, setting: Setting) -> Encoding:
+    """For a job with a base. `source`: the owner's, '' for the job's. Raises LearnerError."""
     if (base := job.base) is None:
         raise LearnerError(
             "job", Message(f"the base {job.model.base} is not pinned", "submit the job's file")

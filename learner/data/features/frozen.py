@@ -32,6 +32,7 @@ from gossipd.system.files import changed_ns
 from learner.data.disk.folders import Look, not_readable
 from learner.data.disk.readers import Inputs
 from learner.data.features.rows import Rows
+from learner.data.features.setting import Report
 from learner.data.features.store import Damaged, Store
 from learner.data.messages import terminal_only
 from learner.errors import LearnerError
@@ -50,8 +51,6 @@ PICTURES_AT_ONCE, CHARACTERS_AT_ONCE = 8, 8192
 # metadata must be on the same side of the split.
 MARK_BYTES, MARK_SIZE = 8, (64, 64)
 SETTLED_S = 2.0  # some file systems give the same times to a file that changes again so soon
-
-Report = Callable[[int, int, float | None], None]  # records done, of how many, and seconds left
 
 
 @dataclass(frozen=True, slots=True)

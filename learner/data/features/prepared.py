@@ -20,7 +20,8 @@ from gossipd.bases.encoder import Encoder
 from gossipd.inputs.pictures import PictureDamaged
 from learner.data.disk.folders import Look, not_readable
 from learner.data.disk.readers import Epoch, Inputs
-from learner.data.features.frozen import PICTURES_AT_ONCE, Report, marked
+from learner.data.features.frozen import PICTURES_AT_ONCE, marked
+from learner.data.features.setting import Report
 
 TEXTS_AT_ONCE = 1024
 

@@ -12,7 +12,7 @@ from typing import Any
 import safetensors
 import torch
 
-from gossipd.inputs.model_file import METADATA
+from gossipd.inputs.metadata_keys import METADATA
 from gossipd.tasks.scoring import Predictions
 from gossipd.tasks.withholding import MIN_RECORDS, why_withheld
 from learner.data import dataset as data

@@ -102,7 +102,7 @@ def test_a_torch_data_set_is_read_sample_by_sample(source):
 
 
 def test_few_samples_on_disk_are_held_out(source, monkeypatch):
-    monkeypatch.setattr(data, "HELD_OUT_ON_DISK", 6)
+    monkeypatch.setattr("learner.data.loading.HELD_OUT_ON_DISK", 6)
     both = data.load(Data(), source(TensorDataset(torch.zeros(50, 3), torch.arange(50) % 2)), "", 1)
     assert (len(both.y_train), torch.bincount(both.y_test).tolist()) == (44, [3, 3])
 

@@ -17,7 +17,7 @@ from gossipd.system.private import is_private
 from learner import lab
 from learner.data import dataset
 from learner.data.features import rows, store
-from learner.data.features.bases import Setting
+from learner.data.features.setting import Setting
 from learner.drafts.check import check
 from learner.errors import LearnerError
 from learner.job.bases import feature_folders

@@ -1,0 +1,203 @@
+"""Read a data source, check its samples, and split them into a `Dataset`.
+
+This needs the readers of all kinds of files, so `dataset` imports it only when there are data.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+
+import numpy
+import torch
+from torch import Tensor
+
+from gossipd import tasks
+from gossipd.inputs.preparation import AS_SEEN, BY_RECORD, UNNAMED
+from gossipd.messages import Message
+from learner.data import sources
+from learner.data.augmentation import Augmented
+from learner.data.dataset import Dataset, samples
+from learner.data.disk import arrays
+from learner.data.disk.encoding import Encoding
+from learner.data.disk.readers import Inputs, select
+from learner.data.held_out import digests, of_sources
+from learner.data.held_out.choosing import choosing
+from learner.data.held_out.history import HELD_OUT, TRAINING, History, Past, Sides
+from learner.data.held_out.records import Records
+from learner.data.held_out.split import Split, Wanted, split
+from learner.errors import LearnerError
+from learner.job import settings as job
+from learner.job.checks import gives_classes
+from learner.job.columns import OwnTable, group_column
+from learner.job.data_sources import BUILT_IN, OWN
+
+# Each evaluation reads them again, and other commands wait meanwhile. With so many samples the
+# standard error of an accuracy is at most half a percent.
+HELD_OUT_ON_DISK = 10_000
+
+Part = tuple[Inputs, Tensor]  # x and y
+
+
+def read_and_split(
+    data: job.Data,
+    source: str,
+    data_dir: str,
+    seed: int,
+    *,
+    own: OwnTable | None,
+    past: Past | None,
+    encoding: Encoding | None,
+    is_private: bool,
+) -> tuple[Dataset, History | None]:
+    """Do `dataset.load_for_run` for a source that has records. Raises LearnerError (data)."""
+    # For a peer that lacks the job's kind of data, `sources.read` names the next step.
+    is_given = source != OWN and not data.columns
+    if is_given and not data.task.has_classes and gives_classes(source):
+        raise LearnerError(
+            "data",
+            Message(
+                f"{source} has classes",
+                f'for data.target = "{data.target}" take npz:PATH, csv:PATH or'
+                " package.module:factory",
+            ),
+        )
+    preparation = data.preparation or UNNAMED
+    has_groups = bool(data.groups or group_column(data.columns))
+    by_record = (preparation >= BY_RECORD or has_groups) and source not in BUILT_IN
+    past = None if source in BUILT_IN else past
+    identify = by_record or past is not None
+    raw = sources.read(source, data, data_dir, seed, own, identify=identify, encoding=encoding)
+    if is_private and preparation >= AS_SEEN:
+        arrays.refuse_deciding_image(raw.x, source)
+    # Also for the test samples, which may all be dark.
+    have_pixels = arrays.have_pixels(raw.x, source)
+    prepared = partial(
+        samples, target=data.target, have_pixels=have_pixels, preparation=preparation
+    )
+    parts = [prepared(raw.x, raw.y, source)]
+    if raw.x_test is not None and raw.y_test is not None:
+        parts.append(prepared(raw.x_test, raw.y_test, f"{source} (test samples)"))
+    records, notes = _records(raw, parts, source, preparation, identify=identify)
+    wanted = _wanted(raw, parts, data, seed, by_record=by_record)
+    is_own = past is not None and not past.is_shared
+    found = split(records, replace(wanted, is_private=is_private and is_own), past)
+    made = _dataset(parts, found.history.sides, source, data, data.classes or raw.names, seed)
+    # Peers of earlier releases know no groups, and must find the same parts of a shared data set.
+    keeps_groups = by_record or is_own
+    depends = raw.depends_on_preparation or have_pixels or arrays.has_channels_last(raw.x)
+    made = replace(
+        _with_split(made, found, raw, data.task),
+        grouped_by=records.grouped_by if keeps_groups else "",
+        records=records,
+        inputs=raw.inputs,
+        messages=tuple(map(Message.of, (*raw.notes, *notes, *found.notes))),
+        look=raw.look,
+        normal=raw.normal,
+        have_pixels=have_pixels and preparation >= AS_SEEN,
+        preparation=preparation,
+        depends_on_preparation=depends,
+        changes_in_version_3=raw.changes_in_version_3,
+    )
+    return made, None if past is None else found.history
+
+
+def _records(
+    raw: sources.Raw, parts: Sequence[Part], source: str, preparation: int, *, identify: bool
+) -> tuple[Records, list[str]]:
+    """What tells all samples apart, those for tests last, and notes on their groups."""
+    found, notes = [], []
+    given = zip((raw.x, raw.x_test), parts, raw.groups, strict=False)
+    for place, (x, (_, y), ids) in enumerate(given):
+        one = raw.records[place] if raw.records else of_sources.of_inputs(x, may_read=identify)
+        if one.targets is None:
+            one = replace(one, targets=digests.of_rows(y.numpy()))
+        name = "groups of the test samples" if place else "groups"
+        if ids is not None and not identify:
+            notes.append(f"{name} count only with data.preparation = {BY_RECORD}")
+        elif ids is not None:
+            try:
+                one = of_sources.grouped(one, ids)
+            except ValueError as error:
+                if preparation >= BY_RECORD:
+                    raise LearnerError("data", f"{source}: {name} {error}") from None
+                notes.append(f"{name} are not used: they {error}")
+        found.append(one)
+    return found[0] if len(found) == 1 else found[0] + found[1], notes
+
+
+def _wanted(
+    raw: sources.Raw, parts: Sequence[Part], data: job.Data, seed: int, *, by_record: bool
+) -> Wanted:
+    strata = torch.cat([data.task.strata(y) for _, y in parts]).numpy()
+    x, y = parts[0]
+    holdout, seed = (data.holdout, seed) if raw.holdout is None else (raw.holdout, 0)
+    is_test = numpy.arange(len(strata)) >= len(y) if len(parts) > 1 else None
+    most = math.inf if isinstance(x, Tensor) else HELD_OUT_ON_DISK
+    return Wanted(strata, is_test, holdout, most, seed, by_record)
+
+
+def _sides(parts: Sequence[Part], sides: Sides) -> tuple[Inputs, Tensor, Inputs, Tensor]:
+    """x and y for training, and those that are held out."""
+
+    def only(part: Part, chosen: digests.Mask) -> Part:
+        places = torch.from_numpy(numpy.flatnonzero(chosen))
+        return part if chosen.all() else (select(part[0], places), part[1][places])
+
+    training, tests = sides[: len(parts[0][1])], sides[-len(parts[-1][1]) :]
+    return *only(parts[0], training == TRAINING), *only(parts[-1], tests == HELD_OUT)
+
+
+def _with_split(made: Dataset, found: Split, raw: sources.Raw, task: tasks.Task) -> Dataset:
+    """The data set with what follows from the sides of its records."""
+    sides, units = found.history.sides, found.units
+    both = sides == TRAINING, sides == HELD_OUT
+    groups = [
+        None if units.of_record is None else torch.from_numpy(units.of_record[one]) for one in both
+    ]
+    ids = units.for_records(units.keys)[both[1]].view(numpy.int64)
+    return replace(
+        made,
+        train_groups=groups[0],
+        test_groups=groups[1],
+        choosing=choosing(made.y_test, torch.from_numpy(ids), task),
+        held_out_by=found.history.held_out_by,
+        fingerprint=found.history.fingerprint,
+        changed=found.changed,
+        missing={
+            name: (int(both[0][rows].sum()), int(both[1][rows].sum()))
+            for name, rows in raw.empty.items()
+        },
+        rows_without_target=raw.rows_without_target,
+    )
+
+
+def _dataset(
+    parts: Sequence[Part],
+    sides: Sides,
+    source: str,
+    data: job.Data,
+    names: tuple[str, ...],
+    seed: int,
+) -> Dataset:
+    x, y, x_test, y_test = _sides(parts, sides)
+    if x.shape[1:] != x_test.shape[1:]:
+        raise LearnerError(
+            "data",
+            Message(
+                f"{source}: training samples are {tuple(x.shape[1:])}, test samples"
+                f" {tuple(x_test.shape[1:])}",
+                "give both the same shape",
+            ),
+        )
+    try:
+        classes = data.task.width(parts[0][1], parts[-1][1], names)
+    except ValueError as error:
+        raise LearnerError("data", f"{source}: {error}") from None
+    if data.augment:
+        if len(x.shape) != 4:
+            raise LearnerError("data", f"{source}: data.augment is for images, not {x.shape[1:]}")
+        x = Augmented(x, data.augment, seed)
+    return Dataset(x, y, x_test, y_test, classes, names)
