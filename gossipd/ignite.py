@@ -21,7 +21,7 @@ from ignite.handlers import ParamScheduler
 
 from gossipd.attaching import attach
 from gossipd.peer import Peer
-from gossipd.script.speaking import say
+from gossipd.script.terminal import say
 from gossipd.trainers.run import NOT_JOINT, founding_steps, tell_plan, wait_for_joint_model
 from gossipd.trainers.schedules import Schedule, can_follow
 

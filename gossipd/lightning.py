@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from gossipd.attaching import attach
 from gossipd.installing import install_command
 from gossipd.peer import Peer
-from gossipd.script.speaking import say
+from gossipd.script.terminal import say
 from gossipd.trainers.run import NOT_JOINT, founding_steps, tell_plan, wait_for_joint_model
 from gossipd.trainers.schedules import Schedule, can_follow
 

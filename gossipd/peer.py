@@ -17,14 +17,16 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from gossipd.script.connection import Attachment, Connection
-from gossipd.script.evaluations import Evaluations, Figures
+from gossipd.script.end_warnings import EndWarnings
+from gossipd.script.evaluations import Evaluations, Metrics
 from gossipd.script.handover import Handover
 from gossipd.script.optimizers import Optimizers
+from gossipd.script.private_steps import Privately
 from gossipd.script.protocol import Refused
 from gossipd.script.ranks import Ranks
-from gossipd.script.speaking import say
-from gossipd.script.turns import Privately, Turns
-from gossipd.script.unfreezing import Trained
+from gossipd.script.terminal import say
+from gossipd.script.turns import Turns
+from gossipd.script.unfreezing import TrainedModel
 
 # After so many skipped steps, GradScaler's scale has fallen by a factor of 10**30.
 SKIPPED_CALLS = 100
@@ -44,19 +46,19 @@ class Peer:
 
     def __init__(
         self,
-        trained: Trained,
+        trained: TrainedModel,
         ranks: Ranks,
         attach: Callable[[], Attachment] | None,
         *,
         optimizers: Optimizers | None = None,
         steps: int = 0,
-        evaluate: Callable[[], Figures] | None = None,
+        evaluate: Callable[[], Metrics] | None = None,
         privately: Privately | None = None,
         in_trainer: bool = False,
     ) -> None:
         """`attach` connects to the learner, and raises NotRunning if there is no daemon; None to
         train alone. `steps` is how many the script itself wants to do, 0 if it does not say.
-        `evaluate` returns figures of the current weights. A script `in_trainer` needs no advice on
+        `evaluate` returns metrics of the current weights. A script `in_trainer` needs no advice on
         when to save its model."""
         self.finished = False
         """Whether the job is finished: its rounds are done, or its owner stopped it."""
@@ -84,18 +86,18 @@ class Peer:
             ranks=ranks,
             optimizers=optimizers,
             privately=privately,
-            advises=not in_trainer,
+            end_warnings=EndWarnings(is_enabled=not in_trainer),
         )
-        # Whether `step` was, since the last optimizer step. `may_step` lets private scripts assume
-        # it for their first step.
-        self._was_called = privately is not None
+        # Whether the script has called `step` since the last optimizer step. For a private script's
+        # first step this is assumed: if it is wrong, `may_step` does the exchange.
+        self._was_step_called = privately is not None
         self._is_replaced = False
-        self._seen = self._turns.weights_version  # at the last `step`
-        self._idle_calls = 0  # of `step`, since the last optimizer step
+        self._seen_version = self._turns.weights_version  # at the last call of `step`
+        self._idle_calls = 0  # calls of `step` since the last optimizer step
         if attach is not None:
             self._turns.connect(attach())
-            self._seen = self._turns.weights_version
-            self._turns.compare_plans(steps)
+            self._seen_version = self._turns.weights_version
+            self._turns.warn_if_plan_is_longer(steps)
         if optimizers is not None:
             optimizers.on_step(self._on_optimizer_step)
             if privately is None:  # another optimizer would add no noise
@@ -109,9 +111,9 @@ class Peer:
 
         Raises TypeError for another loss, and Refused if another `attach` has replaced this
         one."""
-        self._check_place()
+        self._refuse_if_replaced()
         if self._optimizers is None:
-            self._turns.new_steps += 1
+            self._turns.steps.taken += 1
             self._turns.warn_if_finished()
         if self.finished or self._connection.attach is None:
             return False
@@ -119,42 +121,43 @@ class Peer:
             self._turns.losses.add(loss)
         # Inside a closure, or between SAM's two passes, the weights are those of a trial.
         if self._optimizers is None or not self._optimizers.is_in_step:
-            self._was_called = True
+            self._was_step_called = True
             self._turns.after_step()
         if self._optimizers is not None:
             self._idle_calls += 1
             self._handover.check_idling(self._idle_calls)
             if self._idle_calls == SKIPPED_CALLS and not self._turns.losses.is_finite():
                 say(ALL_SKIPPED)
-        has_changed = self._turns.weights_version != self._seen
-        self._seen = self._turns.weights_version
+        has_changed = self._turns.weights_version != self._seen_version
+        self._seen_version = self._turns.weights_version
         return has_changed
 
     def end_turn(self, *, loss: float | None, samples: int) -> None:
         """For `gossipd.flower`: the whole turn is done, on so many `samples`. Returns when the
         next one begins, also in a job with a delay."""
-        self._check_place()
+        self._refuse_if_replaced()
         if self.is_in_job:
             if loss is not None:
                 self._turns.losses.add(loss)
             self._turns.end_turn(max(1, samples))
 
     def tell_of_work(self) -> None:
-        """For `gossipd.flower`, also from another thread while no other method runs: a turn without
-        steps goes on. Daemons take any change in the number of steps as a sign of that."""
-        self._turns.new_steps = 0 if self._turns.new_steps else 1
-        self._connection.tell("step", steps=self._turns.new_steps)
+        """For `gossipd.flower`: show the daemon that a long turn without single steps is still
+        running. The daemon takes any change in the number of steps as progress. Another thread may
+        call this while no other method runs."""
+        self._turns.steps.taken = 0 if self._turns.steps.taken else 1
+        self._connection.send("step", steps=self._turns.steps.taken)
 
     def _on_optimizer_step(self, steps: int) -> None:
-        self._check_place()
-        self._turns.new_steps += steps
+        self._refuse_if_replaced()
+        self._turns.steps.taken += steps
         self._idle_calls = 0
         self._turns.warn_if_finished()
         if self.finished or self._connection.attach is None:
             return
-        if not self._was_called:
+        if not self._was_step_called:
             self._turns.after_step()
-        self._was_called = False
+        self._was_step_called = False
 
     @property
     def is_in_job(self) -> bool:
@@ -164,19 +167,20 @@ class Peer:
     def may_step(self) -> bool:
         """For `gossipd.private`, before a step: whether it belongs to a turn. An exchange that
         still waits for a call of `step` happens now."""
-        self._check_place()
+        self._refuse_if_replaced()
         if self.is_in_job and self.has_done_turn():
             self._turns.after_step()
         return self.is_in_job
 
     def on_replaced(self, by: object) -> None:
-        """See `gossipd.script.attached`."""
+        """Leave the network, because another `attach` takes this peer's place. `by` are its
+        optimizers (`gossipd.script.process_peers`)."""
         self.close()
         self._is_replaced = True
         if self._optimizers is not None and self._optimizers.overlap(by):
             self._optimizers.release()
 
-    def _check_place(self) -> None:
+    def _refuse_if_replaced(self) -> None:
         if self._is_replaced:
             raise Refused(REPLACED)
 
@@ -196,8 +200,8 @@ class Peer:
         return 1.0 if self.finished else min(1.0, self.steps_done / (self.steps or math.inf))
 
     def report(self, **figures: float) -> None:
-        """Show figures of this round in the metrics, beside loss and accuracy."""
-        self._turns.figures.add(figures)
+        """Add metrics of this round to the network's metrics, beside loss and accuracy."""
+        self._turns.metrics.add(figures)
 
     def wait(self) -> None:
         """Train no further, and return when the job is finished, with the network's final model.
@@ -223,7 +227,7 @@ class Peer:
         """Does nothing: see `state_dict`."""
 
     def evaluated(self) -> dict[str, Any]:
-        """What the script's `evaluate` says of the current weights, see `Evaluations.answer`."""
+        """Call the script's `evaluate` with the current weights; see `Evaluations.answer`."""
         return self._evaluations.answer()
 
 

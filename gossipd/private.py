@@ -29,9 +29,8 @@ from torch.utils.data import DataLoader, Sampler
 
 from gossipd.attaching import attach as attach_plain
 from gossipd.peer import Peer
-from gossipd.script.private_steps import PrivateSteps, UnusedBatches
+from gossipd.script.private_steps import Privately, PrivateSteps, UnusedBatches
 from gossipd.script.protocol import Message, Refused
-from gossipd.script.turns import Privately
 
 # Normal numbers that are made at a time: 16 MB.
 PORTION = 1 << 21

@@ -14,7 +14,7 @@ from gossipd.daemon import connect
 from gossipd.fixed_point import LARGEST, digits_of, floats_of
 from gossipd.printable import printable
 from gossipd.script.preemption import refuse_if_preempted
-from gossipd.script.speaking import say
+from gossipd.script.terminal import say
 
 PIECE = 1 << 18  # integers in one call, so that they fit into a request
 

@@ -21,10 +21,10 @@ from transformers import TrainerCallback, get_scheduler
 from gossipd.attaching import attach
 from gossipd.client import locate
 from gossipd.peer import Peer
-from gossipd.script.attached import is_alone
 from gossipd.script.plan import goes_by_clock
+from gossipd.script.process_peers import is_alone
 from gossipd.script.ranks import current_ranks
-from gossipd.script.speaking import say
+from gossipd.script.terminal import say
 from gossipd.trainers.run import ENDLESS_STEPS, founding_steps, tell_plan, wait_for_joint_model
 from gossipd.trainers.schedules import Schedule, can_follow
 

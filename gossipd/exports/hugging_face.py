@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from gossipd.exports import archive
-from gossipd.script.protocol import Line
-from gossipd.script.speaking import say
-from gossipd.script.tensors import INNER, Weights, own_name
+from gossipd.script.protocol import JsonChannel
+from gossipd.script.tensors import INNER_ATTRIBUTES, Weights, unwrapped_name
+from gossipd.script.terminal import say
 
 if TYPE_CHECKING:
     import torch
@@ -26,9 +26,9 @@ MODEL, ADAPTER = "model.safetensors", "adapter_model.safetensors"
 IN_PEFT = "base_model.model."  # before the names of a model's own tensors
 
 
-def describe_to(line: Line, model: Any, weights: Weights, tokenizer: Any) -> None:
+def describe_to(channel: JsonChannel, model: Any, weights: Weights, tokenizer: Any) -> None:
     """Send the learner the archive of a Hugging Face model; nothing for another one. Raises
-    LineClosed."""
+    ChannelClosed."""
     model = _unwrapped(model)
     if not (_is(model, "transformers", "PreTrainedModel") or _is(model, "peft", "PeftModel")):
         return
@@ -43,7 +43,7 @@ def describe_to(line: Line, model: Any, weights: Weights, tokenizer: Any) -> Non
                 file.truncate()
                 archive.write_refusal(file, reason)
             file.flush()
-            line.send("folder", segments=[file.fileno()])
+            channel.send("folder", segments=[file.fileno()])
     except OSError as error:
         say(f"this model cannot be exported as a folder: {error}. Set TMPDIR to a place with room")
 
@@ -53,7 +53,7 @@ def saved_as(model: Any, weights: Weights, tokenizer: Any, folder: Path) -> arch
     ValueError if the exchanged tensors and the frozen ones do not make that folder."""
     import torch
 
-    state = {own_name(model, k): v for k, v in model.state_dict(keep_vars=True).items()}
+    state = {unwrapped_name(model, k): v for k, v in model.state_dict(keep_vars=True).items()}
     state = {name: value for name, value in state.items() if isinstance(value, torch.Tensor)}
     exchanged = [name for name, _ in (*weights.parameters, *weights.buffers)]
     # The libraries get tensors without values, so that they neither copy nor gather any.
@@ -161,7 +161,7 @@ def _is_resized(base: Any) -> bool:
 
 def _unwrapped(model: Any) -> Any:
     """The module inside wrappers such as DistributedDataParallel and torch.compile's."""
-    for kind, inner in INNER.items():
+    for kind, inner in INNER_ATTRIBUTES.items():
         if _is(model, "torch", kind) or _is(model, "deepspeed", kind):
             return _unwrapped(getattr(model, inner))
     return model

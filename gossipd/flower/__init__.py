@@ -26,11 +26,11 @@ from gossipd.client import locate
 from gossipd.flower.clients import Client, Config, Result, client_of
 from gossipd.flower.parameters import Named, Parameters, named, shapes
 from gossipd.peer import Peer
-from gossipd.script.attached import is_alone
 from gossipd.script.plan import USUAL_ROUNDS, check_weighting, plan_fits
+from gossipd.script.process_peers import is_alone
 from gossipd.script.protocol import Refused
-from gossipd.script.record_count import CountedFigures
-from gossipd.script.speaking import say
+from gossipd.script.record_count import CountedMetrics
+from gossipd.script.terminal import say
 
 __all__ = ["run"]
 
@@ -137,7 +137,7 @@ class _Training:
         result = self._calls.evaluate(self.parameters.for_client(), max(1, self._round))
         if not result.count:
             return {}
-        return CountedFigures(self._calls.figures(result.metrics), result.count)
+        return CountedMetrics(self._calls.figures(result.metrics), result.count)
 
     def fit_until_finished(self, peer: Peer) -> None:
         """Fit once in each round of the job."""

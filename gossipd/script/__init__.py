@@ -1,6 +1,12 @@
 """What a training script's `Peer` uses inside. Its counterpart in the learner is `learner.script`.
 
-`protocol`, `connection`, `segments` and `handover` take turns with the learner. `weights`,
-`tensors` and `arrays` turn a model into one vector. The other modules follow what the script does
-by itself: its processes, optimizers, losses, evaluations and frozen layers.
+Start with `protocol` and `turns`. The modules by subject:
+- the connection to the learner: `protocol`, `handshake`, `connecting`, `connection`, `segments`;
+- a turn: `turns`, `step_counter`, `by_clock`, `handover`;
+- a model as one vector: `weights`, `tensors`, `arrays`, `declarations`, `unfreezing`, `unshared`;
+- what must be equal at all peers: `agreement`, `frozen`, `meaning`;
+- the script's optimizers: `optimizers`, `slow_weights`, `momentum`, `correction`, `private_steps`;
+- its losses and metrics: `losses`, `evaluations`, `record_count`, `comparison`;
+- the guard against bad updates: `outliers`, `evidence`, `recovery`, `running_statistics`;
+- its processes and its job: `ranks`, `process_peers`, `preemption`, `plan`.
 """

@@ -1,8 +1,10 @@
-"""What must be equal at all peers although nobody exchanges it: frozen weights, and what a script
-names with `attach(…, agree=…)`. Peers compare it when a script attaches.
+"""The properties of a script that must be equal at all peers, although they are not exchanged.
 
-Facts are lists of words by name. Long ones are replaced by a digest. Of frozen weights they have
-the samples that earlier releases compare; `marks_of` has the hashes of all values.
+These are its frozen weights, and what it passes as `attach(…, agree=…)`. Peers compare them when a
+script attaches. A property is a name with a list of strings. A long list is replaced by its digest.
+
+Frozen weights are described twice. One property has hashes of a sample of their values, because
+earlier releases compare that. `frozen_hashes_of` covers all values.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.script import frozen
 from gossipd.script.meaning import meaning_of
-from gossipd.script.tensors import own_name, plain
+from gossipd.script.tensors import compared_name, unwrapped_name
 from gossipd.script.weights import modules_of
 
 if TYPE_CHECKING:
@@ -22,63 +24,76 @@ if TYPE_CHECKING:
 
     from gossipd.script.ranks import Ranks
 
-Facts = dict[str, list[str]]
-# Of a frozen tensor, earlier releases compare so many values.
+# Earlier releases compare about this many values of each frozen tensor.
 COMPARED_VALUES = 4096
-MAX_WORDS, MAX_WORD = 2000, 80
+MAX_STRINGS = 2000
+MAX_STRING_LENGTH = 80
 
 
-def facts_of(
-    model: Any, agree: Mapping[str, Any] | None, ranks: Ranks, but: Container[int] = ()
-) -> Facts:
-    """The facts on a script's model, and those that it states. Raises TypeError for what cannot be
-    compared. `but`: the ids of frozen weights that may differ."""
-    found = {name: _words(name, value) for name, value in (agree or {}).items()}
+def properties_of(
+    model: Any, agree: Mapping[str, Any] | None, ranks: Ranks, excluded: Container[int] = ()
+) -> dict[str, list[str]]:
+    """Return the properties in `agree`, and the sample of the frozen weights. `excluded` has the
+    ids of frozen weights that may differ. Raises TypeError for what cannot be compared."""
+    properties = {name: _to_strings(name, value) for name, value in (agree or {}).items()}
     samples = [
-        f"{name} {_mark(weight)}"
-        for name, weight in _frozen(model, ranks, but)
+        f"{name} {_sample_hash(weight)}"
+        for name, weight in _frozen_weights(model, ranks, excluded)
         if weight.is_floating_point()
     ]
-    return found | ({frozen.SAMPLES: _shortened(samples)} if samples else {})
+    if samples:
+        properties[frozen.SAMPLES_PROPERTY] = _shortened(samples)
+    return properties
 
 
-def marks_of(model: Any, ranks: Ranks, but: Iterable[int] = ()) -> list[str]:
-    """The marks of all frozen weights of a script's model that are in use, `but` of these ids."""
-    unused = _replaced_by_peft(model).union(but)
-    return [frozen.mark(name, weight) for name, weight in _frozen(model, ranks, but=unused)]
+def frozen_hashes_of(model: Any, ranks: Ranks, excluded: Iterable[int] = ()) -> list[str]:
+    """Hash each frozen weight that the model uses, except those with the ids in `excluded`."""
+    unused = _replaced_by_peft(model).union(excluded)
+    return [
+        frozen.hash_tensor(name, weight)
+        for name, weight in _frozen_weights(model, ranks, excluded=unused)
+    ]
 
 
-def told_by(model: Any, tokenizer: Any) -> Facts:
-    """The facts that a model and its tokenizer tell of themselves."""
-    return {name: _shortened(words) for name, words in meaning_of(model, tokenizer).items()}
+def optional_properties_of(model: Any, tokenizer: Any) -> dict[str, list[str]]:
+    """Return the properties in the configuration of a model and its tokenizer (`meaning`)."""
+    return {name: _shortened(strings) for name, strings in meaning_of(model, tokenizer).items()}
 
 
 def _replaced_by_peft(model: Any) -> set[int]:
-    """PEFT trains a copy of a head (`modules_to_save`), and keeps the original, whose weights are
-    often random. Weights that another layer shares with it are in use."""
-    modules = [module for whole in modules_of(model) for module in whole.modules()]
+    """Return the ids of weights that PEFT no longer uses. It trains a copy of a head
+    (`modules_to_save`) and keeps the original, whose weights are often random. A weight that is
+    tied to another layer is still in use."""
+    modules = [module for root in modules_of(model) for module in root.modules()]
     originals = {
-        id(part): part
+        id(layer): layer
         for module in modules
         if len(getattr(module, "_modules", {}).get("modules_to_save", ()))
         and hasattr(module, "original_module")
-        for part in module.original_module.modules()
+        for layer in module.original_module.modules()
     }
-    used = {id(w) for one in modules if id(one) not in originals for w in one.parameters(False)}
-    return {id(weight) for part in originals.values() for weight in part.parameters(False)} - used
+    used = {
+        id(weight)
+        for module in modules
+        if id(module) not in originals
+        for weight in module.parameters(recurse=False)
+    }
+    return {
+        id(weight) for layer in originals.values() for weight in layer.parameters(recurse=False)
+    } - used
 
 
-def _frozen(
-    model: Any, ranks: Ranks, but: Container[int] = ()
+def _frozen_weights(
+    model: Any, ranks: Ranks, excluded: Container[int] = ()
 ) -> Iterator[tuple[str, torch.Tensor]]:
     for module in modules_of(model):
         for name, weight in module.named_parameters():
-            if not weight.requires_grad and id(weight) not in but:
-                yield plain(own_name(module, name)), ranks.whole(weight)
+            if not weight.requires_grad and id(weight) not in excluded:
+                yield compared_name(unwrapped_name(module, name)), ranks.whole(weight)
 
 
-def _mark(weight: torch.Tensor) -> str:
-    """Eight digits that are equal for equal values, also if some peers load them as bfloat16."""
+def _sample_hash(weight: torch.Tensor) -> str:
+    """Hash a sample of the values as bfloat16, so that peers may load them in either precision."""
     import torch
 
     if weight.layout != torch.strided:
@@ -86,22 +101,26 @@ def _mark(weight: torch.Tensor) -> str:
     if str(weight.dtype).endswith("_x2"):  # two values in a byte, which torch cannot convert
         weight = weight.view(torch.uint8)
     flat = weight.flatten()
-    gap = max(1, len(flat) // COMPARED_VALUES)
+    stride = max(1, len(flat) // COMPARED_VALUES)
     # Always a copy: of bfloat16 values, `to` alone would return the slice with its gaps.
-    some = torch.empty(len(flat[::gap]), dtype=torch.bfloat16, device="cpu").copy_(flat[::gap])
-    return hashlib.sha256(bytes(some.view(torch.uint8).tolist())).hexdigest()[:8]
+    sample = torch.empty(len(flat[::stride]), dtype=torch.bfloat16, device="cpu").copy_(
+        flat[::stride]
+    )
+    return hashlib.sha256(bytes(sample.view(torch.uint8).tolist())).hexdigest()[:8]
 
 
-def _words(name: str, value: Any) -> list[str]:
+def _to_strings(name: str, value: Any) -> list[str]:
     if isinstance(value, str | int | float) or value is None:
         return [str(value)]
     try:
         if isinstance(value, Mapping):
-            parts: Iterable[str] = (f"{key}: {_text(value[key])}" for key in sorted(value, key=str))
+            parts: Iterable[str] = (
+                f"{key}: {_to_string(value[key])}" for key in sorted(value, key=str)
+            )
         elif isinstance(value, set | frozenset):
-            parts = sorted(map(_text, value))
+            parts = sorted(map(_to_string, value))
         else:
-            parts = map(_text, value)
+            parts = map(_to_string, value)
         return _shortened(list(parts)) or ["nothing"]
     except TypeError:
         raise TypeError(
@@ -110,13 +129,13 @@ def _words(name: str, value: Any) -> list[str]:
         ) from None
 
 
-def _text(value: Any) -> str:
+def _to_string(value: Any) -> str:
     return value if isinstance(value, str) else json.dumps(value, sort_keys=True)
 
 
-def _shortened(words: list[str]) -> list[str]:
-    """The words, or how many they are and their digest."""
-    if len(words) <= MAX_WORDS and all(len(word) <= MAX_WORD for word in words):
-        return words
-    digest = hashlib.sha256(json.dumps(words).encode()).hexdigest()[:16]
-    return [f"{len(words)} words with the digest {digest}"]
+def _shortened(strings: list[str]) -> list[str]:
+    """Return the strings, or their number and digest if they are too long to send."""
+    if len(strings) <= MAX_STRINGS and all(len(string) <= MAX_STRING_LENGTH for string in strings):
+        return strings
+    digest = hashlib.sha256(json.dumps(strings).encode()).hexdigest()[:16]
+    return [f"{len(strings)} words with the digest {digest}"]

@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 
 from gossipd.script.protocol import Refused
-from gossipd.script.tensors import Ranges, Rest, Shapes, overlaps
+from gossipd.script.tensors import Ranges, Shapes, StateExtras, overlaps
 
 Vector = np.ndarray[Any, np.dtype[np.float32]]
 
@@ -23,20 +23,20 @@ class Arrays:
 
     def __init__(self, arrays: MutableMapping[str, Any]) -> None:
         for name, value in arrays.items():
-            kind = getattr(value, "dtype", None)
-            if kind is None:
+            dtype = getattr(value, "dtype", None)
+            if dtype is None:
                 raise Refused(
                     f"{name} is a {type(value).__name__}, not an array; attach takes a dictionary"
                     " of arrays without further levels"
                 )
             # The kind V has bfloat16, which numpy does not know itself.
             if np.asarray(value).dtype.kind not in "fV":
-                raise Refused(f"{name} is {kind}; only floating-point arrays can be averaged")
+                raise Refused(f"{name} is {dtype}; only floating-point arrays can be averaged")
         self._arrays = arrays
         self._names = list(arrays)
         self.parameters = [(name, np.shape(arrays[name])) for name in self._names]
         self.buffers: Shapes = []
-        self.rest: Rest = {}
+        self.state_extras: StateExtras = {}
         if not sum(np.size(arrays[name]) for name in self._names):
             raise Refused("the dictionary has no arrays: there is nothing to train")
 
@@ -49,26 +49,26 @@ class Arrays:
         return is_changed
 
     def replace(
-        self, given: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
+        self, source: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
     ) -> None:
-        for name, part in self._parts(given, ranges):
+        for name, part in self._parts(source, ranges):
             self._put(name, part)
 
     def add(
-        self, given: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
+        self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
     ) -> None:
-        pairs = zip(self._parts(given, ranges), self._parts(sent, ranges), strict=True)
+        pairs = zip(self._parts(source, ranges), self._parts(sent, ranges), strict=True)
         for (name, new), (_, old) in pairs:
             self._put(name, np.asarray(self._arrays[name], np.float32) + (new - old))
 
     def are_finite(self, *, buffers: bool) -> bool:
         return all(bool(np.isfinite(np.asarray(self._arrays[name])).all()) for name in self._names)
 
-    def distance(self, given: memoryview | None) -> float:
+    def distance(self, source: memoryview | None) -> float:
         with np.errstate(over="ignore", invalid="ignore"):
             distances = [
                 float(np.linalg.norm(np.asarray(self._arrays[name], np.float32) - part))
-                for name, part in self._parts(given)
+                for name, part in self._parts(source)
             ]
         return math.hypot(*distances)
 
@@ -79,13 +79,14 @@ class Arrays:
     def _parts(
         self, vector: memoryview | None, ranges: Ranges | None = None
     ) -> Iterator[tuple[str, Vector]]:
-        """Each name (of an array with values in `ranges`) with its part of the vector."""
-        flat, at = np.frombuffer(vector or b"", np.float32), 0
+        """Yield each array's name with its part of the vector, if that overlaps `ranges`."""
+        flat = np.frombuffer(vector or b"", np.float32)
+        offset = 0
         for name, shape in self.parameters:
             size = int(np.prod(shape, dtype=np.int64))
-            if overlaps(at, at + size, ranges):
-                yield name, flat[at : at + size].reshape(shape)
-            at += size
+            if overlaps(offset, offset + size, ranges):
+                yield name, flat[offset : offset + size].reshape(shape)
+            offset += size
 
     def _put(self, name: str, value: Vector) -> None:
         """Replace an array by one of the same framework and type."""
@@ -95,6 +96,6 @@ class Arrays:
             return
         # The array API standard (https://data-apis.org/array-api) has __array_namespace__; arrays
         # without it are made by their own type.
-        space = getattr(old, "__array_namespace__", None)
-        make = space().asarray if space is not None else type(old)
-        self._arrays[name] = make(np.array(value), dtype=old.dtype)
+        namespace = getattr(old, "__array_namespace__", None)
+        make_array = namespace().asarray if namespace is not None else type(old)
+        self._arrays[name] = make_array(np.array(value), dtype=old.dtype)

@@ -5,8 +5,8 @@ The learner scales a turn's change to the common number of steps (`learner.job.p
 Rules kept here:
 - a turn has at least one step, and a further one if that is expected to end in time;
 - the clock is read at most once a step, so no turn ends between accumulated batches;
-- of several processes, the first one reads the clock, and names the step at which all ask again. A
-  turn of n steps takes about 1.5·log₂ n such broadcasts;
+- of several processes, the first one reads the clock, and broadcasts the step of the next check.
+  A turn of n steps takes about 1.5·log₂ n such broadcasts;
 - the learning rate is changed only within `optimizer.step`, so the script's schedulers, logs and
   checkpoints see the script's own rate. Without a known optimizer, each step is scaled afterwards.
 """
@@ -22,7 +22,7 @@ from typing import Any
 from gossipd.script.optimizers import Optimizers, weights_in
 from gossipd.script.ranks import Ranks
 
-# Processes take at most so many times the steps that they have timed before they ask again. A GPU
+# Until the next check, processes take at most this multiple of the steps that were timed. A GPU
 # queues its work, so the first steps of a turn can look much faster than they are.
 MAX_EXTRAPOLATION = 3
 # The optimizers of torch whose step is proportional to the current learning rate.
@@ -38,23 +38,23 @@ class Deadline:
         self._seconds = seconds
         self._ranks = ranks
         self._began = monotonic()
-        self._next_look = 1  # the step after which the clock is read
+        self._next_check = 1  # the step after which the clock is read
         self._is_over = False
 
     def is_over(self, steps: int) -> bool:
         """Check whether the turn ends after so many steps. All processes have to call this."""
-        if not self._is_over and steps >= self._next_look:
+        if not self._is_over and steps >= self._next_check:
             further: int = self._ranks.share(self._further_steps(steps))
-            self._next_look = steps + further
+            self._next_check = steps + further
             self._is_over = not further
         return self._is_over
 
     def steps_beyond(self, steps: int) -> int:
         """Count how many of these steps came after the end of a turn that is over."""
-        return max(0, steps - self._next_look)
+        return max(0, steps - self._next_check)
 
     def _further_steps(self, steps: int) -> int:
-        """Return how many steps to take before the next look at the clock, 0 to end the turn."""
+        """Return how many steps to take before the clock is read again, 0 to end the turn."""
         elapsed_s = monotonic() - self._began
         if elapsed_s * (steps + 1) > self._seconds * steps:
             return 0
@@ -64,25 +64,25 @@ class Deadline:
         return max(1, min(fitting // 2, MAX_EXTRAPOLATION * steps))
 
 
-class RateShare:
+class RateScaler:
     """Multiplies the learning rate of a script's optimizers during their steps."""
 
     def __init__(self, optimizers: Optimizers | None) -> None:
         self._optimizers = optimizers
-        self._share = 1.0
+        self._factor = 1.0
         self._hooked: list[Any] = []
-        self._own_rates: list[tuple[dict[str, Any], Any]] = []  # by group, during a step
+        self._original_rates: list[tuple[dict[str, Any], Any]] = []  # by group, during a step
 
-    def begin_turn(self, share: float, parameters: Iterable[Any]) -> None:
-        """Use this share from now on, if that scales the steps of all trained `parameters`."""
+    def begin_turn(self, factor: float, parameters: Iterable[Any]) -> None:
+        """Use this factor from now on, if that scales the steps of all trained `parameters`."""
         optimizers = self._optimizers
-        self._share = 1.0
+        self._factor = 1.0
         if optimizers is None or not all(map(_is_proportional, optimizers.with_wrappers)):
             return
         trained = {id(weight) for weight in parameters if weight.requires_grad}
         if not trained <= weights_in(optimizers.all):
             return
-        self._share = share
+        self._factor = factor
         for optimizer in optimizers.all:
             if optimizer not in self._hooked:
                 optimizers.hooks.append(optimizer.register_step_pre_hook(self._scale))
@@ -90,44 +90,44 @@ class RateShare:
         self._hooked = optimizers.all
 
     def end_turn(self) -> float:
-        """Return to the script's own rate. Returns the share that the turn's steps had."""
+        """Return to the script's own rate. Returns the factor that the turn's steps had."""
         self._restore()
-        share = self._share
-        self._share = 1.0
+        factor = self._factor
+        self._factor = 1.0
         is_replaced = self._optimizers is not None and self._optimizers.all != self._hooked
-        return 1.0 if is_replaced else share
+        return 1.0 if is_replaced else factor
 
     def _scale(self, optimizer: Any, *_: Any) -> None:
         self._restore()  # the last step may have raised an error
-        if self._share == 1:
+        if self._factor == 1:
             return
         for group in optimizer.param_groups:
-            self._own_rates.append((group, group["lr"]))
-            group["lr"] = group["lr"] * self._share
+            self._original_rates.append((group, group["lr"]))
+            group["lr"] = group["lr"] * self._factor
 
     def _restore(self, *_: Any) -> None:
-        while self._own_rates:
-            group, rate = self._own_rates.pop()
+        while self._original_rates:
+            group, rate = self._original_rates.pop()
             group["lr"] = rate
 
 
-class StepShare:
+class StepScaler:
     """Scales each step of a script whose optimizer is not known, as another learning rate would."""
 
     def __init__(self, values: Callable[[], list[Any]]) -> None:
         """`values` returns the trained tensors or arrays, which are changed in place."""
         self._values = values
-        self._share = 1.0
+        self._factor = 1.0
         self._before: list[Any] = []
 
-    def begin_turn(self, share: float) -> None:
-        """Use this share from now on, unless the model is large, or short steps would round off."""
+    def begin_turn(self, factor: float) -> None:
+        """Use this factor from now on, unless the model is large or has fewer than 32 bits."""
         self.end_turn()
         values = self._values()
-        if share == 1 or not values or any(value.dtype.itemsize < 4 for value in values):
+        if factor == 1 or not values or any(value.dtype.itemsize < 4 for value in values):
             return
         if sum(math.prod(value.shape) for value in values) <= MAX_COPIED_VALUES:
-            self._share = share
+            self._factor = factor
             self._before = [copy.deepcopy(value) for value in values]
 
     def after_step(self) -> None:
@@ -136,17 +136,20 @@ class StepShare:
             return
         # There are no values if the script has replaced an array by one that cannot be changed.
         for value, before in zip(self._values(), self._before, strict=False):
-            before += self._share * (value - before)
+            before += self._factor * (value - before)
             value[...] = before
 
     def end_turn(self) -> float:
-        """Scale no further step. Returns the share that the turn's steps had."""
-        share = self._share
-        self._share = 1.0
+        """Scale no further step. Returns the factor that the turn's steps had."""
+        factor = self._factor
+        self._factor = 1.0
         self._before = []
-        return share
+        return factor
 
 
 def _is_proportional(optimizer: Any) -> bool:
-    kind = type(optimizer)
-    return kind.__module__.startswith("torch.optim") and kind.__name__ in PROPORTIONAL
+    optimizer_type = type(optimizer)
+    return (
+        optimizer_type.__module__.startswith("torch.optim")
+        and optimizer_type.__name__ in PROPORTIONAL
+    )

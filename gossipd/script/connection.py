@@ -1,9 +1,9 @@
 """A script's connection to its learner, which may be lost and made again.
 
 Rules kept here:
-- of several processes (`gossipd.script.ranks`), only the first is connected. The others get the
-  messages that all wait for;
-- sending never fails: a closed connection is noticed by `next`;
+- of several processes (`gossipd.script.ranks`), only the first is connected. When all of them
+  wait for a message, it broadcasts that message;
+- sending never fails: a closed connection is noticed by `receive`;
 - a script that its daemon has started ends with that daemon.
 """
 
@@ -17,13 +17,15 @@ from dataclasses import dataclass
 from typing import Any
 
 from gossipd.script import preemption
-from gossipd.script.protocol import Line, LineClosed, Message, NotRunning
+from gossipd.script.handshake import Welcome
+from gossipd.script.protocol import ChannelClosed, JsonChannel, Message, NotRunning
 from gossipd.script.ranks import Ranks
 from gossipd.script.segments import Segments
-from gossipd.script.speaking import say
+from gossipd.script.terminal import say
 
-# How often the learner hears of steps, and after which time a waiting script says that it waits.
+# The time between two reports of progress, and between a private script's attempts to attach.
 TELL_S = 1.0
+# A script that has waited this long for the learner says so in its terminal.
 QUIET_S = 10.0
 # Set by a daemon for the script that it started.
 SUPERVISED = "GOSSIPD_SUPERVISED"
@@ -31,10 +33,10 @@ SUPERVISED = "GOSSIPD_SUPERVISED"
 
 @dataclass(frozen=True)
 class Attachment:
-    """A learner's welcome. Only the first of several processes has `line` and `segments`."""
+    """A learner's welcome. Only the first of several processes has `channel` and `segments`."""
 
-    facts: Message
-    line: Line | None = None
+    welcome: Welcome
+    channel: JsonChannel | None = None
     segments: Segments | None = None
 
 
@@ -47,31 +49,31 @@ class Connection:
         self.attach = attach
         self.attachment: Attachment | None = None
         self._ranks = ranks
-        self._told_at = time.monotonic()
-        self._has_told_of_absence = False
+        self._last_sent_at = time.monotonic()
+        self._has_reported_absence = False
 
-    def attach_again(self, *, patiently: bool) -> Attachment | None:
-        """A new attachment; None without a daemon, unless it waits `patiently` for one, as a
-        private script does. Raises Refused."""
+    def attach_again(self, *, waits: bool) -> Attachment | None:
+        """Return a new attachment, or None if there is no daemon. A private script `waits` for the
+        daemon instead. Raises Refused."""
         assert self.attach is not None
         while True:
             try:
                 attachment = self.attach()
             except NotRunning as error:
-                self._tell_of_absence(error, waits=patiently)
-                if not patiently:
+                self._report_absence(error, waits=waits)
+                if not waits:
                     return None
                 time.sleep(TELL_S)
             else:
-                self._has_told_of_absence = False
+                self._has_reported_absence = False
                 return attachment
 
-    def _tell_of_absence(self, error: NotRunning, *, waits: bool) -> None:
+    def _report_absence(self, error: NotRunning, *, waits: bool) -> None:
         if SUPERVISED in os.environ:
             raise SystemExit("gossipd: the daemon that started this script has ended") from None
-        if self._has_told_of_absence:
+        if self._has_reported_absence:
             return
-        self._has_told_of_absence = True
+        self._has_reported_absence = True
         if waits:
             say(f"{error}. This private script waits for the daemon")
         else:
@@ -82,37 +84,38 @@ class Connection:
 
     def drop(self) -> None:
         """End the current attachment."""
-        if self._line is not None:
-            self._line.close()
+        if self._channel is not None:
+            self._channel.close()
         self.attachment = None
 
-    def next(self, *, wait: bool) -> Message | None:
-        """The learner's next message; in all processes if they `wait` for it."""
+    def receive(self, *, wait: bool) -> Message | None:
+        """Return the learner's next message. With `wait`, all processes call this and get the
+        message. Without it, the result is None if nothing has arrived."""
         message = None
-        if (line := self._line) is not None:
+        if (channel := self._channel) is not None:
             try:
-                message = preemption.receive(line, QUIET_S if wait else 0.0)
+                message = preemption.receive(channel, QUIET_S if wait else 0.0)
                 if message is None and wait:
                     say("waiting for the network: gossipctl status says for what")
-                    message = preemption.receive(line)
-            except LineClosed:
+                    message = preemption.receive(channel)
+            except ChannelClosed:
                 message = {"kind": "closed"}
         return self._ranks.share(message) if wait else message
 
-    def tell(self, kind: str, **fields: Any) -> None:
+    def send(self, kind: str, **fields: Any) -> None:
         """Send the learner a message."""
         if fields.get("ends") and preemption.is_preempted():
             return
-        self._told_at = time.monotonic()
-        if self._line is not None:
-            with contextlib.suppress(LineClosed):
-                self._line.send(kind, **fields)
+        self._last_sent_at = time.monotonic()
+        if self._channel is not None:
+            with contextlib.suppress(ChannelClosed):
+                self._channel.send(kind, **fields)
 
-    def tell_steps(self, steps: int) -> None:
-        """Now and then, tell the learner how many steps of the turn are done."""
-        if time.monotonic() - self._told_at > TELL_S:
-            self.tell("step", steps=steps)
+    def send_progress(self, steps: int) -> None:
+        """Tell the learner how many steps of the turn are done, at most once in TELL_S."""
+        if time.monotonic() - self._last_sent_at > TELL_S:
+            self.send("step", steps=steps)
 
     @property
-    def _line(self) -> Line | None:
-        return self.attachment.line if self.attachment is not None else None
+    def _channel(self) -> JsonChannel | None:
+        return self.attachment.channel if self.attachment is not None else None

@@ -74,8 +74,8 @@ def _why_too_little_memory(parameters: Sequence[Tensor]) -> str:
 
 @dataclass(slots=True)
 class _Slot:
-    """One exchanged parameter. `local_total` is this process's part of `total`, the sum of its
-    gradients in so many `steps`."""
+    """The state for one exchanged parameter. `total` is the sum of its gradients over `steps`
+    steps, and `local_total` is this process's shard of that sum."""
 
     weight: Tensor
     total: Tensor
@@ -98,7 +98,7 @@ class GradientCorrection:
         self._ranks = ranks
         self._slots: dict[int, _Slot] = {}  # by the id of the weight; empty without a turn
         self._hooked: weakref.WeakSet[Any] = weakref.WeakSet()
-        self._open: set[int] = set()  # the ids of the optimizers whose `step` is running
+        self._stepping: set[int] = set()  # the ids of the optimizers whose `step` is running
         self._skipped: dict[Any, Tensor] = {}  # steps of this turn, by fused optimizer
         listen_to_steps(self)
 
@@ -108,24 +108,24 @@ class GradientCorrection:
         import torch
 
         weights = self._parameters()
-        parts = _parts(shared, torch.bfloat16, [*weights, *weights])
+        parts = _split_vector(shared, torch.bfloat16, [*weights, *weights])
         are_used = self._ranks.share([part is not None and bool(part.any()) for part in parts])
 
-        def own_part(number: int, weight: Tensor, device: Any = None) -> Tensor | None:
-            if not are_used[number]:
+        def own_part(index: int, weight: Tensor, device: Any = None) -> Tensor | None:
+            if not are_used[index]:
                 return None
-            values = local_part(self._ranks.spread(parts[number], weight))
+            values = local_part(self._ranks.spread(parts[index], weight))
             return values.to(device or values.device, torch.bfloat16, copy=True)
 
-        earlier = self._slots
+        earlier_slots = self._slots
         self._slots = {}
         self._skipped.clear()
-        for number, weight in enumerate(weights):
-            slot = earlier.pop(id(weight), None) or _new_slot(weight)
+        for index, weight in enumerate(weights):
+            slot = earlier_slots.pop(id(weight), None) or _new_slot(weight)
             slot.total.zero_()
             slot.steps = 0
-            slot.correction = own_part(number, weight)
-            slot.lookahead = own_part(len(weights) + number, weight, "cpu")
+            slot.correction = own_part(index, weight)
+            slot.lookahead = own_part(len(weights) + index, weight, "cpu")
             self._slots[id(weight)] = slot
 
     def write_mean(self, out: memoryview | None) -> bool:
@@ -133,14 +133,14 @@ class GradientCorrection:
         import torch
 
         for optimizer, skipped in self._skipped.items():
-            for slot, _ in self._trained_by(optimizer):
+            for slot, _ in self._slots_of(optimizer):
                 slot.steps -= int(skipped)
         self._skipped.clear()
         has_steps = any(slot.steps > 0 for slot in self._slots.values())
         if self._ranks.all(not has_steps):
             return False
         weights = self._parameters()
-        for weight, part in zip(weights, _parts(out, torch.float32, weights), strict=True):
+        for weight, part in zip(weights, _split_vector(out, torch.float32, weights), strict=True):
             slot = self._slots.get(id(weight)) or _new_slot(weight)  # it was replaced in the turn
             mean = self._ranks.mean(slot.total, slot.steps)
             if part is not None:
@@ -152,8 +152,11 @@ class GradientCorrection:
         self._slots = {}
 
     def before_step(self, optimizer: Any) -> None:
-        """Some optimizer of this process begins a step. Its own hooks have not run yet."""
-        if optimizer in self._hooked or not any(optimizer is own for own in self._optimizers.all):
+        """Hook into one of the script's optimizers at its first step. This runs before the
+        optimizer's own hooks."""
+        if optimizer in self._hooked or not any(
+            optimizer is known for known in self._optimizers.all
+        ):
             return
         self._hooked.add(optimizer)
         if not why_not_corrected(Optimizers(optimizer), ()):  # the script may have made a new one
@@ -164,9 +167,9 @@ class GradientCorrection:
         self, optimizer: Any, arguments: tuple[Any, ...], options: dict[str, Any]
     ) -> Arguments | None:
         # Hooks run twice if `step` calls that of a base class.
-        if not self._slots or id(optimizer) in self._open:
+        if not self._slots or id(optimizer) in self._stepping:
             return None
-        self._open.add(id(optimizer))
+        self._stepping.add(id(optimizer))
         if callable(closure := options.get("closure")):
             return arguments, options | {"closure": self._correcting(optimizer, closure)}
         if len(arguments) > 1 and callable(arguments[1]):
@@ -175,7 +178,7 @@ class GradientCorrection:
         return None
 
     def _close_step(self, optimizer: Any, *_: Any) -> None:
-        self._open.discard(id(optimizer))
+        self._stepping.discard(id(optimizer))
 
     def _correcting(self, optimizer: Any, closure: Callable[..., Any]) -> Callable[..., Any]:
         def corrected_closure(*arguments: Any, **options: Any) -> Any:
@@ -189,7 +192,7 @@ class GradientCorrection:
         """Add the optimizer's gradients to their sums, and then the correction to the gradients."""
         import torch
 
-        trained = list(self._trained_by(optimizer))
+        trained = list(self._slots_of(optimizer))
         if all(slot.weight.grad is None for slot, _ in trained):
             return
         # GradScaler sets both for a fused optimizer. The scale is None after `unscale_`.
@@ -211,19 +214,19 @@ class GradientCorrection:
             gradient = local_part(weight.grad)
             if gradient.device != slot.local_total.device:
                 _move(slot, gradient.device)
-            own = gradient
+            unscaled = gradient
             correction = slot.correction
             if scale is not None:
                 factor = scale.to(gradient.device)
-                own = gradient.float() / factor
+                unscaled = gradient.float() / factor
                 correction = None if correction is None else correction.float() * factor
             if found_inf is not None:
-                own = torch.where(found_inf.to(gradient.device) > 0, 0.0, own)
-            slot.local_total.add_(own, alpha=sign)
+                unscaled = torch.where(found_inf.to(gradient.device) > 0, 0.0, unscaled)
+            slot.local_total.add_(unscaled, alpha=sign)
             if correction is not None:
                 gradient.add_(correction, alpha=sign)
 
-    def _trained_by(self, optimizer: Any) -> Iterator[tuple[_Slot, int]]:
+    def _slots_of(self, optimizer: Any) -> Iterator[tuple[_Slot, int]]:
         """Yield the exchanged parameters that an optimizer trains, each with 1, or with −1 if it
         maximizes."""
         for group in optimizer.param_groups:
@@ -233,7 +236,9 @@ class GradientCorrection:
                     yield slot, sign
 
 
-def _parts(vector: memoryview | None, dtype: Any, weights: Sequence[Tensor]) -> list[Tensor | None]:
+def _split_vector(
+    vector: memoryview | None, dtype: Any, weights: Sequence[Tensor]
+) -> list[Tensor | None]:
     """Cut the beginning of a shared vector into a part for each weight."""
     import torch
 

@@ -1,4 +1,4 @@
-"""What a script's `evaluate` returns: figures, or the outputs and targets that give them.
+"""What a script's `evaluate` returns: metrics, or the outputs and targets to compute them from.
 
     {"accuracy": 0.9, "dice": 0.8}
     {"outputs": logits, "targets": y, "groups": patients, "dice": 0.8}
@@ -9,15 +9,17 @@ The script's process may have no PyTorch, so it only packs the arrays. The learn
 from __future__ import annotations
 
 import base64
+import contextlib
 import hashlib
 import itertools
 import random
 from array import array
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from gossipd.script.record_count import CountedFigures, RecordCount
-from gossipd.script.speaking import say
+from gossipd.script.record_count import CountedMetrics, RecordCounter
+from gossipd.script.terminal import say
+from gossipd.script.weights import modules_of
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -25,85 +27,136 @@ if TYPE_CHECKING:
     from gossipd.tasks import Task
     from gossipd.tasks.scoring import Predictions
 
-Figures = Mapping[str, Any]
-ARRAYS = ("outputs", "probabilities", "targets", "groups")
-# Of more outputs, those of a fixed sample of the records are sent: 11 MB on the line.
+Metrics = Mapping[str, Any]
+ARRAY_KEYS = ("outputs", "probabilities", "targets", "groups")
+# With more outputs than this (11 MB as JSON), only a fixed sample of the records is sent.
 MAX_OUTPUTS = 1 << 21
-SMALLEST = 1e-7  # a probability of 0 or 1 has no logit
+MIN_PROBABILITY = 1e-7  # a probability of 0 or 1 has no logit
 
 
 class Evaluations:
     """Calls a script's `evaluate`."""
 
-    def __init__(self, evaluate: Callable[[], Figures] | None, models: Sequence[Any] = ()) -> None:
+    def __init__(self, evaluate: Callable[[], Metrics] | None, models: Sequence[Any] = ()) -> None:
         """`models`: the torch modules that it evaluates."""
         self._evaluate = evaluate
-        self._count = RecordCount(models)
+        self._record_counter = RecordCounter(models)
 
     def answer(self) -> dict[str, Any]:
-        """The `figures` of the current weights, and their `predictions` (see `packed`) if the
-        script gives any. Without them, `counted` is how many records the accuracy rests on at
-        least, if that is known. After an unreadable result, `evaluate` is not called again."""
-        with self._count.watching():
-            given: Any = self._evaluate() if self._evaluate is not None else {}
+        """Evaluate the current weights, and return the fields of the message `figures`.
+
+        `figures` has the metrics, and `predictions` the outputs if the script returns any.
+        Otherwise, `counted` is a lower bound on the records behind the accuracy, if one is known.
+        After an unreadable result, `evaluate` is not called again."""
+        with self._record_counter.watching():
+            result: Any = self._evaluate() if self._evaluate is not None else {}
         try:
-            arrays = {k: v for k, v in given.items() if k in ARRAYS and _is_array(v)}
-            figures = {str(k): float(v) for k, v in given.items() if k not in arrays}
+            arrays = {
+                name: value
+                for name, value in result.items()
+                if name in ARRAY_KEYS and _is_array(value)
+            }
+            metrics = {
+                str(name): float(value) for name, value in result.items() if name not in arrays
+            }
         except (AttributeError, TypeError, ValueError, RuntimeError):
             self._evaluate = None
             say(
                 'evaluate has to return figures such as {"accuracy": 0.9, "loss": 0.3}, or'
-                f' {{"outputs": logits, "targets": y}}, not {given!r:.80}; without them, the'
+                f' {{"outputs": logits, "targets": y}}, not {result!r:.80}; without them, the'
                 " network's metrics have no evaluation"
             )
             return {"figures": {}}
-        if not arrays and "accuracy" in figures:
-            is_told = isinstance(given, CountedFigures)
-            counted = given.records if is_told else self._count.behind(figures["accuracy"])
-            return {"figures": figures} | ({"counted": counted} if counted else {})
-        if arrays or figures:  # there is nothing to count
-            self._count.stop()
+        answer: dict[str, Any] = {"figures": metrics}
+        if not arrays and "accuracy" in metrics:
+            if isinstance(result, CountedMetrics):
+                records = result.records
+            else:
+                records = self._record_counter.min_records(metrics["accuracy"])
+            if records:
+                answer["counted"] = records
+            return answer
+        if arrays or metrics:  # there is nothing to count
+            self._record_counter.stop()
         try:
-            return {"figures": figures} | ({"predictions": packed(arrays)} if arrays else {})
+            if arrays:
+                answer["predictions"] = pack_predictions(arrays)
         except (TypeError, ValueError) as error:
             self._evaluate = None
             say(f"evaluate: {error}; the network's metrics have no further evaluation")
-            return {"figures": figures}
+        return answer
+
+
+def in_evaluation_mode(model: Any, evaluate: Callable[[], Metrics]) -> Callable[[], Metrics]:
+    """Wrap `evaluate` so that it runs without gradients, with all modules in evaluation mode."""
+    if not (models := modules_of(model)):
+        return evaluate
+
+    def evaluate_modules() -> Metrics:
+        import torch
+
+        with _modes_kept(models), torch.no_grad():
+            for module in models:
+                module.eval()
+            metrics = evaluate()
+        for module in _with_children(models):
+            # FSDP2 would go on with the weights that it has gathered.
+            if hasattr(module, "reshard"):
+                module.reshard()
+        return metrics
+
+    return evaluate_modules
+
+
+@contextlib.contextmanager
+def _modes_kept(models: list[Any]) -> Iterator[None]:
+    modes = [(module, module.training) for module in _with_children(models)]
+    try:
+        yield
+    finally:
+        for module, training in modes:
+            module.training = training
+
+
+def _with_children(models: list[Any]) -> list[Any]:
+    return [module for model in models for module in model.modules()]
 
 
 def _is_array(value: Any) -> bool:
-    """Scripts may also have plain figures with these names."""
+    """A script may also have scalar metrics with the names in ARRAY_KEYS."""
     return isinstance(value, (list, tuple)) or getattr(value, "ndim", 0) > 0
 
 
-def packed(arrays: Mapping[str, Any]) -> dict[str, Any]:
-    """Arrays or lists with a row for each record, as JSON. Raises ValueError, TypeError."""
-    kinds = [name for name in ("outputs", "probabilities") if name in arrays]
-    if len(kinds) != 1 or "targets" not in arrays:
+def pack_predictions(arrays: Mapping[str, Any]) -> dict[str, Any]:
+    """Encode arrays or lists with a row for each record as JSON. Raises ValueError, TypeError."""
+    output_keys = [name for name in ("outputs", "probabilities") if name in arrays]
+    if len(output_keys) != 1 or "targets" not in arrays:
         raise ValueError('give "targets", and either "outputs" or "probabilities"')
-    rows = {name: _rows(name, given) for name, given in arrays.items()}
-    lengths = {name: len(found) for name, found in rows.items()}
+    rows = {name: _rows(name, values) for name, values in arrays.items()}
+    lengths = {name: len(values) for name, values in rows.items()}
     if len(set(lengths.values())) != 1 or not (count := lengths["targets"]):
         raise ValueError(f"each array needs a row for each record, not {lengths}")
-    first = rows[kinds[0]][0]
-    most = max(1, MAX_OUTPUTS // max(1, len(first) if isinstance(first, list) else 1))
-    if count > most:
-        kept = sorted(random.Random(0).sample(range(count), most))
-        rows = {name: [found[number] for number in kept] for name, found in rows.items()}
-    found: dict[str, Any] = {"records": min(count, most)}
-    for name in (*kinds, "targets"):
-        found[name] = base64.b64encode(_floats(name, rows[name])).decode()
+    first_row = rows[output_keys[0]][0]
+    max_records = max(
+        1, MAX_OUTPUTS // max(1, len(first_row) if isinstance(first_row, list) else 1)
+    )
+    if count > max_records:
+        kept = sorted(random.Random(0).sample(range(count), max_records))
+        rows = {name: [values[index] for index in kept] for name, values in rows.items()}
+    encoded: dict[str, Any] = {"records": min(count, max_records)}
+    for name in (*output_keys, "targets"):
+        encoded[name] = base64.b64encode(_floats(name, rows[name])).decode()
     if "groups" in rows:
-        found["groups"] = base64.b64encode(b"".join(map(_digest, rows["groups"]))).decode()
-    return found
+        encoded["groups"] = base64.b64encode(b"".join(map(_group_id, rows["groups"]))).decode()
+    return encoded
 
 
-def _rows(name: str, given: Any) -> list[Any]:
-    if getattr(given, "ndim", 1) > 2:
-        raise ValueError(f"{name} must be [records] or [records, k], not {tuple(given.shape)}")
-    if hasattr(given, "tolist"):
-        return list(given.tolist())
-    return [row.tolist() if hasattr(row, "tolist") else row for row in given]
+def _rows(name: str, values: Any) -> list[Any]:
+    if getattr(values, "ndim", 1) > 2:
+        raise ValueError(f"{name} must be [records] or [records, k], not {tuple(values.shape)}")
+    if hasattr(values, "tolist"):
+        return list(values.tolist())
+    return [row.tolist() if hasattr(row, "tolist") else row for row in values]
 
 
 def _floats(name: str, rows: list[Any]) -> array[float]:
@@ -117,26 +170,27 @@ def _floats(name: str, rows: list[Any]) -> array[float]:
     raise ValueError(f"{name} must be numbers, [records] or [records, k]; join batches first")
 
 
-def _digest(group: Any) -> bytes:
-    """An int64 that is the same for a group in every evaluation, and not negative."""
+def _group_id(group: Any) -> bytes:
+    """Hash a group's name to the bytes of a non-negative int64, the same in every evaluation."""
     return hashlib.blake2b(str(group).encode(errors="replace"), digest_size=7).digest() + b"\0"
 
 
-def unpacked(given: Mapping[str, Any], task: Task) -> Predictions:
-    """The inverse of `packed`, for the job's task. One output for two classes is that of class 1.
-    Raises ValueError with what the script's owner has to change."""
+def unpack_predictions(encoded: Mapping[str, Any], task: Task) -> Predictions:
+    """The inverse of `pack_predictions`, for the job's task. A single output for two classes is
+    that of class 1. Raises ValueError with what the script's owner has to change."""
     import torch
 
     from gossipd.tasks.scoring import Predictions
 
     def read(name: str, dtype: torch.dtype = torch.float32) -> Tensor:
-        data = bytearray(base64.b64decode(given[name]))
-        return torch.frombuffer(data, dtype=dtype).reshape(given["records"], -1)
+        data = bytearray(base64.b64decode(encoded[name]))
+        return torch.frombuffer(data, dtype=dtype).reshape(encoded["records"], -1)
 
     try:
-        are_logits = "outputs" in given
-        outputs, y = read("outputs" if are_logits else "probabilities"), read("targets")
-        groups = read("groups", torch.int64).reshape(len(y)) if "groups" in given else None
+        are_logits = "outputs" in encoded
+        outputs = read("outputs" if are_logits else "probabilities")
+        y = read("targets")
+        groups = read("groups", torch.int64).reshape(len(y)) if "groups" in encoded else None
     except (KeyError, TypeError, ValueError, RuntimeError):
         raise ValueError("its outputs and targets cannot be read") from None
     if not are_logits:
@@ -145,7 +199,11 @@ def unpacked(given: Mapping[str, Any], task: Task) -> Predictions:
                 '"probabilities" are for classes and labels, from 0 to 1: give "outputs"'
             )
         is_softmax = task.has_classes and outputs.shape[1] > 1
-        outputs = outputs.clamp_min(SMALLEST).log() if is_softmax else outputs.logit(SMALLEST)
+        outputs = (
+            outputs.clamp_min(MIN_PROBABILITY).log()
+            if is_softmax
+            else outputs.logit(MIN_PROBABILITY)
+        )
     if task.has_classes and outputs.shape[1] == 1:
         outputs = torch.cat([torch.zeros_like(outputs), outputs], dim=1)
     try:

@@ -1,7 +1,7 @@
 """Decide from a script's losses whether its steps have made the model worse.
 
-Theory of operation. A loss that jumps is a suspicion, and no evidence. A bad record, a rare reward,
-a change of data and a restart of the learning rate all begin so. An inquiry tells them apart:
+Theory of operation. A jump in the loss does not prove harm. A bad record, a rare reward, a change
+of data and a restart of the learning rate all cause one. An *inquiry* tells them apart:
 
 1. watch: training goes on for a few steps. If the loss is as before, the jump has done no harm;
 2. compare: the script takes a step from the last good model. If that is no better on the new
@@ -12,8 +12,8 @@ a change of data and a restart of the learning rate all begin so. An inquiry tel
 Rules kept here:
 - no tensors and no I/O: losses in, a stage out;
 - only step 2 costs a healthy script steps. It is tried twice, because it may meet a bad record too;
-- a loss that has been 0 or negative may be no error, and a policy gradient's rises with the reward.
-  Its rise counts only if it is far from the jump, which further rewards are not;
+- a loss that has been 0 or negative may not measure an error: that of a policy gradient rises with
+  the reward. Then a rise counts only if it is far from the jump, which further rewards are not;
 - a hard example or a rare class may raise a converged loss many times, and has to be learnt all the
   same. So a rise counts only if it, or the jump, is large for an untrained model too.
 """
@@ -26,8 +26,8 @@ from collections import deque
 from collections.abc import Sequence
 from statistics import median
 
-# A value is suspicious if it is so many times the recent ones. It only trades the number of
-# inquiries against the smallest accident that is caught.
+# A value is suspicious if it exceeds the recent ones by this factor. A smaller factor catches
+# smaller accidents, and opens more inquiries.
 JUMP = 10.0
 # Values that differ by more than this factor come from different kinds of batches. A guess: the
 # batches of one kind stay well within it, and a code such as 999 among values near 1 does not.
@@ -44,7 +44,7 @@ COMPARISONS = 2
 
 
 class Stage(enum.Enum):
-    """Whose loss an inquiry needs next, or how it has ended."""
+    """Which model's loss an inquiry needs next, or how the inquiry has ended."""
 
     WATCH = enum.auto()  # the suspected model's
     GOOD = enum.auto()  # the last good model's
@@ -99,20 +99,20 @@ class LossHistory:
 
 
 class Inquiry:
-    """Follows one suspicion to its end."""
+    """Decides whether one suspicious loss or update has made the model worse."""
 
     def __init__(
-        self, before: Sequence[float], jump: float | None, *, is_pushed: bool = False
+        self, earlier_losses: Sequence[float], jump: float | None, *, has_bad_momentum: bool = False
     ) -> None:
-        """`before` are losses of good models. `jump` is the loss that has raised the suspicion, or
-        None if something else has. `is_pushed`: an earlier accident's momentum could not be
-        dropped, so it proves nothing if a step spoils the good model."""
+        """`earlier_losses` are those of good models. `jump` is the loss that opened the inquiry, or
+        None if a large update did. `has_bad_momentum`: the optimizer still has the momentum of an
+        earlier accident, so it proves nothing if a step spoils the good model."""
         self.stage = Stage.WATCH
         self.jump = jump
         self.watched: list[float] = []
-        self._before = list(before)
-        self._is_pushed = is_pushed
-        self._good: list[float] = []  # the good model's loss in the current comparison
+        self._earlier_losses = list(earlier_losses)
+        self._has_bad_momentum = has_bad_momentum
+        self._good_losses: list[float] = []  # the good model's loss in the current comparison
         self._comparisons = 0
 
     @property
@@ -125,21 +125,23 @@ class Inquiry:
     @property
     def is_extreme(self) -> bool:
         """Whether the jump is extreme."""
-        usual = max(map(abs, self._before), default=0.0)
+        usual = max(map(abs, self._earlier_losses), default=0.0)
         return self.jump is not None and is_extreme(self.jump, usual)
 
     def add(self, loss: float, *, steps_left: int, is_latest: bool, is_due: bool) -> None:
-        """Take the loss that `stage` has asked for; infinity stands for NaN. The script can take
-        `steps_left` further steps. It can change its model only if this loss `is_latest`. `is_due`:
-        its turn waits for the inquiry."""
+        """Take the loss that `stage` has asked for; infinity stands for NaN.
+
+        The script can take `steps_left` further steps. Losses may be read late, and the script can
+        switch its model only if this one `is_latest`. `is_due`: the turn would end now, and waits
+        only for the inquiry."""
         match self.stage:
             case Stage.WATCH:
                 self._watch(loss, steps_left, is_latest=is_latest, is_due=is_due)
             case Stage.GOOD:
-                self._good = [loss]
+                self._good_losses = [loss]
                 if not self._is_worse(self.watched[-1]):
                     self._compare_again(steps_left)
-                elif self.is_single_batch or self._is_pushed:
+                elif self.is_single_batch or self._has_bad_momentum:
                     self.stage = Stage.CONFIRM
                 else:
                     self.stage = Stage.GOOD_AFTER_STEP
@@ -157,7 +159,7 @@ class Inquiry:
             return Stage.WORSE
         if self._comparisons > 1 or (self.watched and not self._is_worse(self.watched[-1])):
             return Stage.KEEP
-        if self.watched and self._before and self._is_far_from_jump(self.watched[-1]):
+        if self.watched and self._earlier_losses and self._is_far_from_jump(self.watched[-1]):
             return Stage.WORSE  # after a change of data, it would be near the jump
         return Stage.UNKNOWN
 
@@ -166,8 +168,8 @@ class Inquiry:
         # Without a jump, the earlier losses have shown the harm of all steps but the last one.
         has_waited = self.jump is None or len(self.watched) >= WATCHED_STEPS
         if not self._is_worse(loss):
-            is_patient = self.is_extreme and len(self.watched) < EXTREME_WATCHED_STEPS
-            may_end = has_waited and is_due and not is_patient
+            needs_more_steps = self.is_extreme and len(self.watched) < EXTREME_WATCHED_STEPS
+            may_end = has_waited and is_due and not needs_more_steps
             if may_end or len(self.watched) >= MAX_WATCHED_STEPS:
                 self.stage = Stage.KEEP
         elif is_latest and steps_left and (has_waited or steps_left == 1):
@@ -175,14 +177,14 @@ class Inquiry:
             self.stage = Stage.GOOD
 
     def _compare_again(self, steps_left: int) -> None:
-        self._good = []
+        self._good_losses = []
         self._comparisons += 1
         is_over = self._comparisons > COMPARISONS or not steps_left
         self.stage = Stage.KEEP if is_over else Stage.GOOD
 
     def _limit(self) -> float:
         """Compute the largest loss that noise explains. Few losses tell little of their noise."""
-        losses = self._before + self._good
+        losses = self._earlier_losses + self._good_losses
         if not losses:
             return -math.inf
         largest = max(losses)
@@ -193,8 +195,8 @@ class Inquiry:
     def _is_worse(self, loss: float) -> bool:
         if loss <= MIN_SCALE and (self.jump or 0.0) <= JUMP * MIN_SCALE:
             return False
-        is_error = all(earlier > 0 for earlier in self._before + self._good)
-        return loss > self._limit() and (is_error or self._is_far_from_jump(loss))
+        are_positive = all(earlier > 0 for earlier in self._earlier_losses + self._good_losses)
+        return loss > self._limit() and (are_positive or self._is_far_from_jump(loss))
 
     def _is_far_from_jump(self, loss: float) -> bool:
         return self.jump is not None and are_far_apart(loss, self.jump)

@@ -1,10 +1,10 @@
 """Frozen weights are never sent, so peers compare hashes of them.
 
 Rules kept here:
-- every value counts. Tensors of one precision are equal if all their bits are; tensors of two
-  precisions if they are equal as bfloat16, so that each owner may choose between that and float32;
+- every value counts. Tensors of the same dtype are equal if all their bits are. Other tensors are
+  compared as bfloat16, so that each owner may choose between that and float32;
 - a tensor is read in chunks, on any device: no copy of it is made;
-- only `mark` needs torch. The daemon compares marks and names the difference.
+- only `hash_tensor` needs torch. The daemon compares the hashes and names the difference.
 """
 
 from __future__ import annotations
@@ -21,80 +21,89 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     import torch
 
-# Among the facts on a model: the marks, and the samples of a script that earlier releases compare.
-FACT, SAMPLES = "frozen values", "frozen weights"
+# Names among a model's properties (`gossipd.script.agreement`).
+HASHES_PROPERTY = "frozen values"
+SAMPLES_PROPERTY = "frozen weights"  # what earlier releases compare
 CHUNK = 1 << 18
 DIGITS = 16
 # Relative to a tensor's norm: ten times the last bit of float32.
-ROUNDING = 1e-6
-MAX_NAME = 80
-EXACT_ENOUGH = ("float32", "float64")  # for the last bits to be told from another model
-OF_SEEDS = ("int32", "int64", "uint32")  # Keras keeps dropout's random state as a frozen parameter
+MAX_ROUNDING_ERROR = 1e-6
+MAX_NAME_LENGTH = 80
+PRECISE_DTYPES = ("float32", "float64")  # only these can tell rounding errors from other weights
+# Keras keeps dropout's random state as a frozen parameter.
+SEED_DTYPES = ("int32", "int64", "uint32")
 
 
 @dataclass(frozen=True, slots=True)
-class Mark:
-    """One tensor: the hashes of its bits and of its values as bfloat16. `norm` and `shadow`, its
-    product with fixed random signs, only tell how far two different tensors are apart."""
+class TensorHash:
+    """The hashes of one tensor: `exact` of its bits, and `bf16` of its values as bfloat16.
+
+    `projection` is its dot product with fixed random signs. That and `norm` serve only to estimate
+    how far two different tensors are apart."""
 
     name: str
     precision: str
     exact: str
-    coarse: str
+    bf16: str
     norm: float
-    shadow: float
+    projection: float
 
     @classmethod
-    def read(cls, word: str) -> Mark:
-        """The inverse of `word`. Raises ValueError."""
-        name, precision, exact, coarse, norm, shadow = word.rsplit(" ", 5)
-        return cls(name, precision, exact, coarse, float(norm), float(shadow))
+    def parse(cls, text: str) -> TensorHash:
+        """The inverse of `text`. Raises ValueError."""
+        name, precision, exact, bf16, norm, projection = text.rsplit(" ", 5)
+        return cls(name, precision, exact, bf16, float(norm), float(projection))
 
     @property
-    def word(self) -> str:
-        """The mark as it is sent."""
-        hashes = f"{self.precision} {self.exact} {self.coarse}"
-        return f"{self.name} {hashes} {self.norm:.9g} {self.shadow:.9g}"
+    def text(self) -> str:
+        """The form in which peers send it."""
+        hashes = f"{self.precision} {self.exact} {self.bf16}"
+        return f"{self.name} {hashes} {self.norm:.9g} {self.projection:.9g}"
 
-    def equals(self, other: Mark) -> bool:
+    def equals(self, other: TensorHash) -> bool:
         """Whether the values are the same, as far as both precisions tell."""
         if self.precision == other.precision:
             return self.exact == other.exact
-        return self.coarse == other.coarse
+        return self.bf16 == other.bf16
 
-    def is_near(self, other: Mark) -> bool:
+    def is_near(self, other: TensorHash) -> bool:
         """Whether the values differ by no more than rounding errors of float32."""
-        apart = max(abs(self.norm - other.norm), abs(self.shadow - other.shadow))
-        return self.equals(other) or apart < ROUNDING * self.norm
+        distance = max(abs(self.norm - other.norm), abs(self.projection - other.projection))
+        return self.equals(other) or distance < MAX_ROUNDING_ERROR * self.norm
 
 
-def mark(name: str, tensor: torch.Tensor) -> str:
-    """The `Mark.word` of a tensor of any type."""
+def hash_tensor(name: str, tensor: torch.Tensor) -> str:
+    """Return the `TensorHash.text` of a tensor of any dtype."""
     import torch
 
-    precision, flat = str(tensor.dtype).removeprefix("torch."), _values(tensor.detach())
+    precision = str(tensor.dtype).removeprefix("torch.")
+    flat = _flat_values(tensor.detach())
     # Everything else is exact in bfloat16, or is compared as it is.
     is_rounded = flat.dtype in (torch.float64, torch.float32, torch.float16) or (
         flat.is_floating_point() and flat.element_size() == 1
     )
-    exact, coarse, squares, shadow = hashlib.sha256(), hashlib.sha256(), 0.0, 0.0
+    exact = hashlib.sha256()
+    bf16 = hashlib.sha256()
+    squares = 0.0
+    projection = 0.0
     for start in range(0, len(flat), CHUNK):
         part = flat[start : start + CHUNK]
         chunk = torch.empty(len(part), dtype=part.dtype, device="cpu").copy_(part)
         exact.update(memory_of(chunk))
         if is_rounded:
             rounded = chunk.bfloat16()
-            coarse.update(memory_of(rounded))
-        if precision in EXACT_ENOUGH:
-            wide = chunk.double()
-            squares += float(wide @ wide)
-            shadow += float(wide @ _signs()[: len(wide)])
-    hashes = (one.hexdigest()[:DIGITS] for one in (exact, coarse if is_rounded else exact))
-    return Mark(name, precision, next(hashes), next(hashes), math.sqrt(squares), shadow).word
+            bf16.update(memory_of(rounded))
+        if precision in PRECISE_DTYPES:
+            doubles = chunk.double()
+            squares += float(doubles @ doubles)
+            projection += float(doubles @ _signs()[: len(doubles)])
+    exact_hash = exact.hexdigest()[:DIGITS]
+    bf16_hash = bf16.hexdigest()[:DIGITS] if is_rounded else exact_hash
+    return TensorHash(name, precision, exact_hash, bf16_hash, math.sqrt(squares), projection).text
 
 
-def _values(tensor: torch.Tensor) -> torch.Tensor:
-    """The values of a tensor in a row."""
+def _flat_values(tensor: torch.Tensor) -> torch.Tensor:
+    """Return the values of a dense, sparse or quantized tensor as a vector."""
     import torch
 
     if tensor.layout != torch.strided:
@@ -107,7 +116,7 @@ def _values(tensor: torch.Tensor) -> torch.Tensor:
 
 
 def memory_of(chunk: torch.Tensor) -> memoryview:
-    """The bytes of a contiguous tensor on the CPU, while it lives. A script may have no numpy."""
+    """View the bytes of a contiguous CPU tensor, which must stay alive. Needs no numpy."""
     return memoryview((ctypes.c_char * chunk.nbytes).from_address(chunk.data_ptr()))
 
 
@@ -116,63 +125,69 @@ def _signs() -> torch.Tensor:
     """+1 and -1, float64 [CHUNK]: the same with every processor and version of torch."""
     import torch
 
-    drawn = bytearray(hashlib.shake_128(b"gossipd").digest(CHUNK))
-    return (torch.frombuffer(drawn, dtype=torch.uint8) & 1).double() * 2 - 1
+    random_bytes = bytearray(hashlib.shake_128(b"gossipd").digest(CHUNK))
+    return (torch.frombuffer(random_bytes, dtype=torch.uint8) & 1).double() * 2 - 1
 
 
-def digest(words: Sequence[str]) -> str:
-    """The marks of a model in 50 characters, for `agree`; '' if there are none. Raises
-    ValueError."""
-    marks = [Mark.read(word) for word in words]
-    columns = zip(*((one.precision, one.exact, one.coarse) for one in marks), strict=True)
-    hashes = (hashlib.sha256(" ".join(column).encode()).hexdigest() for column in columns)
-    return ":".join(one[:DIGITS] for one in hashes)
+def digest(texts: Sequence[str]) -> str:
+    """Reduce a model's tensor hashes to 'dtypes:exact:bf16', 50 characters, for `agree`. Returns ''
+    if there are none. Raises ValueError."""
+    tensors = [TensorHash.parse(text) for text in texts]
+    rows = [(tensor.precision, tensor.exact, tensor.bf16) for tensor in tensors]
+    columns = [" ".join(column) for column in zip(*rows, strict=True)]
+    return ":".join(hashlib.sha256(column.encode()).hexdigest()[:DIGITS] for column in columns)
 
 
-def agree(one: str, other: str) -> bool:
+def agree(first: str, second: str) -> bool:
     """Whether two `digest`s are of equal weights. '' is unknown: earlier releases have none."""
-    if not one or not other:
+    if not first or not second or first == second:
         return True
-    mine, theirs = one.split(":"), other.split(":")
-    return mine == theirs or (mine[0] != theirs[0] and mine[2:] == theirs[2:])
+    first_parts = first.split(":")
+    second_parts = second.split(":")
+    dtypes_differ = first_parts[0] != second_parts[0]
+    bf16_hashes_match = first_parts[2:] == second_parts[2:]
+    return dtypes_differ and bf16_hashes_match
 
 
 def are_near(here: Sequence[str], there: Sequence[str]) -> bool:
-    """Whether the marks of one model, taken twice, differ by no more than rounding errors."""
-    return all(Mark.read(a).is_near(Mark.read(b)) for a, b in zip(here, there, strict=True))
+    """Check whether two lists of hashes of one model differ only by rounding errors."""
+    return all(
+        TensorHash.parse(a).is_near(TensorHash.parse(b)) for a, b in zip(here, there, strict=True)
+    )
 
 
 def difference(here: Sequence[str], there: Sequence[str], where: str) -> str:
-    """Which frozen tensors differ from those at `where` ('at anna'), and why; '' if none does.
-    Raises ValueError for words that are no marks."""
-    mine, theirs = ({one.name: one for one in map(Mark.read, words)} for words in (here, there))
+    """Say which frozen tensors differ from those at `where` ('at anna'), and why; '' if none does.
+    Raises ValueError for a malformed hash."""
+    mine = {tensor.name: tensor for tensor in map(TensorHash.parse, here)}
+    theirs = {tensor.name: tensor for tensor in map(TensorHash.parse, there)}
     for names, place in ((mine.keys() - theirs, "here"), (theirs.keys() - mine, where)):
         if names:
-            return f"{min(names)[:MAX_NAME]} is a frozen tensor only {place}"
-    pairs = [(one, theirs[name]) for name, one in mine.items() if not one.equals(theirs[name])]
+            return f"{min(names)[:MAX_NAME_LENGTH]} is a frozen tensor only {place}"
+    pairs = [(mine[name], theirs[name]) for name in mine if not mine[name].equals(theirs[name])]
     if not pairs:
         return ""
-    # A tensor of the same precision is the better witness: no rounding explains its difference.
-    a, b = min(pairs, key=lambda pair: (pair[0].precision != pair[1].precision, _near(pair)))
-    tensor = f"the frozen tensor {a.name[:MAX_NAME]}"
+    # Prefer to name a tensor whose difference neither the dtype nor rounding explains.
+    a, b = min(pairs, key=lambda pair: (pair[0].precision != pair[1].precision, _is_near(pair)))
+    tensor = f"the frozen tensor {a.name[:MAX_NAME_LENGTH]}"
     count = f"({len(pairs)} of {len(mine)} frozen tensors differ)"
     if a.precision != b.precision:
         return (
             f"{tensor} is {a.precision[:20]} here and {b.precision[:20]} {where}, with other values"
             f" {count}: load the same weights in the same precision"
         )
-    if all(map(_near, pairs)):
+    if all(map(_is_near, pairs)):
         return (
             f"{tensor} differs only in its last bits from that {where} {count}, as weights do that"
             " other processors have computed or drawn from a seed: save them once, and load that"
             " file at every peer"
         )
     remedy = "load the same weights"
-    if a.precision in OF_SEEDS:
-        ending = re.split("[./]", a.name)[-1][:MAX_NAME]
+    if a.precision in SEED_DTYPES:
+        ending = re.split("[./]", a.name)[-1][:MAX_NAME_LENGTH]
         remedy = f'if it is a seed, attach with personal=["*{ending}"] at all peers, else {remedy}'
     return f"{tensor} has other values here than {where} {count}: {remedy}"
 
 
-def _near(pair: tuple[Mark, Mark]) -> bool:
+def _is_near(pair: tuple[TensorHash, TensorHash]) -> bool:
     return pair[0].is_near(pair[1])

@@ -1,8 +1,8 @@
-"""A script's weights on their way to and from shared memory.
+"""Copy a script's weights to shared memory, and the mixed weights back.
 
-Mistakes of a script show here, and are told to its owner: steps that change no weight, weights that
-change without a step, new tensors that no optimizer has, and an optimizer that overwrites the mixed
-weights. `gossipd.script.unshared` finds what is trained and not exchanged.
+This also warns of a script's mistakes: steps that change no weight, weights that change without a
+step, new tensors that no optimizer has, and an optimizer that overwrites the mixed weights.
+`gossipd.script.unshared` finds tensors that are trained and not exchanged.
 """
 
 from __future__ import annotations
@@ -10,42 +10,47 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.connection import Attachment
-from gossipd.script.copies import make_equal, moving_along
 from gossipd.script.correction import GradientCorrection
 from gossipd.script.optimizers import Optimizers, weights_in
 from gossipd.script.outliers import ScriptGuard
 from gossipd.script.protocol import Message
 from gossipd.script.ranks import Ranks
 from gossipd.script.recovery import Recovery
-from gossipd.script.speaking import say
+from gossipd.script.slow_weights import make_equal, moving_along
 from gossipd.script.tensors import Ranges, Weights
-from gossipd.script.unfreezing import Trained
-from gossipd.script.unshared import Unshared
+from gossipd.script.terminal import say
+from gossipd.script.unfreezing import TrainedModel
+from gossipd.script.unshared import UnsharedWatcher
 
 if TYPE_CHECKING:
     import torch
 
-# Calls of `peer.step` without a counted step, between two looks at the weights: each waits for the
-# device.
+# While no optimizer step is counted, the weights are checked once in so many calls of `peer.step`.
+# Each check waits for the device.
 IDLE_CALLS = 20
-# Of the largest weight; about a thousand roundings of float32. In a model that has converged, an
-# ordinary step can undo a smaller change by chance.
+# Relative to the largest weight; about a thousand roundings of float32. In a model that has
+# converged, an ordinary step can undo a smaller mixing by chance.
 MIN_MIXED_SHARE = 1e-4
 
 
 class Handover:
     """Writes what a script trains for the learner, and takes in the learner's model."""
 
-    def __init__(self, trained: Trained, optimizers: Optimizers | None, ranks: Ranks) -> None:
+    def __init__(self, trained: TrainedModel, optimizers: Optimizers | None, ranks: Ranks) -> None:
         self._recovery = Recovery(trained, optimizers, ranks)
         self.guard = ScriptGuard(trained, self._recovery, ranks)
-        self._trained, self._optimizers = trained, optimizers
-        self._optimized: dict[str, int] = {}  # the ids of the parameters that an optimizer has
-        self._idle: list[float] | None = None  # values when no step had counted for a while
-        self._has_told_of_idling = False
-        self._mixed: tuple[list[float], list[float]] | None = None  # values before and after
+        self._trained = trained
+        self._optimizers = optimizers
+        self._optimized_ids: dict[str, int] = {}  # the ids of the parameters that an optimizer has
+        self._idle_sample: list[float] | None = None  # a sample of the weights at that check
+        self._has_warned_of_idling = False
+        self._mixing_samples: tuple[list[float], list[float]] | None = (
+            None  # before and after the mixing
+        )
         self._has_moved = False  # whether the script's steps have changed the weights yet
-        self._unshared: Unshared | None = None  # in the first process, while the script trains
+        self._unshared_watcher: UnsharedWatcher | None = (
+            None  # in the first process, while the script trains
+        )
         self._ranks = ranks
         self._correction: GradientCorrection | None = None  # once a learner asks for it
         self._check_replaced()
@@ -59,17 +64,21 @@ class Handover:
         return self._trained.exchanged()
 
     def writable(self) -> list[Any]:
-        """See `Trained.writable`."""
+        """See `TrainedModel.writable`."""
         return self._trained.writable()
 
-    def on_attached(self, to: Attachment) -> None:
+    def on_attached(self, attachment: Attachment) -> None:
         """A learner has welcomed the script."""
-        if to.facts.get("guards"):
-            self._recovery.on_attached(to)
-        if to.facts.get("joint"):
+        if attachment.welcome.has_guard:
+            self._recovery.on_attached(attachment)
+        if attachment.welcome.has_secure_aggregation:
             self._trained.keep_originals()
-        if self._unshared is None and to.line is not None and self._trained.exchanged():
-            self._unshared = Unshared(self._trained, self._optimizers)
+        if (
+            self._unshared_watcher is None
+            and attachment.channel is not None
+            and self._trained.exchanged()
+        ):
+            self._unshared_watcher = UnsharedWatcher(self._trained, self._optimizers)
 
     def after_turn(self) -> None:
         """The script has trained a whole turn at once."""
@@ -81,9 +90,9 @@ class Handover:
         self._recovery.after_step()
         self._check_optimizer()
 
-    def measure(self, to: Attachment) -> Message | None:
+    def measure(self, attachment: Attachment) -> Message | None:
         """Return the sizes of a turn, if the learner judges them."""
-        return self._recovery.measure(to) if to.facts.get("guards") else None
+        return self._recovery.measure(attachment) if attachment.welcome.has_guard else None
 
     def undo(self) -> None:
         """Undo the rest of a turn that was held back, after `take_in` has replaced the weights."""
@@ -93,28 +102,30 @@ class Handover:
         """Whether the script trains more layers than before."""
         has_grown = self._trained.has_grown()
         if has_grown:
-            self._mixed = None
+            self._mixing_samples = None
         return has_grown
 
-    def are_finite(self, to: Attachment) -> bool:
-        """Whether all values are that would be written. All processes call this."""
-        return self._recovery.are_finite(to)
+    def are_finite(self, attachment: Attachment) -> bool:
+        """Check whether all values to be written are finite. All processes call this."""
+        return self._recovery.are_finite(attachment)
 
-    def write_first(self, to: Attachment) -> None:
+    def write_first(self, attachment: Attachment) -> None:
         """Write the weights from which the run starts."""
-        self._weights.write(to.segments.model if to.segments else None, buffers=to.facts["buffers"])
+        model = attachment.segments.model if attachment.segments else None
+        self._weights.write(model, buffers=attachment.welcome.exchanges_buffers)
 
-    def write(self, to: Attachment, steps: int) -> None:
+    def write(self, attachment: Attachment, steps: int) -> None:
         """Write the weights after a turn of so many `steps`."""
-        segments, buffers = to.segments, to.facts["buffers"]
+        segments = attachment.segments
+        buffers = attachment.welcome.exchanges_buffers
         self._check_replaced()
         has_moved = self._weights.write(segments.model if segments else None, buffers=buffers)
-        if to.facts.get("guards"):
-            self._recovery.keep(to)
+        if attachment.welcome.has_guard:
+            self._recovery.keep(attachment)
         if segments is None:
             return
-        if self._unshared is not None:
-            self._unshared.after_turn()
+        if self._unshared_watcher is not None:
+            self._unshared_watcher.after_turn()
         if segments.sent is not None:
             segments.sent[:] = segments.model
         if not has_moved and not self._has_moved:
@@ -124,65 +135,73 @@ class Handover:
             )
         self._has_moved = self._has_moved or has_moved
 
-    def take_correction(self, of: Attachment, *, is_zero: bool) -> None:
+    def take_correction(self, attachment: Attachment, *, is_zero: bool) -> None:
         """A turn begins: correct its gradients, if the learner asks for that."""
-        if not of.facts.get("corrects") or self._optimizers is None:
+        if not attachment.welcome.corrects_gradients or self._optimizers is None:
             return
         if self._correction is None:
             parameters = self._trained.exchanged_parameters
             self._correction = GradientCorrection(self._optimizers, parameters, self._ranks)
-        self._correction.begin_turn(None if is_zero or not of.segments else of.segments.gradient)
+        segments = attachment.segments
+        self._correction.begin_turn(None if is_zero or not segments else segments.gradient)
 
-    def write_gradient(self, to: Attachment) -> bool:
+    def write_gradient(self, attachment: Attachment) -> bool:
         """Write the turn's mean gradient, if the learner wants one. Returns whether it has one."""
-        if not to.facts.get("corrects") or self._correction is None:
+        if not attachment.welcome.corrects_gradients or self._correction is None:
             return False
-        return self._correction.write_mean(to.segments.gradient if to.segments else None)
+        return self._correction.write_mean(
+            attachment.segments.gradient if attachment.segments else None
+        )
 
     def end_correction(self) -> None:
         """Drop the turn's sum. Until the next turn, the script's gradients stay its own."""
         if self._correction is not None:
             self._correction.end()
 
-    def take_in(self, of: Attachment, changed: Ranges | None, *, keeps_steps: bool) -> None:
-        """Continue from the learner's model: from its `changed` ranges, or from all of it. If it
-        `keeps_steps` that it has done since it wrote, the script adds the exchange's change."""
-        segments, buffers = of.segments, of.facts["buffers"]
-        given = segments.model if segments is not None else None
+    def take_in(self, attachment: Attachment, changed: Ranges | None, *, keeps_steps: bool) -> None:
+        """Continue from the learner's model: from its `changed` ranges, or from all of it for None.
+        With `keeps_steps`, the script has trained on since it wrote its weights, so only the change
+        that the mixing made is added."""
+        segments = attachment.segments
+        buffers = attachment.welcome.exchanges_buffers
+        mixed = segments.model if segments is not None else None
         sent = segments.sent if segments is not None else None
         before = self._weights.sample()
         with moving_along(self._optimizers):
             if keeps_steps and changed is not None:
-                self._weights.add(given, sent, buffers=buffers, ranges=changed)
+                self._weights.add(mixed, sent, buffers=buffers, ranges=changed)
             else:
-                self._weights.replace(given, buffers=buffers, ranges=changed)
+                self._weights.replace(mixed, buffers=buffers, ranges=changed)
         if changed is None:
             make_equal(self._optimizers)
-        if of.facts.get("guards"):
-            self._recovery.on_mixed(of)
-        if given is not None and sent is not None:
-            sent[:] = given  # later changes are relative to this model
-        self._mixed, self._idle = (before, self._weights.sample()), None
+        if attachment.welcome.has_guard:
+            self._recovery.on_mixed(attachment)
+        if mixed is not None and sent is not None:
+            sent[:] = mixed  # later changes are relative to this model
+        self._mixing_samples = (before, self._weights.sample())
+        self._idle_sample = None
 
     def finish(self) -> None:
-        """The weights are the job's last ones."""
+        """The job has ended, and the script has its final weights."""
         make_equal(self._optimizers)
         self.leave()
 
     def leave(self) -> None:
         """The script's steps no longer reach the network."""
-        unshared, self._unshared = self._unshared, None
+        unshared = self._unshared_watcher
+        self._unshared_watcher = None
         if unshared is not None:
             unshared.finish()
 
     def check_idling(self, calls: int) -> None:
-        """After so many `calls` of `peer.step` since the last counted step: warn if the script
-        trains all the same."""
-        if calls % IDLE_CALLS or self._has_told_of_idling:
+        """Warn if the weights change although the optimizer takes no step. `calls` counts the calls
+        of `peer.step` since the last optimizer step."""
+        if calls % IDLE_CALLS or self._has_warned_of_idling:
             return
-        before, self._idle = self._idle, self._weights.sample()
-        if calls > IDLE_CALLS and before is not None and _distance(before, self._idle) > 0:
-            self._has_told_of_idling = True
+        before = self._idle_sample
+        self._idle_sample = self._weights.sample()
+        if calls > IDLE_CALLS and before is not None and _distance(before, self._idle_sample) > 0:
+            self._has_warned_of_idling = True
             say(
                 "the weights change, but the optimizer that attach was given takes no step(), so"
                 " nothing is exchanged. Call attach without it: then each peer.step() counts"
@@ -192,12 +211,19 @@ class Handover:
         """Warn if a parameter was replaced by one that the optimizers do not have."""
         if self._optimizers is None:
             return
-        had, now = self._optimized, self._trained.parameters()
+        earlier_ids = self._optimized_ids
+        parameters = self._trained.parameters()
         optimized = weights_in(self._optimizers.with_wrappers)
-        self._optimized = {name: id(w) for name, w in now.items() if id(w) in optimized}
-        for name, old in had.items():
-            is_lost = name in now and name not in self._optimized and id(now[name]) != old
-            if is_lost and now[name].requires_grad:
+        self._optimized_ids = {
+            name: id(weight) for name, weight in parameters.items() if id(weight) in optimized
+        }
+        for name, earlier_id in earlier_ids.items():
+            is_lost = (
+                name in parameters
+                and name not in self._optimized_ids
+                and id(parameters[name]) != earlier_id
+            )
+            if is_lost and parameters[name].requires_grad:
                 say(
                     f"{name.partition('.')[2]} was replaced after attach. The new tensor is"
                     " exchanged, but the optimizer still trains the old one: make a new optimizer"
@@ -207,9 +233,10 @@ class Handover:
     def _check_optimizer(self) -> None:
         """Warn if the optimizer has replaced the mixed weights by a copy of its own (DeepSpeed and
         other optimizers with master weights do)."""
-        if self._mixed is None:
+        if self._mixing_samples is None:
             return
-        (before, after), self._mixed = self._mixed, None
+        (before, after) = self._mixing_samples
+        self._mixing_samples = None
         if has_undone_mixing(before, after, self._weights.sample()):
             say(
                 "the optimizer overwrites the weights that the network has mixed: it keeps a copy"

@@ -1,7 +1,7 @@
-"""The losses and figures that a script reports in a turn.
+"""The losses and metrics that a script reports in a turn.
 
 Rules kept here:
-- a tensor is only added to others, so that nobody waits for the device between exchanges;
+- a tensor is only added to others, so that no step has to wait for the device;
 - a script's own tensor is never kept: CUDA graphs overwrite it in the next step;
 - sums have at least float32: in bfloat16, 256 + 1 is 256;
 - a dictionary of losses, as detection models return it, counts as their sum, and each one is shown
@@ -29,9 +29,9 @@ class Losses:
         """A step's loss. Raises TypeError for anything but numbers, tensors with one value, and
         dictionaries of them."""
         if not isinstance(loss, Mapping):
-            self._add("", _value(loss))
+            self._add("", _as_scalar(loss))
         elif loss:
-            values = {str(name): _value(value) for name, value in loss.items()}
+            values = {str(name): _as_scalar(value) for name, value in loss.items()}
             total = sum(values.values())
             for name, value in [("", total), *values.items()]:
                 self._add(name, value)
@@ -60,7 +60,8 @@ class Losses:
     def take(self) -> tuple[float | None, dict[str, float]]:
         """The mean loss since the last call, None without any, and the means by name."""
         means = {name: float(total) / self._count for name, total in self._sums.items()}
-        self._sums, self._count = {}, 0
+        self._sums = {}
+        self._count = 0
         return means.pop("", None), means
 
     def _add(self, name: str, value: Any) -> None:
@@ -70,22 +71,23 @@ class Losses:
             self._step_count += 1
 
 
-class Reported:
-    """The last value of each figure."""
+class ReportedMetrics:
+    """The last value of each metric."""
 
     def __init__(self) -> None:
         self._values: dict[str, Any] = {}
 
-    def add(self, figures: Mapping[str, Any]) -> None:
+    def add(self, metrics: Mapping[str, Any]) -> None:
         """Raises TypeError or ValueError for what is no number, and no tensor with one value."""
-        for name, value in figures.items():
+        for name, value in metrics.items():
             shape = getattr(value, "shape", None)
             is_array = shape is not None and all(size == 1 for size in shape)
-            self._values[name] = 0.0 + _value(value) if is_array else float(value)
+            self._values[name] = 0.0 + _as_scalar(value) if is_array else float(value)
 
     def take(self) -> dict[str, float]:
-        """The figures since the last call."""
-        values, self._values = self._values, {}
+        """The metrics since the last call."""
+        values = self._values
+        self._values = {}
         return {name: float(value) for name, value in values.items()}
 
 
@@ -94,22 +96,23 @@ def is_on_host(loss: Any) -> bool:
     return isinstance(loss, float) or bool(getattr(loss, "is_cpu", False))
 
 
-def _value(loss: Any) -> Any:
-    """A number, or an array of one value of any framework, without its gradient, in at least
-    float32."""
+def _as_scalar(loss: Any) -> Any:
+    """Return a number, or a detached scalar of the loss's framework with at least 32 bits."""
     if isinstance(loss, float | int):
         return loss
-    if hasattr(loss, "detach") and not loss.ndim:  # the usual one, in a few microseconds
+    if hasattr(loss, "detach") and not loss.ndim:  # the usual case, in a few microseconds
         return loss.detach() if loss.dtype.itemsize >= 4 else loss.detach().float()
     shape = getattr(loss, "shape", ())
     if not hasattr(loss, "__float__") or any(size != 1 for size in shape):
-        found = f"{type(loss).__name__}{f' with the shape {list(shape)}' if shape else ''}"
+        description = type(loss).__name__
+        if shape:
+            description += f" with the shape {list(shape)}"
         raise TypeError(
             "peer.step takes as its loss a number, a tensor with one value, or a dictionary of"
-            f" these, not {found}"
+            f" these, not {description}"
         )
     if hasattr(loss, "detach"):
-        return _value(loss.reshape(()))
+        return _as_scalar(loss.reshape(()))
     if type(loss).__module__ == "numpy" or not hasattr(loss, "__array_namespace__"):
         return float(loss.reshape(()) if shape else loss)
     return loss.reshape(()).astype(loss.__array_namespace__().float32)  # JAX, MLX

@@ -1,7 +1,9 @@
-"""What a model of Hugging Face says of its own meaning: its labels, its vocabulary, and the
-settings of its adapters. Shapes do not show these, but models that differ in them must not mix.
+"""The labels, the vocabulary and the adapter settings of a Hugging Face model.
 
-What a model does not say is left out, and is no difference (`learner.protocol.tensors`).
+The tensors' shapes do not show these, but models that differ in them must not be averaged.
+
+A property that a model lacks is left out, and does not count as a difference
+(`learner.protocol.tensors`).
 """
 
 from __future__ import annotations
@@ -13,32 +15,33 @@ from typing import Any
 
 from gossipd.script.weights import modules_of
 
-# Of PEFT's settings, those that change what the same tensors compute, or explain other shapes.
+# The settings of PEFT that change what the same tensors compute, or explain other shapes.
 # Dropout and the way of initializing are each owner's choice, and a path is local.
 ADAPTER_SETTINGS = ("peft_type", "r", "lora_alpha", "use_rslora", "use_dora", "alpha")
 ADAPTER_PATTERNS = ("rank_pattern", "alpha_pattern")
 
 
 def meaning_of(model: Any, tokenizer: Any = None) -> dict[str, list[str]]:
-    """Words by name. `tokenizer` may also be a processor that has one."""
-    modules = [module for whole in modules_of(model) for module in whole.modules()]
-    found = {"id2label": _labels(modules), "vocabulary": _vocabulary(tokenizer)}
-    return {name: words for name, words in (found | _adapters(modules)).items() if words}
+    """Return lists of strings, by name. `tokenizer` may also be a processor that has one."""
+    modules = [module for root in modules_of(model) for module in root.modules()]
+    properties = {"id2label": _labels(modules), "vocabulary": _vocabulary(tokenizer)}
+    return {name: strings for name, strings in (properties | _adapters(modules)).items() if strings}
 
 
 def _labels(modules: list[Any]) -> list[str]:
-    """Of the outermost model that names its labels, in their order."""
+    """Return the labels of the outermost model that has named them, in their order."""
     for module in modules:
-        named = getattr(vars(module).get("config"), "id2label", None)
-        if isinstance(named, Mapping):
-            labels = [str(named[number]) for number in sorted(named, key=int)]
+        id2label = getattr(vars(module).get("config"), "id2label", None)
+        if isinstance(id2label, Mapping):
+            labels = [str(id2label[number]) for number in sorted(id2label, key=int)]
             if labels != [f"LABEL_{number}" for number in range(len(labels))]:
                 return labels
     return []
 
 
 def _vocabulary(tokenizer: Any) -> list[str]:
-    tokenizer = tokenizer if hasattr(tokenizer, "get_vocab") else getattr(tokenizer, "tokenizer", 0)
+    if not hasattr(tokenizer, "get_vocab"):
+        tokenizer = getattr(tokenizer, "tokenizer", None)
     try:
         tokens = sorted((number, str(token)) for token, number in tokenizer.get_vocab().items())
     except (AttributeError, NotImplementedError):  # such as a processor of pictures
@@ -48,15 +51,16 @@ def _vocabulary(tokenizer: Any) -> list[str]:
 
 
 def _adapters(modules: list[Any]) -> dict[str, list[str]]:
-    """A word for each adapter. Several wrappers of one model have the same configurations."""
+    """Return each setting with one value for each adapter. Wrappers of one model share their
+    configurations, which count once."""
     configs = {
         id(config): config
         for module in modules
-        if isinstance(of_module := getattr(module, "peft_config", None), Mapping)
-        for _, config in sorted(of_module.items())
+        if isinstance(peft_config := getattr(module, "peft_config", None), Mapping)
+        for _, config in sorted(peft_config.items())
     }.values()
-    found = {
-        name: [_word(getattr(config, name)) for config in configs if hasattr(config, name)]
+    settings = {
+        name: [_to_string(getattr(config, name)) for config in configs if hasattr(config, name)]
         for name in (*ADAPTER_SETTINGS, *ADAPTER_PATTERNS)
     }
     # The layers themselves: "all-linear", a pattern and a list may all mean the same ones.
@@ -66,10 +70,10 @@ def _adapters(modules: list[Any]) -> dict[str, list[str]]:
         for name, child in module.named_children()
         if hasattr(type(child), "adapter_layer_names") and hasattr(child, "base_layer")
     }
-    return found | {"target_modules": sorted(targets)}
+    return settings | {"target_modules": sorted(targets)}
 
 
-def _word(value: Any) -> str:
+def _to_string(value: Any) -> str:
     if isinstance(value, Mapping):
-        return " ".join(f"{key}={_word(value[key])}" for key in sorted(value)) or "empty"
+        return " ".join(f"{key}={_to_string(value[key])}" for key in sorted(value)) or "empty"
     return f"{value:g}" if isinstance(value, float) else str(getattr(value, "value", value))

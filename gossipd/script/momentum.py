@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from gossipd.script.speaking import say
 from gossipd.script.tensors import local_part
+from gossipd.script.terminal import say
 
 if TYPE_CHECKING:
     import torch
@@ -25,65 +25,71 @@ class QuasiGlobalMomentum:
     """Replaces the momentum of a script's SGD optimizers."""
 
     def __init__(self, optimizers: Optimizers) -> None:
-        self._given = optimizers
+        self._script_optimizers = optimizers
         self._hooks: list[Any] = []
-        self._waiting: set[int] = set()  # the indices of optimizers without a step in this round
-        self._begin()
+        self._not_yet_stepped: set[int] = (
+            set()
+        )  # the indices of optimizers without a step in this round
+        self._hook_optimizers()
 
-    def _begin(self) -> None:
-        """With the optimizers that the script has now."""
+    def _hook_optimizers(self) -> None:
+        """Start anew with the optimizers that the script has now."""
         for hook in self._hooks:
             hook.remove()
-        self._optimizers, self._fits = self._given.all, has_nesterov_momentum(self._given)
-        if not self._fits:
+        self._optimizers = self._script_optimizers.all
+        self._is_nesterov = has_nesterov_momentum(self._script_optimizers)
+        if not self._is_nesterov:
             say(
                 "the new optimizer is not SGD with Nesterov momentum, as the job's algorithm"
                 " qg-dsgdm needs: the weights are still averaged, but its momentum stays its own"
             )
-        # Of each optimizer, the sums of its groups' learning rates in this round.
-        self._rates: list[list[Any]] = [[0.0] * len(o.param_groups) for o in self._optimizers]
+        # For each optimizer and each of its groups: the sum of the learning rates in this round.
+        self._rate_sums: list[list[Any]] = [
+            [0.0] * len(optimizer.param_groups) for optimizer in self._optimizers
+        ]
         # By parameter: its value at the beginning of the round, and m.
-        self._before: dict[torch.Tensor, torch.Tensor] = {}
+        self._round_start: dict[torch.Tensor, torch.Tensor] = {}
         self._momentum: dict[torch.Tensor, torch.Tensor] = {}
         # Before a step, because the round may end right after it.
         self._hooks = [
-            optimizer.register_step_pre_hook(self._adder(index))
+            optimizer.register_step_pre_hook(self._rate_hook(index))
             for index, optimizer in enumerate(self._optimizers)
         ]
-        self._given.hooks += self._hooks
+        self._script_optimizers.hooks += self._hooks
 
     def forget(self) -> None:
-        """The weights were replaced by other ones, to which the momentum does not belong."""
-        self._before, self._momentum = {}, {}
+        """Drop the momentum, because the weights were replaced by another model."""
+        self._round_start = {}
+        self._momentum = {}
 
     def begin_round(self, mu: float) -> None:
-        """The round begins with the current weights."""
+        """Update the momentum, and give it to the optimizers. The weights are the mixed ones."""
         import torch
 
-        if self._optimizers != self._given.all:
-            self._begin()
-        if not self._fits:
+        if self._optimizers != self._script_optimizers.all:
+            self._hook_optimizers()
+        if not self._is_nesterov:
             return
-        self._waiting = set(range(len(self._optimizers)))
+        self._not_yet_stepped = set(range(len(self._optimizers)))
         with torch.no_grad():
-            for optimizer, rates in zip(self._optimizers, self._rates, strict=True):
+            for optimizer, rates in zip(self._optimizers, self._rate_sums, strict=True):
                 for index, group in enumerate(optimizer.param_groups):
                     rate = float(rates[index]) if index < len(rates) else 0.0
                     for weight in group["params"]:
-                        self._replace(weight, optimizer.state[weight], rate, mu)
+                        self._replace_momentum(weight, optimizer.state[weight], rate, mu)
                 rates[:] = [0.0] * len(optimizer.param_groups)
 
     @property
     def beta(self) -> float:
         """The optimizer's momentum factor, 0 if its momentum is not replaced."""
-        return float(self._optimizers[-1].param_groups[0]["momentum"]) if self._fits else 0.0
+        return float(self._optimizers[-1].param_groups[0]["momentum"]) if self._is_nesterov else 0.0
 
     def rescale(self, *, carry: float, counts: float) -> None:
-        """End a turn by the clock, of which each step `counts` as so many.
+        """End a turn by the clock, in which each step has the weight of `counts` steps.
 
         The learner scales the turn's whole change, but the part that m has caused must be equal at
         all sites. So the weights first move by −carry·Ση·m."""
-        for optimizer, rates in zip(self._optimizers, self._rates, strict=True):
+        for optimizer, rates in zip(self._optimizers, self._rate_sums, strict=True):
             for group, rate in zip(optimizer.param_groups, rates, strict=False):
                 for weight in group["params"]:
                     if carry and weight in self._momentum:
@@ -91,25 +97,33 @@ class QuasiGlobalMomentum:
                         local_part(weight).sub_(momentum, alpha=carry * float(rate))
             rates[:] = [rate * counts for rate in rates]
 
-    def _replace(self, weight: torch.Tensor, state: dict[str, Any], rate: float, mu: float) -> None:
-        momentum, before = self._momentum.get(weight), self._before.get(weight)
-        now = local_part(weight).to("cpu", copy=True)
+    def _replace_momentum(
+        self, weight: torch.Tensor, state: dict[str, Any], rate: float, mu: float
+    ) -> None:
+        momentum = self._momentum.get(weight)
+        before = self._round_start.get(weight)
+        current = local_part(weight).to("cpu", copy=True)
         if momentum is None or before is None:
-            momentum, before = now * 0, now
+            momentum = current * 0
+            before = current
         elif rate:
-            momentum.mul_(1 - mu).add_(before.sub_(now), alpha=mu / rate)
-            before = now
-        self._momentum[weight], self._before[weight] = momentum, before
+            momentum.mul_(1 - mu).add_(before.sub_(current), alpha=mu / rate)
+            before = current
+        self._momentum[weight] = momentum
+        self._round_start[weight] = before
         if state.get("momentum_buffer") is None:
             state["momentum_buffer"] = weight.detach().clone()
         local_part(state["momentum_buffer"]).copy_(momentum)
 
-    def _adder(self, index: int) -> Any:
+    def _rate_hook(self, index: int) -> Any:
+        """Make the hook that adds up the learning rates of the optimizer with this index."""
+
         def add(optimizer: torch.optim.Optimizer, *_: Any) -> None:
-            if index in self._waiting:
-                self._waiting.remove(index)
+            if index in self._not_yet_stepped:
+                self._not_yet_stepped.remove(index)
                 _move_momentum(optimizer)
-            rates, groups = self._rates[index], optimizer.param_groups
+            rates = self._rate_sums[index]
+            groups = optimizer.param_groups
             rates += [0.0] * (len(groups) - len(rates))
             for number, group in enumerate(groups):
                 rates[number] = rates[number] + group["lr"]
@@ -131,7 +145,7 @@ def has_nesterov_momentum(optimizers: Optimizers | None) -> bool:
     from torch.optim import SGD
 
     return all(
-        isinstance(one, SGD) and group["nesterov"] and group["momentum"]
-        for one in optimizers.all
-        for group in one.param_groups
+        isinstance(optimizer, SGD) and group["nesterov"] and group["momentum"]
+        for optimizer in optimizers.all
+        for group in optimizer.param_groups
     )

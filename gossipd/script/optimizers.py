@@ -1,4 +1,6 @@
-"""The torch optimizers of a training script, as far as the network needs them.
+"""Follow the torch optimizers of a training script, and count their real steps.
+
+Optimizers may wrap each other. A *nest* is the list of one optimizer and those inside it.
 
 Rules kept here:
 - a step counts when the innermost optimizer has done it. So a call that accelerate holds back to
@@ -22,60 +24,72 @@ import weakref
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol
 
-from gossipd.script.speaking import say
+from gossipd.script.terminal import say
 
 if TYPE_CHECKING:
     import torch
 
 # Where the wrappers of accelerate, Lightning and opacus keep the optimizer. After its step, they do
 # nothing to the weights.
-WRAPPED = ("optimizer", "original_optimizer")
-PASSING_ON = ("accelerate", "lightning", "lightning_fabric", "pytorch_lightning", "opacus")
+WRAPPED_ATTRIBUTES = ("optimizer", "original_optimizer")
+TRANSPARENT_PACKAGES = (
+    "accelerate",
+    "lightning",
+    "lightning_fabric",
+    "pytorch_lightning",
+    "opacus",
+)
 # Methods with which SAM and its variants move the weights to a trial point.
-PERTURBING = ("first_step", "ascent_step")
-# Steps of an unknown optimizer for other weights, without a counted one, after which it counts.
+PERTURBING_METHODS = ("first_step", "ascent_step")
+# An unknown optimizer for other weights of the model counts after so many steps in a row.
 # A guess: the critic of a Wasserstein GAN takes up to 100 in a row.
 PATIENCE = 200
-MOMENTUM = "momentum_buffer", "exp_avg"  # the keys of an optimizer's state, as torch names them
+MOMENTUM_KEYS = (
+    "momentum_buffer",
+    "exp_avg",
+)  # the keys of an optimizer's state, as torch names them
 
 
 class Optimizers:
     """One or several torch optimizers, also inside others and the wrappers of trainers."""
 
-    def __init__(self, given: Any) -> None:
-        """Raises TypeError for anything else."""
-        several = given.values() if isinstance(given, Mapping) else given
-        is_one = not isinstance(given, Mapping | list | tuple)
-        self._nests = [nest_of(one) for one in ([given] if is_one else several)]
+    def __init__(self, optimizers: Any) -> None:
+        """Take one optimizer, or a list or dictionary of them. Raises TypeError otherwise."""
+        if isinstance(optimizers, Mapping):
+            optimizers = list(optimizers.values())
+        elif not isinstance(optimizers, list | tuple):
+            optimizers = [optimizers]
+        self._nests = [nest_of(optimizer) for optimizer in optimizers]
         if not self._nests:
             raise TypeError("attach got an empty list of optimizers")
         self.hooks: list[Any] = []
-        """All that were registered for this peer."""
+        """The handles of all hooks that were registered for this peer."""
         self._skipped: torch.Tensor | None = None
-        self._call: Callable[[int], None] | None = None
+        self._callback: Callable[[int], None] | None = None
         self._weights: Callable[[], Iterable[torch.Tensor]] = tuple
-        self._open: set[int] = set()  # the ids of the optimizers whose `step` is running
-        self._is_perturbed, self._has_stepped = False, False
+        self._stepping: set[int] = set()  # the ids of the optimizers whose `step` is running
+        self._is_perturbed = False
+        self._has_stepped = False
         self._unreported = 0  # steps of a new optimizer before it was recognised
         self._known = weakref.WeakSet(self.with_wrappers)
-        # Of unknown optimizers, the steps that they have begun since the last counted one.
-        self._runs: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()
-        self._has_runs = False
+        # For each unknown optimizer: the steps that it has begun since the last counted step.
+        self._streaks: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()
+        self._has_streaks = False
 
     @property
     def all(self) -> list[torch.optim.Optimizer]:
-        """The innermost of each."""
+        """The innermost optimizer of each nest."""
         return [nest[-1] for nest in self._nests]
 
     @property
     def with_wrappers(self) -> list[Any]:
-        """All, and those around them."""
-        return [one for nest in self._nests for one in nest]
+        """All optimizers of all nests."""
+        return [optimizer for nest in self._nests for optimizer in nest]
 
     @property
     def is_in_step(self) -> bool:
         """Whether a step has begun and not ended."""
-        return self._is_perturbed or bool(self._open)
+        return self._is_perturbed or bool(self._stepping)
 
     @property
     def have_momentum(self) -> bool:
@@ -90,13 +104,15 @@ class Optimizers:
     def _momenta(self) -> list[torch.Tensor]:
         import torch
 
-        states = [state for one in self.all for state in one.state.values()]
-        found = (state.get(key) for state in states if isinstance(state, dict) for key in MOMENTUM)
-        return [momentum for momentum in found if isinstance(momentum, torch.Tensor)]
+        states = [state for optimizer in self.all for state in optimizer.state.values()]
+        values = (
+            state.get(key) for state in states if isinstance(state, dict) for key in MOMENTUM_KEYS
+        )
+        return [momentum for momentum in values if isinstance(momentum, torch.Tensor)]
 
-    def on_step(self, call: Callable[[int], None]) -> None:
-        """Call this after each step, with the number of steps since the last call."""
-        self._call = call
+    def on_step(self, callback: Callable[[int], None]) -> None:
+        """Call `callback` after each step, with the number of steps since its last call."""
+        self._callback = callback
         self._watch(self._nests[-1])
 
     def follow(self, weights: Callable[[], Iterable[torch.Tensor]]) -> None:
@@ -105,121 +121,136 @@ class Optimizers:
         listen_to_steps(self)
 
     def overlap(self, other: object) -> bool:
-        """Whether others are partly the same ones."""
+        """Check whether `other` has one of these optimizers."""
         known = other.all if isinstance(other, Optimizers) else []
         return any(mine is theirs for mine in self.all for theirs in known)
 
     def release(self) -> None:
-        """Hear of no further steps."""
-        self._call, self._weights = None, tuple
+        """Remove all hooks, and report no further steps."""
+        self._callback = None
+        self._weights = tuple
         for hook in self.hooks:
             hook.remove()
 
     def take_skipped(self) -> int:
-        """How many of the steps since the last call did nothing. Waits for the device."""
-        skipped, self._skipped = self._skipped, None
+        """Return how many steps GradScaler has skipped since the last call. Waits for the
+        device."""
+        skipped = self._skipped
+        self._skipped = None
         return 0 if skipped is None else int(skipped)
 
     def before_step(self, optimizer: torch.optim.Optimizer) -> None:
-        """Some optimizer of this process begins a step. A new one is recognised at its second in a
-        row: one that takes turns with the counted one does not replace it."""
+        """Notice an optimizer that the script has made later. It is adopted at its second step in a
+        row, so one that alternates with the counted optimizer does not replace it."""
         if optimizer in self._known:
             return
-        run = self._runs[optimizer] = self._runs.get(optimizer, 0) + 1
-        self._has_runs = True
-        if run not in (2, PATIENCE):
+        streak = self._streaks.get(optimizer, 0) + 1
+        self._streaks[optimizer] = streak
+        self._has_streaks = True
+        if streak not in (2, PATIENCE):
             return
         nest = nest_of(optimizer)
-        model, trained = {id(weight) for weight in self._weights()}, weights_in(nest)
-        if not model & trained:
+        model_ids = {id(weight) for weight in self._weights()}
+        trained_ids = weights_in(nest)
+        if not model_ids & trained_ids:
             self._known.update(nest)
             return
-        last, before = len(self._nests) - 1, [weights_in(one) & model for one in self._nests]
-        places = [place for place, weights in enumerate(before) if weights & trained]
-        if run == PATIENCE or (not last and not before[0]):
-            places = [last]
-        if not places:
+        last = len(self._nests) - 1
+        ids_by_nest = [weights_in(known) & model_ids for known in self._nests]
+        indices = [index for index, weights in enumerate(ids_by_nest) if weights & trained_ids]
+        if streak == PATIENCE or (last == 0 and not ids_by_nest[0]):
+            indices = [last]
+        if not indices:
             return
         self._known.update(nest)
-        self._nests[places[-1]] = nest
-        if places[-1] == last:
+        self._nests[indices[-1]] = nest
+        if indices[-1] == last:
             self._unreported = 1
-            self._open.clear()
+            self._stepping.clear()
             self._watch(nest)
-        if run == PATIENCE:
+        if streak == PATIENCE:
             say(
-                f"nothing was exchanged during {run} steps of a {type(optimizer).__name__} that"
+                f"nothing was exchanged during {streak} steps of a {type(optimizer).__name__} that"
                 " attach was not given. Its steps count from now on"
             )
 
     def _watch(self, nest: list[Any]) -> None:
-        for one in nest:
-            after = self._after_real_step if one is nest[-1] else self._after_step
-            if runs_hooks(one):
-                self.hooks.append(one.register_step_pre_hook(self._open_step))
-                self.hooks.append(one.register_step_post_hook(after))
-            elif hasattr(one, "step"):
-                _surround(one, "step", self._open_step, after)
-            for name in PERTURBING:
-                if one is not nest[-1] and hasattr(one, name):
-                    _surround(one, name, self._perturb, lambda _: None)
+        for optimizer in nest:
+            after = self._after_real_step if optimizer is nest[-1] else self._after_step
+            if runs_hooks(optimizer):
+                self.hooks.append(optimizer.register_step_pre_hook(self._open_step))
+                self.hooks.append(optimizer.register_step_post_hook(after))
+            elif hasattr(optimizer, "step"):
+                _wrap_method(optimizer, "step", self._open_step, after)
+            for name in PERTURBING_METHODS:
+                if optimizer is not nest[-1] and hasattr(optimizer, name):
+                    _wrap_method(optimizer, name, self._perturb, lambda _: None)
 
     def _perturb(self, _: Any) -> None:
         self._is_perturbed = True
 
     def _open_step(self, optimizer: Any, *_: Any) -> None:
-        self._open.add(id(optimizer))
+        self._stepping.add(id(optimizer))
 
     def _after_real_step(self, optimizer: Any, *_: Any) -> None:
-        if id(optimizer) not in self._open:  # hooks run twice if `step` calls that of a base class
+        if (
+            id(optimizer) not in self._stepping
+        ):  # hooks run twice if `step` calls that of a base class
             return
-        if (found := getattr(optimizer, "found_inf", None)) is not None:
-            self._skipped = (found > 0) + (0 if self._skipped is None else self._skipped)
-        self._is_perturbed, self._has_stepped = False, True
+        if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
+            self._skipped = (found_inf > 0) + (0 if self._skipped is None else self._skipped)
+        self._is_perturbed = False
+        self._has_stepped = True
         self._after_step(optimizer)
 
     def _after_step(self, optimizer: Any, *_: Any) -> None:
-        self._open.discard(id(optimizer))
-        if self._open or not self._has_stepped or self._call is None:
+        self._stepping.discard(id(optimizer))
+        if self._stepping or not self._has_stepped or self._callback is None:
             return
-        steps, self._unreported, self._has_stepped = 1 + self._unreported, 0, False
-        if self._has_runs:
-            self._runs.clear()
-            self._has_runs = False
-        self._call(steps)
+        steps = 1 + self._unreported
+        self._unreported = 0
+        self._has_stepped = False
+        if self._has_streaks:
+            self._streaks.clear()
+            self._has_streaks = False
+        self._callback(steps)
 
 
-def nest_of(given: Any) -> list[Any]:
-    """An optimizer and those inside it, the innermost last, without wrappers that only pass its
-    steps on. Raises TypeError if that is no torch optimizer."""
+def nest_of(outermost: Any) -> list[Any]:
+    """List an optimizer and those inside it, the innermost last, without wrappers that only pass
+    steps on. Raises TypeError if the innermost is no torch optimizer."""
     from torch.optim import Optimizer
 
     nest: list[Any] = []
-    waiting = [given]
-    while waiting:
-        one = waiting.pop(0)
-        if any(one is other for other in nest):
+    queue = [outermost]
+    while queue:
+        optimizer = queue.pop(0)
+        if any(optimizer is other for other in nest):
             continue
-        named = [getattr(one, name) for name in WRAPPED if getattr(one, name, None) is not None]
-        if named and type(one).__module__.partition(".")[0] in PASSING_ON:
-            waiting.append(named[0])
+        wrapped = [
+            getattr(optimizer, name)
+            for name in WRAPPED_ATTRIBUTES
+            if getattr(optimizer, name, None) is not None
+        ]
+        if wrapped and type(optimizer).__module__.partition(".")[0] in TRANSPARENT_PACKAGES:
+            queue.append(wrapped[0])
             continue
-        nest.append(one)
-        for value in getattr(one, "__dict__", {}).values():
+        nest.append(optimizer)
+        for value in getattr(optimizer, "__dict__", {}).values():
             members = value if isinstance(value, list | tuple) else [value]
-            waiting += [member for member in members if isinstance(member, Optimizer)]
-        waiting += [inner for inner in named if hasattr(inner, "step")]
+            queue += [member for member in members if isinstance(member, Optimizer)]
+        queue += [inner for inner in wrapped if hasattr(inner, "step")]
     if not isinstance(nest[-1], Optimizer):
         raise TypeError(
             "attach takes a torch optimizer, or a list of them, as its second argument, not"
-            f" {type(given).__name__}. Without one, call peer.step() after each step"
+            f" {type(outermost).__name__}. Without one, call peer.step() after each step"
         )
     return nest
 
 
 def weights_in(optimizers: Iterable[Any]) -> set[int]:
     """The ids of the tensors that these optimizers train."""
-    groups = (group for one in optimizers for group in getattr(one, "param_groups", ()))
+    groups = (group for optimizer in optimizers for group in getattr(optimizer, "param_groups", ()))
     return {id(weight) for group in groups for weight in group["params"]}
 
 
@@ -229,10 +260,11 @@ def runs_hooks(optimizer: Any) -> bool:
     return is_hooked and "_optimizer_step_post_hooks" in vars(optimizer)
 
 
-def _surround(
+def _wrap_method(
     optimizer: Any, name: str, before: Callable[[Any], None], after: Callable[[Any], None]
 ) -> None:
-    """Hooks for a method that has none. It stays a bound method, as torch's schedulers need."""
+    """Call `before` and `after` around a method that has no hooks. It stays a bound method, as
+    torch's schedulers need."""
     method = getattr(optimizer, name)
 
     @functools.wraps(getattr(method, "__func__", method))
@@ -246,10 +278,10 @@ def _surround(
 
 
 class StepListener(Protocol):
-    """Hears of all optimizers of the process."""
+    """Is notified of the steps of all optimizers in the process."""
 
     def before_step(self, optimizer: torch.optim.Optimizer) -> None:
-        """One of them begins a step."""
+        """Called when an optimizer begins a step."""
 
 
 _listeners: dict[int, weakref.ref[StepListener]] = {}
@@ -258,7 +290,8 @@ _listeners: dict[int, weakref.ref[StepListener]] = {}
 def listen_to_steps(listener: StepListener) -> None:
     """Tell `listener` of each step, for as long as it lives."""
     _hook_all_optimizers()
-    key, remove = id(listener), _listeners.pop
+    key = id(listener)
+    remove = _listeners.pop
     _listeners[key] = weakref.ref(listener, lambda _: remove(key, None))
 
 
@@ -267,9 +300,9 @@ def _hook_all_optimizers() -> None:
     """The hook is never removed: torch fails if its hooks change while another thread steps."""
     from torch.optim.optimizer import register_optimizer_step_pre_hook
 
-    def tell(optimizer: torch.optim.Optimizer, *_: Any) -> None:
+    def notify_listeners(optimizer: torch.optim.Optimizer, *_: Any) -> None:
         for reference in _listeners.copy().values():
             if (listener := reference()) is not None:
                 listener.before_step(optimizer)
 
-    register_optimizer_step_pre_hook(tell)
+    register_optimizer_step_pre_hook(notify_listeners)

@@ -1,4 +1,4 @@
-"""What the script that founds a run decides about its job, and what each script is told of it.
+"""Fit a new run's job to the script of the peer that has submitted it, and explain that job.
 
 The script says how long it trains. If the job names no algorithm, the daemon also needs to know
 whether the script can correct its gradients, and whether it has `samples`. A client of Flower gets
@@ -17,13 +17,13 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from gossipd.client import ControlError, Target, call
-from gossipd.script.speaking import say
+from gossipd.script.terminal import say
 
 USUAL_ROUNDS = 100  # of a job that does not say training.rounds
-USUAL_STEPS = 10  # nor training.local_steps
+DEFAULT_STEPS = 10  # of a job that does not say training.local_steps
 IS_FLOWER = "a client of Flower shows no optimizer"
 IGNORES_SAMPLES = "this job does not weigh peers by their `samples`"
-TO_WEIGH = (
+HOW_TO_WEIGH = (
     '. For that, its submitter writes algorithm = {{{}weighting = "samples"}} at the top of the'
     " job; your partners then learn this number"
 )
@@ -31,8 +31,9 @@ TO_WEIGH = (
 
 @dataclass(frozen=True)
 class _ScriptJob:
-    """The network's job: its `settings`, empty unless it is for scripts, and whether this peer
-    `may_change` it. The other fields are those of job.show; a daemon of 0.4.0 chooses nothing."""
+    """The network's job. `settings` is empty unless it is a job for scripts. `may_change`: this
+    peer may still change it. The other fields are those of job.show, and empty for a daemon of
+    0.4.0."""
 
     settings: dict[str, Any] = field(default_factory=dict)
     may_change: bool = False
@@ -86,21 +87,21 @@ class Planner:
             say(f"the run keeps the {'length' if length else 'algorithm'} of its job: {error}")
             return
         if length:
-            _tell_length(training | length)
+            _announce_length(training | length)
 
     def explain(self) -> None:
         """Say once why the job has not the default algorithm, and if it ignores `samples`."""
         job = _script_job(self._target)
         lines = [job.fallback]
         if self._passes_samples and job.settings:
-            lines.append(_on_ignored_samples(job))
+            lines.append(_ignored_samples_warning(job))
         for line in lines:
             if line and line not in self._explained:
                 self._explained.add(line)
                 say(line)
 
 
-def _tell_length(training: Mapping[str, Any]) -> None:
+def _announce_length(training: Mapping[str, Any]) -> None:
     rounds = training["rounds"]
     local_steps = training["local_steps"]
     if round_s := training.get("round_s"):
@@ -112,7 +113,7 @@ def _tell_length(training: Mapping[str, Any]) -> None:
         say(f"this run has {rounds} rounds of {local_steps} steps, as the script plans")
 
 
-def _on_ignored_samples(job: _ScriptJob) -> str:
+def _ignored_samples_warning(job: _ScriptJob) -> str:
     """Say that the job ignores `samples`, and how to change that; '' if it does not."""
     algorithm = job.settings["algorithm"]
     if algorithm["weighting"] == "samples":
@@ -120,27 +121,31 @@ def _on_ignored_samples(job: _ScriptJob) -> str:
     if job.settings["privacy"]["mechanism"] != "none":
         return f"{IGNORES_SAMPLES}: a private job allows no such weighting"
     name = "" if job.chosen_keys else f'name = "{algorithm["name"]}", '
-    return IGNORES_SAMPLES + TO_WEIGH.format(name)
+    return IGNORES_SAMPLES + HOW_TO_WEIGH.format(name)
 
 
 def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
-    """Let the network's job have `rounds` (unless 0) of one step, which is a fit, and weigh peers
-    by their records if it is `weighted`; as far as this peer may decide that."""
+    """Fit the job to a Flower client, as far as this peer may change it.
+
+    Each round gets one step, which is one call of `fit`. Unless `rounds` is 0, the job gets so
+    many. With `weighted`, peers are weighted by their records, as in FedAvg."""
     current = _script_job(target)
     if not current.may_change:
         return
     job = current.settings
-    facts = {"uncorrected": IS_FLOWER} if current.chosen_keys else {}
+    script_params = {"uncorrected": IS_FLOWER} if current.chosen_keys else {}
     training = dict(job["training"])
     if rounds and training["rounds"] == USUAL_ROUNDS:
         training["rounds"] = rounds
-    if training["local_steps"] == USUAL_STEPS and not training["delay"]:
+    if training["local_steps"] == DEFAULT_STEPS and not training["delay"]:
         training["local_steps"] = 1
     planned = {**job, "training": training}
     if weighted and job["algorithm"]["weighting"] == "equal":
         algorithm = job["algorithm"] | {"weighting": "samples"}
         try:
-            call(target, "job.submit", {"job": {**planned, "algorithm": algorithm}, **facts})
+            call(
+                target, "job.submit", {"job": {**planned, "algorithm": algorithm}, **script_params}
+            )
         except ControlError as error:  # such as a private job
             say(f"the job keeps its weighting: {error}")
         else:
@@ -151,7 +156,7 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
             return
     if planned != job:
         try:
-            call(target, "job.submit", {"job": planned, **facts})
+            call(target, "job.submit", {"job": planned, **script_params})
         except ControlError as error:
             say(f"the run keeps the length of its job: {error}")
 
@@ -174,21 +179,21 @@ def goes_by_clock(target: Target) -> bool:
 
 def _script_job(target: Target) -> _ScriptJob:
     try:
-        shown = call(target, "job.show")
+        job_reply = call(target, "job.show")
         status = call(target, "train.status")
-        me = call(target, "node.info")["peer"]
+        own_id = call(target, "node.info")["peer"]
     except ControlError:  # `attach` tells what is wrong with the daemon
         return _ScriptJob()
-    if shown["job"] is None or shown["job"]["model"]["name"] != "script":
+    if job_reply["job"] is None or job_reply["job"]["model"]["name"] != "script":
         return _ScriptJob()
-    run = shown["run"]
-    others = status["neighbour_states"].values()
+    run = job_reply["run"]
+    neighbours = status["neighbour_states"].values()
     # A neighbour may still be in the run before; older daemons do not say in which it is.
-    rounds = [peer["round"] for peer in others if peer.get("run", run) == run]
+    rounds = [peer["round"] for peer in neighbours if peer.get("run", run) == run]
     return _ScriptJob(
-        shown["job"],
-        may_change=shown["author"] in (None, me) and not any((status["round"], *rounds)),
+        job_reply["job"],
+        may_change=job_reply["author"] in (None, own_id) and not any((status["round"], *rounds)),
         run=run,
-        chosen_keys=tuple(shown.get("chosen_keys", ())),
-        fallback=shown.get("fallback", ""),
+        chosen_keys=tuple(job_reply.get("chosen_keys", ())),
+        fallback=job_reply.get("fallback", ""),
     )

@@ -4,7 +4,7 @@ The signal handlers belong to the script's author. So the launcher creates a fil
 a signal on, and names that file in a variable, which also reaches the workers of torchrun.
 
 Rules kept here:
-- a preempted script waits for nobody: its partners may have left, and it has little time to save;
+- a preempted script does not wait: its partners may have left, and it has little time to save;
 - it never tells the learner that it has ended, whatever its exit code. The job would end for good
   once all scripts have said so.
 """
@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import time
 
-from gossipd.script.protocol import Line, Message, Refused
+from gossipd.script.protocol import JsonChannel, Message, Refused
 
 MARKER = "GOSSIPD_PREEMPTION_FILE"
 REASON = "preempted: gossipd run got a signal to stop; the same command continues the job"
@@ -24,8 +24,8 @@ POLL_S = 0.2  # short beside the 30 s that Slurm and Kubernetes allow by default
 
 
 def is_preempted(*, waits: bool = False) -> bool:
-    """Check whether the launcher has got a signal. If it `waits`, the answer also holds for a
-    signal that has reached this script first."""
+    """Check whether the launcher has got a signal. With `waits`, first give it the time to notice a
+    signal that has reached this script earlier."""
     marker = os.environ.get(MARKER)
     if not marker:
         return False
@@ -40,13 +40,13 @@ def refuse_if_preempted() -> None:
         raise Refused(REASON)
 
 
-def receive(line: Line, timeout_s: float | None = None) -> Message | None:
-    """Call `Line.receive`, but end a preempted script's wait with the message `finish`."""
+def receive(channel: JsonChannel, timeout_s: float | None = None) -> Message | None:
+    """Call `JsonChannel.receive`, but end a preempted script's wait with the message `finish`."""
     if timeout_s == 0 or MARKER not in os.environ:
-        return line.receive(timeout_s)
+        return channel.receive(timeout_s)
     began = time.monotonic()
     while not is_preempted():
-        if (message := line.receive(POLL_S)) is not None:
+        if (message := channel.receive(POLL_S)) is not None:
             return message
         if timeout_s is not None and time.monotonic() - began >= timeout_s:
             return None

@@ -7,17 +7,19 @@ Rules kept here:
 - records reach the model by noisy steps only: not by the optimizer without noise, nor by the
   statistics of a layer.
 
-These are checks against mistakes. A script that wants to can pass them all.
+These are checks against mistakes. A script can bypass them on purpose.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
 from gossipd.script.optimizers import nest_of
-from gossipd.script.protocol import Refused
-from gossipd.script.speaking import say
+from gossipd.script.protocol import Message, Refused
+from gossipd.script.terminal import say
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -47,8 +49,20 @@ NO_MORE_STEPS = (
 )
 
 
-class Counting(Protocol):
-    """A `gossipd.Peer`, as far as this needs it."""
+@dataclass(frozen=True)
+class Privately:
+    """What `gossipd.private` passes to `attach` as `privately`."""
+
+    rate: float
+    """The probability that a record is in a step."""
+    on_turn: Callable[[Message], None]
+    """Called with each `turn` of the learner. Raises Refused if the job has no privacy."""
+    check: Callable[[], None] = lambda: None
+    """Called before the weights are handed in. Raises Refused if they must not be."""
+
+
+class CountingPeer(Protocol):
+    """The part of `gossipd.Peer` that this module uses."""
 
     finished: bool
 
@@ -84,16 +98,21 @@ class PrivateSteps:
 
     def __init__(self, model: nn.Module, optimizer: Any, batches: UnusedBatches) -> None:
         """Raises Refused for a layer that cannot be private."""
-        self._model, self._optimizer, self._batches = model, optimizer, batches
+        self._model = model
+        self._optimizer = optimizer
+        self._batches = batches
         self._records = 0  # in the parts of the current batch so far
         self._is_noisy = False  # whether the gradients are those of a noisy step
-        self._kept: list[tuple[str, Tensor, Tensor]] = []  # name, tensor, and a copy of it
-        self._said: set[str] = set()
+        self._untrained_copies: list[
+            tuple[str, Tensor, Tensor]
+        ] = []  # name, tensor, and a copy of it
+        self._printed: set[str] = set()
         self._fix_statistics()
 
-    def guard(self, peer: Counting) -> None:
+    def guard(self, peer: CountingPeer) -> None:
         """From now on, the optimizer takes only the steps that `peer` counts."""
-        optimizer, prepare = self._optimizer, self._optimizer.pre_step
+        optimizer = self._optimizer
+        prepare = self._optimizer.pre_step
 
         def pre_step(*arguments: Any) -> bool:
             if not peer.may_step():
@@ -102,13 +121,15 @@ class PrivateSteps:
             self._records += len(optimizer.grad_samples[0])
             if not prepare(*arguments):  # more parts of the batch follow
                 return False
-            records, self._records = self._records, 0
+            records = self._records
+            self._records = 0
             self._batches.use(records)
             self._is_noisy = True
             return True
 
         def before_update(*_: Any) -> None:
-            is_noisy, self._is_noisy = self._is_noisy, False
+            is_noisy = self._is_noisy
+            self._is_noisy = False
             if not is_noisy and peer.is_in_job:
                 raise Refused(WITHOUT_NOISE)
 
@@ -119,15 +140,27 @@ class PrivateSteps:
     def begin_turn(self) -> None:
         """Remember the tensors that the optimizer does not train, as the network has mixed them."""
         trained = {id(weight) for weight in self._optimizer.params}
-        others = [
-            *((name, p) for name, p in self._model.named_parameters() if p.requires_grad),
-            *((name, b) for name, b in self._model.named_buffers() if b.is_floating_point()),
+        tensors = [
+            *(
+                (name, weight)
+                for name, weight in self._model.named_parameters()
+                if weight.requires_grad
+            ),
+            *(
+                (name, buffer)
+                for name, buffer in self._model.named_buffers()
+                if buffer.is_floating_point()
+            ),
         ]
-        self._kept = [(n, t, t.detach().clone()) for n, t in others if id(t) not in trained]
+        self._untrained_copies = [
+            (name, tensor, tensor.detach().clone())
+            for name, tensor in tensors
+            if id(tensor) not in trained
+        ]
 
     def check(self) -> None:
         """Raises Refused if one of these tensors has changed since the turn began."""
-        for name, tensor, copy in self._kept:
+        for name, tensor, copy in self._untrained_copies:
             if not tensor.equal(copy.to(tensor.device)):
                 raise Refused(CHANGED.format(name))
 
@@ -136,7 +169,7 @@ class PrivateSteps:
         from torch.nn.modules.batchnorm import _BatchNorm
 
         def evaluate(layer: nn.Module, _: Any) -> None:
-            if layer.training and self._kept:
+            if layer.training and self._untrained_copies:
                 self._say_once(FIXED_STATISTICS)
                 layer.eval()
 
@@ -147,6 +180,6 @@ class PrivateSteps:
                 layer.register_forward_pre_hook(evaluate)
 
     def _say_once(self, text: str) -> None:
-        if text not in self._said:
-            self._said.add(text)
+        if text not in self._printed:
+            self._printed.add(text)
             say(text)

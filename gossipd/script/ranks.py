@@ -4,8 +4,8 @@ Rules kept here:
 - the first process has the connection to the learner. What it receives, it shares with the others,
   so that all of them do the same collective operations in the same order;
 - messages use a gloo group of their own without a time limit, because a peer may wait for hours;
-- tensors of DDP are equal in all processes, tensors of FSDP2 (DTensor) are distributed. Those of
-  FSDP1 are flat parts that do not say of what, so they are refused.
+- tensors of DDP are equal in all processes, tensors of FSDP2 (DTensor) are distributed. FSDP1
+  gives flat shards without the names of their tensors, so it is refused.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Ranks:
     count = 1
 
     def share(self, message: Any) -> Any:
-        """The first process's message, in all processes."""
+        """Broadcast the first process's message. All processes call this, as all methods here."""
         return message
 
     def all(self, is_true: bool) -> bool:
@@ -46,16 +46,16 @@ class Ranks:
         """Raise Refused if `whole` and `spread` cannot work with a model's tensors."""
 
     def whole(self, tensor: torch.Tensor) -> torch.Tensor:
-        """The complete tensor, if it is distributed."""
+        """Return the complete tensor, which is gathered if it is sharded."""
         return tensor.detach()
 
     def mean(self, total: torch.Tensor, count: int) -> torch.Tensor:
-        """Compute the mean of the tensors that all processes have added up, each `count` of them
-        in its `total`; zeros if there are none."""
+        """Average over all processes. Each has summed `count` tensors in its `total`. Returns zeros
+        if there are none."""
         return total / max(1, count)
 
     def spread(self, value: torch.Tensor | None, like: torch.Tensor) -> torch.Tensor:
-        """The first process's `value` on the device of `like`, distributed as `like` is."""
+        """Broadcast the first process's `value`, with the device and the sharding of `like`."""
         assert value is not None
         return value.to(like.device)
 
@@ -106,9 +106,9 @@ class DistributedRanks(Ranks):
         if hasattr(total, "to_local"):
             return self.whole(total) / max(1, count)
         # With ZeRO, only one process steps each weight.
-        both = torch.cat([total.flatten(), total.new_tensor([count])])
-        self._distributed.all_reduce(both)
-        return (both[:-1] / both[-1].clamp(min=1)).view(total.shape)
+        total_and_count = torch.cat([total.flatten(), total.new_tensor([count])])
+        self._distributed.all_reduce(total_and_count)
+        return (total_and_count[:-1] / total_and_count[-1].clamp(min=1)).view(total.shape)
 
     def spread(self, value: torch.Tensor | None, like: torch.Tensor) -> torch.Tensor:
         import torch

@@ -21,14 +21,14 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.connection import Attachment
-from gossipd.script.copies import make_equal
 from gossipd.script.evidence import JUMP, MIN_SCALE
 from gossipd.script.optimizers import Optimizers, listen_to_steps, weights_in
 from gossipd.script.protocol import Message
 from gossipd.script.ranks import Ranks
 from gossipd.script.running_statistics import running_statistics
+from gossipd.script.slow_weights import make_equal
 from gossipd.script.tensors import is_ordinary, local_part
-from gossipd.script.unfreezing import Trained
+from gossipd.script.unfreezing import TrainedModel
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -43,7 +43,7 @@ MIN_MOMENT = 1e-12
 
 
 @dataclass(frozen=True)
-class Suspect:
+class SuspectedModel:
     """A model that was set aside. Only the first of several processes has the `vector`."""
 
     vector: memoryview | None
@@ -54,23 +54,24 @@ class Suspect:
 class Recovery:
     """Measures a script's turns, and keeps what the learner's model cannot bring back."""
 
-    def __init__(self, trained: Trained, optimizers: Optimizers | None, ranks: Ranks) -> None:
+    def __init__(self, trained: TrainedModel, optimizers: Optimizers | None, ranks: Ranks) -> None:
         self._trained = trained
         self._optimizers = optimizers
         self._ranks = ranks
-        self._rates: dict[int, Any] = {}  # the turn's sums by group; tensors if the rates are
-        self._looks = 0  # the terms of each sum
+        self._rate_sums: dict[int, Any] = {}  # this turn's learning rates, by group
+        self._rate_terms = 0  # the number of steps in each sum
         self._mixed_statistics = 0.0
         self._copies: list[tuple[Tensor, Tensor]] = []
-        # The largest second moments, by a weight's id and the key: as measured last, and when good.
+        # The largest second moments, by a weight's id and the key in its state: at the last
+        # measurement, and after the last good turn.
         self._moments: dict[tuple[int, str], float] = {}
         self._good_moments: dict[tuple[int, str], float] = {}
         self._steps = 0
         self._good_steps = 0  # at which `_good_moments` were measured
         self._has_first_step = False  # whether they are those of the first step
-        self._is_given = optimizers is not None
-        self._seen: weakref.WeakSet[Any] = weakref.WeakSet()  # optimizers of the process
-        self._change: float | None = None  # until the weights change
+        self._were_optimizers_given = optimizers is not None
+        self._seen_optimizers: weakref.WeakSet[Any] = weakref.WeakSet()  # optimizers of the process
+        self._change: float | None = None  # cached until the weights change
 
     @property
     def knows_optimizers(self) -> bool:
@@ -79,51 +80,55 @@ class Recovery:
 
     def find_optimizers(self) -> None:
         """From now on, notice the torch optimizers of a script that has named none."""
-        if not self._is_given and self._trained.exchanged():
+        if not self._were_optimizers_given and self._trained.exchanged():
             listen_to_steps(self)
 
     def before_step(self, optimizer: Any) -> None:
         """Some optimizer of this process begins a step. It replaces those of the same weights."""
-        if optimizer in self._seen:
+        if optimizer in self._seen_optimizers:
             return
-        self._seen.add(optimizer)
+        self._seen_optimizers.add(optimizer)
         weights = weights_in([optimizer])
         if weights.isdisjoint(map(id, self._trained.exchanged())):
             return
         others = [known for known in self._all_optimizers() if not weights & weights_in([known])]
         self._optimizers = Optimizers([*others, optimizer])
 
-    def on_mixed(self, to: Attachment) -> None:
-        """Note the statistics after the mixing: what other peers add to them is no accident."""
-        self._mixed_statistics = self._statistics() if to.facts["buffers"] else 0.0
+    def on_mixed(self, attachment: Attachment) -> None:
+        """Measure the statistics after the mixing, whose change is not this script's accident."""
+        self._mixed_statistics = (
+            self._statistics_norm() if attachment.welcome.exchanges_buffers else 0.0
+        )
 
     def after_step(self) -> None:
         """Note the learning rate."""
         self._steps += 1
-        self._looks += 1
+        self._rate_terms += 1
         self._change = None
         for number, group in enumerate(self._groups()):
             if group.get("lr") is not None:
-                self._rates[number] = self._rates.get(number, 0.0) + group["lr"]
+                self._rate_sums[number] = self._rate_sums.get(number, 0.0) + group["lr"]
 
-    def change(self, to: Attachment) -> float:
+    def change(self, attachment: Attachment) -> float:
         """Compute the parameters' distance from the learner's; 0 in all but the first process."""
         if self._change is None:
-            self._change = self._trained.weights.distance(_model(to))
+            self._change = self._trained.weights.distance(_shared_model(attachment))
         return self._change
 
-    def are_finite(self, to: Attachment) -> bool:
+    def are_finite(self, attachment: Attachment) -> bool:
         """Check whether all values are finite that would be written. All processes call this."""
-        return self._ranks.all(self._trained.weights.are_finite(buffers=to.facts["buffers"]))
+        return self._ranks.all(
+            self._trained.weights.are_finite(buffers=attachment.welcome.exchanges_buffers)
+        )
 
-    def measure(self, to: Attachment) -> Message:
+    def measure(self, attachment: Attachment) -> Message:
         """Return the `sizes` of a turn (`gossipd.script.protocol`). All processes call this."""
-        change = self.change(to)
+        change = self.change(attachment)
         self._change = None
         self._measure_moments()
         exchanged = set(map(id, self._trained.exchanged()))
         squares = sum(value for (weight, _), value in self._moments.items() if weight in exchanged)
-        moments, statistics = self._ranks.largest([math.sqrt(squares), self._statistics()])
+        moments, statistics = self._ranks.largest([math.sqrt(squares), self._statistics_norm()])
         return {
             "change": change,
             "moments": moments,
@@ -132,18 +137,20 @@ class Recovery:
             "rate": self._take_rate(exchanged),
         }
 
-    def on_attached(self, to: Attachment) -> None:
-        """Take the state with which the script attaches for a good one."""
+    def on_attached(self, attachment: Attachment) -> None:
+        """Treat the state with which the script attaches as a good one."""
         self._measure_moments()
-        self.keep(to)
+        self.keep(attachment)
 
-    def keep(self, to: Attachment) -> None:
+    def keep(self, attachment: Attachment) -> None:
         """Remember the state that was measured last as the good one."""
         self._good_moments = self._moments
         self._good_steps = self._steps
         self._has_first_step = False
         self._copies.clear()
-        self._copies += [(tensor, _copy_of(tensor)) for tensor in self._unshared(to)]
+        self._copies += [
+            (tensor, _copy_of(tensor)) for tensor in self._unshared_tensors(attachment)
+        ]
 
     def measure_first_step(self) -> None:
         """A new optimizer has no second moments, so those after its first step count as good."""
@@ -158,25 +165,27 @@ class Recovery:
         if self._has_first_step:
             self._good_moments = {}
 
-    def set_aside(self, to: Attachment) -> Suspect:
+    def set_aside(self, attachment: Attachment) -> SuspectedModel:
         """Copy the script's model and its optimizers' state. All processes call this."""
-        model = _model(to)
+        model = _shared_model(attachment)
         vector = None if model is None else memoryview(bytearray(model.nbytes))
-        self._trained.weights.write(vector, buffers=to.facts["buffers"])
+        self._trained.weights.write(vector, buffers=attachment.welcome.exchanges_buffers)
         unshared = [(tensor, _copy_of(tensor)) for tensor, _ in self._copies]
         state = [(state, key, _copy_of(values)) for _, state, key, values in self._state_tensors()]
-        return Suspect(vector, unshared, state)
+        return SuspectedModel(vector, unshared, state)
 
-    def bring_back(self, to: Attachment, suspect: Suspect) -> None:
+    def bring_back(self, attachment: Attachment, suspect: SuspectedModel) -> None:
         """Continue from a model that was set aside. All processes call this."""
-        self._trained.weights.replace(suspect.vector, buffers=to.facts["buffers"])
+        self._trained.weights.replace(suspect.vector, buffers=attachment.welcome.exchanges_buffers)
         self._change = None
         _put_back(suspect.unshared)
         _put_back([(state[key], copy) for state, key, copy in suspect.state])
 
-    def return_to_good(self, to: Attachment) -> None:
+    def return_to_good(self, attachment: Attachment) -> None:
         """Continue from the learner's model. All processes call this."""
-        self._trained.weights.replace(_model(to), buffers=to.facts["buffers"])
+        self._trained.weights.replace(
+            _shared_model(attachment), buffers=attachment.welcome.exchanges_buffers
+        )
         self._change = None
         self.undo()
         make_equal(self._optimizers)
@@ -186,11 +195,11 @@ class Recovery:
         stays the same. Returns whether they had jumped. All processes call this."""
         self._measure_moments()
         limits = [self._moment_limit(key) for key in self._moments]
-        now, good = self._ranks.largest([sum(self._moments.values()), sum(limits)])
-        if math.sqrt(now) <= max(JUMP * math.sqrt(good), MIN_SCALE):
+        current, good = self._ranks.largest([sum(self._moments.values()), sum(limits)])
+        if math.sqrt(current) <= max(JUMP * math.sqrt(good), MIN_SCALE):
             return False
         if not self._good_moments:
-            self._mend_optimizers()
+            self._repair_optimizers()
             return True
         for weight, state, key, values in self._state_tensors():
             if key == "grad_avg":
@@ -204,11 +213,11 @@ class Recovery:
         return True
 
     def undo(self) -> None:
-        """Put back the tensors that are not exchanged, and mend the optimizers."""
+        """Put back the tensors that are not exchanged, and repair the optimizers."""
         _put_back(self._copies)
-        self._mend_optimizers()
+        self._repair_optimizers()
 
-    def _mend_optimizers(self) -> None:
+    def _repair_optimizers(self) -> None:
         if self._optimizers is None:
             return
         self._optimizers.drop_momentum()
@@ -228,7 +237,8 @@ class Recovery:
                 optimizer.state.clear()
 
     def _moment_limit(self, key: tuple[int, str]) -> float:
-        """Return the largest good second moment of a tensor. A new optimizer's grow by steps."""
+        """Return the largest good second moment of a tensor. In a new optimizer they grow with the
+        number of steps, so the limit does too."""
         growth = self._steps / self._good_steps if self._good_steps else 1.0
         return growth * self._good_moments.get(key, 0.0)
 
@@ -239,12 +249,16 @@ class Recovery:
         that were exchanged all along. `exchanged` has the ids of the weights that count."""
         total = 0.0
         for number, group in enumerate(self._groups()):
-            trained = [w for w in group["params"] if w.requires_grad and id(w) in exchanged]
+            trained = [
+                weight
+                for weight in group["params"]
+                if weight.requires_grad and id(weight) in exchanged
+            ]
             values = sum(weight.numel() for weight in trained)
-            total += float(self._rates.get(number, 0.0)) * math.sqrt(max(1, values))
-        rate = total / max(1, self._looks)
-        self._rates.clear()
-        self._looks = 0
+            total += float(self._rate_sums.get(number, 0.0)) * math.sqrt(max(1, values))
+        rate = total / max(1, self._rate_terms)
+        self._rate_sums.clear()
+        self._rate_terms = 0
         return rate
 
     def _measure_moments(self) -> None:
@@ -254,18 +268,18 @@ class Recovery:
             if key in SECOND_MOMENTS
         }
 
-    def _statistics(self) -> float:
+    def _statistics_norm(self) -> float:
         tensors = running_statistics(self._trained.modules)
         return math.hypot(*(float(local_part(tensor).float().norm()) for tensor in tensors))
 
-    def _unshared(self, to: Attachment) -> list[Tensor]:
+    def _unshared_tensors(self, attachment: Attachment) -> list[Tensor]:
         """List the tensors that training may change, and that the learner does not have."""
         trained = self._trained
         tensors = [*trained.declared.personal().values()]
         for group in self._groups():
             tensors += [weight for weight in group["params"] if weight.requires_grad]
         exchanged = trained.exchanged()
-        if not to.facts["buffers"]:
+        if not attachment.welcome.exchanges_buffers:
             tensors += exchanged[len(trained.weights.parameters) :]
             exchanged = exchanged[: len(trained.weights.parameters)]
         ids = set(map(id, exchanged))
@@ -287,8 +301,8 @@ class Recovery:
         return [] if self._optimizers is None else self._optimizers.all
 
 
-def _model(to: Attachment) -> memoryview | None:
-    return to.segments.model if to.segments else None
+def _shared_model(attachment: Attachment) -> memoryview | None:
+    return attachment.segments.model if attachment.segments else None
 
 
 def _copy_of(tensor: Tensor) -> Tensor:

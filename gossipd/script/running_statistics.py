@@ -31,7 +31,7 @@ class RunningStatistics:
             if getattr(layer, "running_var", None) is not None
         ]
         self._ranks = ranks
-        self._suspected: list[float] = []  # the layers' variances at the last look
+        self._suspected: list[float] = []  # the layers' variances at the last check
         self._keep(self._variances())
 
     @property
@@ -39,13 +39,15 @@ class RunningStatistics:
         """Whether another step has to show if the statistics are right."""
         return bool(self._suspected)
 
-    def look(self) -> bool:
-        """Look after a step, in all processes. Returns whether the statistics were put back."""
+    def check(self) -> bool:
+        """Check after a step, in all processes. Returns whether the statistics were put back."""
         variances = self._variances()
         suspected = self._suspected
         self._suspected = []
         if not suspected:
-            if any(now > JUMP * good for now, good in zip(variances, self._good, strict=True)):
+            if any(
+                current > JUMP * good for current, good in zip(variances, self._good, strict=True)
+            ):
                 self._suspected = variances
             return False
         if not any(map(_is_refuted, self._layers, self._good, suspected, variances)):
@@ -55,8 +57,8 @@ class RunningStatistics:
             local_part(tensor).copy_(copy)
         return True
 
-    def look_anew(self) -> None:
-        """Drop a suspicion, because the next look does not follow the last one's step."""
+    def drop_suspicion(self) -> None:
+        """Drop a suspicion, because the next check will not be of the very next step."""
         self._suspected = []
 
     def _keep(self, variances: list[float]) -> None:
@@ -68,15 +70,15 @@ class RunningStatistics:
         return self._ranks.largest(sums) if sums else []
 
 
-def _is_refuted(layer: Any, good: float, suspected: float, now: float) -> bool:
+def _is_refuted(layer: Any, good: float, suspected: float, current: float) -> bool:
     """Check whether the last batch's variance is nearer to the good one, on a logarithmic scale."""
     if suspected <= JUMP * good:
         return False
     momentum = getattr(layer, "momentum", None)
     if not momentum:  # a plain mean of all batches
         momentum = 1 / max(1, int(getattr(layer, "num_batches_tracked", 1)))
-    batch = max(0.0, suspected + (now - suspected) / momentum)
-    return bool(batch * batch < suspected * good)
+    batch_variance = max(0.0, suspected + (current - suspected) / momentum)
+    return bool(batch_variance * batch_variance < suspected * good)
 
 
 def running_statistics(modules: Iterable[Any]) -> list[Tensor]:

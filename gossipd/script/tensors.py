@@ -26,30 +26,30 @@ if TYPE_CHECKING:
     from gossipd.script.ranks import Ranks
 
 Shapes = list[tuple[str, tuple[int, ...]]]
-Rest = dict[str, dict[str, Any]]
-"""`tied`: further names of exchanged tensors, with their first ones. `constants`: types and values
-of buffers that are not exchanged, such as BatchNorm's counters."""
+StateExtras = dict[str, dict[str, Any]]
+"""What a state_dict has besides the exchanged tensors. `tied` maps further names of a tensor to its
+first name. `constants` has the dtypes and values of other buffers, such as BatchNorm's counters."""
 Ranges = Sequence[tuple[int, int]]
 """Parts of the vector, from start to before stop."""
 Say = Callable[[str], None]
 # The attribute in which a wrapper has the module, by the wrapper's type.
-INNER = {
+INNER_ATTRIBUTES = {
     "DataParallel": "module", "DistributedDataParallel": "module", "AveragedModel": "module",
     "DeepSpeedEngine": "module", "OptimizedModule": "_orig_mod",
     "FullyShardedDataParallel": "_fsdp_wrapped_module",
     "ActivationWrapper": "_checkpoint_wrapped_module",
 }  # fmt: skip
 WRAPPING_PACKAGES = ("torch", "deepspeed", "apex")
-# Larger ones are not sent to the daemon, as text, for exports alone.
-MAX_CONSTANT = 4096
-ORDINARY = (
+# Constant buffers go to the daemon as JSON, only for exports. Those with more values are left out.
+MAX_CONSTANT_VALUES = 4096
+ORDINARY_DTYPES = (
     *("float64", "float32", "float16", "bfloat16", "bool"),
     *(f"{sign}int{bits}" for sign in ("", "u") for bits in (8, 16, 32, 64)),
 )
 # The last bits of a float32 that may depend on the order in which a peer has averaged.
-UNSURE_BITS = 6
+NOISY_BITS = 6
 CHUNK_VALUES = 1 << 18  # a megabyte of differences stays in the CPU's cache
-WRAPPERS = tuple(f"{name}." for name in dict.fromkeys(INNER.values()))
+WRAPPERS = tuple(f"{name}." for name in dict.fromkeys(INNER_ATTRIBUTES.values()))
 
 
 class Weights(Protocol):
@@ -58,27 +58,27 @@ class Weights(Protocol):
 
     parameters: Shapes
     buffers: Shapes
-    rest: Rest
-    """What an exported model needs besides."""
+    state_extras: StateExtras
+    """What an exported model needs besides the exchanged tensors."""
 
     def write(self, out: memoryview | None, *, buffers: bool) -> bool:
         """Copy the weights to `out`. Returns whether that changed it."""
 
     def replace(
-        self, given: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
+        self, source: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
     ) -> None:
-        """Copy `given` to the weights: to all, or to the tensors with values in `ranges`."""
+        """Copy `source` to the weights: to all, or to the tensors with values in `ranges`."""
 
     def add(
-        self, given: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
+        self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
     ) -> None:
         """Add given − sent to the parameters, and replace the buffers, as in `replace`."""
 
     def are_finite(self, *, buffers: bool) -> bool:
         """Whether this process's weights have no NaN or infinity."""
 
-    def distance(self, given: memoryview | None) -> float:
-        """Compute the Euclidean distance of the parameters from those in `given`; 0 for None."""
+    def distance(self, source: memoryview | None) -> float:
+        """Compute the Euclidean distance of the parameters from those in `source`; 0 for None."""
 
     def sample(self) -> list[float]:
         """A few values, to see whether the weights have changed."""
@@ -96,35 +96,50 @@ class Tensors:
     ) -> None:
         """`say` tells the script's owner of a tensor that is left out. Frozen parameters with
         `shared` ids count as buffers. Raises Refused if the tensors cannot be averaged."""
-        self._ranks, self._say = ranks, say
+        self._ranks = ranks
+        self._say = say
         self._model = model
-        self._said: set[str] = set()
+        self._reported: set[str] = set()
         self._paths: dict[str, list[str]] = {}  # by name, the attributes that lead to a tensor
         if isinstance(model, Mapping):
-            self._parameters, self._buffers, self.rest = dict(model), {}, {}
+            self._parameters = dict(model)
+            self._buffers = {}
+            self.state_extras = {}
             ranks.check(self._parameters.values())
         else:
             _refuse_without_values(model)
-            trained = ((n, p) for n, p in model.named_parameters() if p.requires_grad)
-            self._parameters = own_names(model, trained)
+            trained = (
+                (name, weight) for name, weight in model.named_parameters() if weight.requires_grad
+            )
+            self._parameters = by_unwrapped_name(model, trained)
             ranks.check(self._parameters.values())
-            frozen = ((n, p) for n, p in model.named_parameters() if not p.requires_grad)
-            more = [(n, p) for n, p in frozen if id(p) in shared and p.is_floating_point()]
-            self._buffers = own_names(model, [*_averaged_buffers(model), *more])
-            self.rest = _rest(model, {**self._parameters, **self._buffers})
+            frozen = (
+                (name, weight)
+                for name, weight in model.named_parameters()
+                if not weight.requires_grad
+            )
+            shared_frozen = [
+                (name, weight)
+                for name, weight in frozen
+                if id(weight) in shared and weight.is_floating_point()
+            ]
+            self._buffers = by_unwrapped_name(model, [*_averaged_buffers(model), *shared_frozen])
+            self.state_extras = _state_extras(model, {**self._parameters, **self._buffers})
             self._find_paths(model)
             self._seen_buffers = {name for name, _ in model.named_buffers()}
-        wrong = [n for n, t in self._parameters.items() if not t.dtype.is_floating_point]
-        if wrong:
-            kind = self._parameters[wrong[0]].dtype
-            raise Refused(f"{wrong[0]} is {kind}; only floating-point tensors can be averaged")
+        not_float = [
+            name for name, tensor in self._parameters.items() if not tensor.dtype.is_floating_point
+        ]
+        if not_float:
+            dtype = self._parameters[not_float[0]].dtype
+            raise Refused(f"{not_float[0]} is {dtype}; only floating-point tensors can be averaged")
         if not any(tensor.numel() for tensor in self._parameters.values()):
             raise Refused(
                 "the model has no trainable tensors: every parameter has requires_grad = False;"
                 " attach after the layers that you train were added"
             )
-        self.parameters = [(name, tuple(t.shape)) for name, t in self._parameters.items()]
-        self.buffers = [(name, tuple(t.shape)) for name, t in self._buffers.items()]
+        self.parameters = [(name, tuple(tensor.shape)) for name, tensor in self._parameters.items()]
+        self.buffers = [(name, tuple(tensor.shape)) for name, tensor in self._buffers.items()]
 
     def write(self, out: memoryview | None, *, buffers: bool) -> bool:
         import torch
@@ -143,21 +158,21 @@ class Tensors:
         return is_changed
 
     def replace(
-        self, given: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
+        self, source: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
     ) -> None:
         import torch
 
         with torch.no_grad():
-            for tensor, part in self._parts(given, buffers, ranges):
+            for tensor, part in self._parts(source, buffers, ranges):
                 tensor.copy_(_for_rounding(self._ranks.spread(part, tensor), tensor))
 
     def add(
-        self, given: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
+        self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
     ) -> None:
         import torch
 
-        averaged = {id(buffer) for buffer in self._statistics()} if buffers else set()
-        new_parts, old_parts = (self._parts(vector, buffers, ranges) for vector in (given, sent))
+        averaged = {id(buffer) for buffer in self._current_buffers()} if buffers else set()
+        new_parts, old_parts = (self._parts(vector, buffers, ranges) for vector in (source, sent))
         with torch.no_grad():
             for (tensor, new), (_, old) in zip(new_parts, old_parts, strict=True):
                 if id(tensor) in averaged:
@@ -174,50 +189,55 @@ class Tensors:
                 return False
         return True
 
-    def distance(self, given: memoryview | None) -> float:
+    def distance(self, source: memoryview | None) -> float:
         distances = []
-        for tensor, part in self._parts(given, False):
+        for tensor, part in self._parts(source, False):
             whole = self._ranks.whole(tensor)
             if part is not None:
                 distances.append(distance(whole, part))
         return math.hypot(*distances)
 
     def sample(self) -> list[float]:
-        local = local_part(max(self._trained(), key=lambda tensor: tensor.numel()))
+        local = local_part(max(self._current_parameters(), key=lambda tensor: tensor.numel()))
         values: list[float] = local.flatten()[:64].float().tolist()
         return values
 
     def tensors(self) -> list[torch.Tensor]:
         """The parameters and buffers that the model still has."""
         known = {**self._parameters, **self._buffers}
-        return [now for name in known if (now := self._current(name, known[name])) is not None]
+        return [
+            current for name in known if (current := self._current(name, known[name])) is not None
+        ]
 
-    def _trained(self) -> list[torch.Tensor]:
+    def _current_parameters(self) -> list[torch.Tensor]:
         """The parameters as the model has them now. Raises Refused if one no longer fits."""
         for name, shape in self.parameters:
-            now = self._current(name, self._parameters[name])
-            if now is None or now.shape != shape:
+            current = self._current(name, self._parameters[name])
+            if current is None or current.shape != shape:
                 raise Refused(
-                    f"{_change(name, shape, now)}, so it cannot be averaged any more. Change the"
-                    " model (resize_token_embeddings, a new head) before gossipd.attach"
+                    f"{_describe_change(name, shape, current)}, so it cannot be averaged any"
+                    " more. Change the model (resize_token_embeddings, a new head) before"
+                    " gossipd.attach"
                 )
-            self._parameters[name] = now
+            self._parameters[name] = current
         return list(self._parameters.values())
 
-    def _statistics(self) -> list[torch.Tensor]:
-        """The buffers as the model has them now. For one that no longer fits, such as a cache that
-        grows, the old one stands in. Raises Refused if that has changed its shape itself."""
+    def _current_buffers(self) -> list[torch.Tensor]:
+        """Return the buffers that the model has now. If one has another shape, such as a cache that
+        grows, return the old tensor. Raises Refused if that has changed its shape too."""
         for name, shape in self.buffers:
             old = self._buffers[name]
-            now = self._current(name, old)
-            if now is not None and now.shape == shape:
-                self._buffers[name] = now
+            current = self._current(name, old)
+            if current is not None and current.shape == shape:
+                self._buffers[name] = current
             elif old.shape == shape:
-                self._say_once(name, f"{_change(name, shape, now)}: it is no longer exchanged")
+                self._say_once(
+                    name, f"{_describe_change(name, shape, current)}: it is no longer exchanged"
+                )
             else:
                 raise Refused(
-                    f"{_change(name, shape, old)}; call the model with one batch before attach, or"
-                    ' set model.buffers = "keep" in the job'
+                    f"{_describe_change(name, shape, old)}; call the model with one batch before"
+                    ' attach, or set model.buffers = "keep" in the job'
                 )
         return list(self._buffers.values())
 
@@ -226,19 +246,21 @@ class Tensors:
         model = self._model
         if isinstance(model, Mapping):
             return model.get(name)
-        now = _at(model, self._paths[name])
-        if now is None:  # pruning and wrappers move a tensor to another place
+        current = _tensor_at(model, self._paths[name])
+        if current is None:  # pruning and wrappers move a tensor to another place
             self._find_paths(model)
-            now = _at(model, self._paths[name])
+            current = _tensor_at(model, self._paths[name])
         # After a forward pass, FSDP2 shows a gathered copy, which it drops later.
-        is_gathered = now is not None and hasattr(old, "to_local") and not hasattr(now, "to_local")
-        return old if is_gathered else now
+        is_gathered = (
+            current is not None and hasattr(old, "to_local") and not hasattr(current, "to_local")
+        )
+        return old if is_gathered else current
 
     def _find_paths(self, model: torch.nn.Module) -> None:
         known = {**self._parameters, **self._buffers}
         names = {id(tensor): name for name, tensor in known.items()}
         for path, tensor in [*model.named_parameters(), *model.named_buffers()]:
-            if (name := names.get(id(tensor)) or own_name(model, path)) in known:
+            if (name := names.get(id(tensor)) or unwrapped_name(model, path)) in known:
                 self._paths[name] = path.split(".")
 
     def _look_for_more_buffers(self) -> None:
@@ -248,7 +270,7 @@ class Tensors:
         if not (new := {name for name, _ in model.named_buffers()} - self._seen_buffers):
             return
         self._seen_buffers |= new
-        self._statistics()
+        self._current_buffers()
         exchanged = {id(buffer) for buffer in self._buffers.values()}
         for name, buffer in _averaged_buffers(model):
             if name in new and id(buffer) not in exchanged:
@@ -257,8 +279,8 @@ class Tensors:
                 )
 
     def _say_once(self, name: str, text: str) -> None:
-        if name not in self._said and self._ranks.is_first:
-            self._said.add(name)
+        if name not in self._reported and self._ranks.is_first:
+            self._reported.add(name)
             self._say(text)
 
     def _parts(
@@ -268,18 +290,20 @@ class Tensors:
         import torch
 
         flat = None if vector is None else torch.frombuffer(vector, dtype=torch.float32)
-        tensors, at = [*self._trained(), *(self._statistics() if buffers else ())], 0
+        tensors = [*self._current_parameters(), *(self._current_buffers() if buffers else ())]
+        stop = 0
         for tensor in tensors:
-            start, at = at, at + tensor.numel()
-            if overlaps(start, at, ranges):
-                yield tensor, None if flat is None else flat[start:at].view(tensor.shape)
+            start = stop
+            stop = stop + tensor.numel()
+            if overlaps(start, stop, ranges):
+                yield tensor, None if flat is None else flat[start:stop].view(tensor.shape)
 
 
 def distance(tensor: torch.Tensor, other: torch.Tensor) -> float:
     """Compute the Euclidean distance from `other`, float32 on the CPU, without a large copy."""
     values = tensor.reshape(-1)
     others = other.reshape(-1)
-    parts = (slice(at, at + CHUNK_VALUES) for at in range(0, len(values), CHUNK_VALUES))
+    parts = (slice(start, start + CHUNK_VALUES) for start in range(0, len(values), CHUNK_VALUES))
     return math.hypot(*(float((values[part].cpu() - others[part]).norm()) for part in parts))
 
 
@@ -289,34 +313,35 @@ def local_part(tensor: torch.Tensor) -> torch.Tensor:
     return whole.to_local() if hasattr(whole, "to_local") else whole
 
 
-def _for_rounding(value: torch.Tensor, to: torch.Tensor) -> torch.Tensor:
-    """A mean of 16-bit numbers often lies halfway between two of them. Without its unsure bits, it
-    is rounded in the same direction at all peers."""
+def _for_rounding(value: torch.Tensor, target: torch.Tensor) -> torch.Tensor:
+    """Remove the noisy last bits before a copy to a 16-bit `target`. A mean of 16-bit numbers often
+    lies halfway between two of them, and all peers must round it in the same direction."""
     import torch
 
-    if to.dtype.itemsize >= 4 or hasattr(value, "to_local"):
+    if target.dtype.itemsize >= 4 or hasattr(value, "to_local"):
         return value
-    unit = 1 << UNSURE_BITS
+    unit = 1 << NOISY_BITS
     return (value.view(torch.int32) + unit // 2).bitwise_and_(-unit).view(torch.float32)
 
 
-def _at(model: torch.nn.Module, path: Sequence[str]) -> torch.Tensor | None:
-    """A parameter or buffer, if there is one. The attribute of a pruned one is computed."""
+def _tensor_at(model: torch.nn.Module, path: Sequence[str]) -> torch.Tensor | None:
+    """Return the parameter or buffer at a path, or None. It avoids `getattr`, because pruning
+    replaces the attribute by a computed tensor."""
     module: Any = model
     for part in path[:-1]:
         if (module := module._modules.get(part)) is None:  # noqa: SLF001
             return None
-    for own in (module._parameters, module._buffers):  # noqa: SLF001
-        if path[-1] in own:
-            found: torch.Tensor | None = own[path[-1]]
-            return found
+    for registry in (module._parameters, module._buffers):  # noqa: SLF001
+        if path[-1] in registry:
+            tensor: torch.Tensor | None = registry[path[-1]]
+            return tensor
     return None
 
 
-def _change(name: str, shape: tuple[int, ...], now: torch.Tensor | None) -> str:
-    if now is None:
+def _describe_change(name: str, shape: tuple[int, ...], current: torch.Tensor | None) -> str:
+    if current is None:
         return f"{name} has left the model since attach"
-    return f"{name} had the shape {list(shape)} at attach and has {list(now.shape)} now"
+    return f"{name} had the shape {list(shape)} at attach and has {list(current.shape)} now"
 
 
 def overlaps(start: int, stop: int, ranges: Ranges | None) -> bool:
@@ -339,8 +364,8 @@ def _refuse_without_values(model: torch.nn.Module) -> None:
 
 
 def _averaged_buffers(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
-    """Statistics. A buffer with infinite values is a constant, such as the mask of an attention.
-    So are sparse ones, and quantized weights of 8 bits or less."""
+    """Yield the buffers that are statistics. The others are constants: those with infinite values
+    (attention masks), sparse ones, and quantized weights of 8 bits or less."""
     kept = model.state_dict().keys()
     for name, buffer in model.named_buffers():
         is_float = buffer.dtype.is_floating_point and is_ordinary(buffer)
@@ -352,64 +377,74 @@ def is_ordinary(tensor: torch.Tensor) -> bool:
     """Whether a tensor is dense, with real numbers that torch computes with."""
     import torch
 
-    return tensor.layout == torch.strided and str(tensor.dtype).removeprefix("torch.") in ORDINARY
+    return (
+        tensor.layout == torch.strided
+        and str(tensor.dtype).removeprefix("torch.") in ORDINARY_DTYPES
+    )
 
 
-def _rest(model: torch.nn.Module, exchanged: Mapping[str, torch.Tensor]) -> Rest:
-    first = {id(tensor): name for name, tensor in exchanged.items()}
-    buffers = {id(b) for b in model.buffers() if b.numel() <= MAX_CONSTANT and is_ordinary(b)}
-    rest: Rest = {"tied": {}, "constants": {}}
+def _state_extras(model: torch.nn.Module, exchanged: Mapping[str, torch.Tensor]) -> StateExtras:
+    first_names = {id(tensor): name for name, tensor in exchanged.items()}
+    buffers = {
+        id(buffer)
+        for buffer in model.buffers()
+        if buffer.numel() <= MAX_CONSTANT_VALUES and is_ordinary(buffer)
+    }
+    extras: StateExtras = {"tied": {}, "constants": {}}
     for name, tensor in model.state_dict(keep_vars=True).items():
-        own = own_name(model, name)
-        if id(tensor) in first:
-            if own not in exchanged:
-                rest["tied"][own] = first[id(tensor)]
+        unwrapped = unwrapped_name(model, name)
+        if id(tensor) in first_names:
+            if unwrapped not in exchanged:
+                extras["tied"][unwrapped] = first_names[id(tensor)]
         elif id(tensor) in buffers:
-            kind = str(tensor.dtype).removeprefix("torch.")
-            rest["constants"][own] = [kind, tensor.tolist()]
-    return rest
+            dtype = str(tensor.dtype).removeprefix("torch.")
+            extras["constants"][unwrapped] = [dtype, tensor.tolist()]
+    return extras
 
 
-def own_names(
+def by_unwrapped_name(
     model: torch.nn.Module, tensors: Iterable[tuple[str, torch.Tensor]]
 ) -> dict[str, torch.Tensor]:
     """A module's tensors under the names that they have without wrappers. Raises Refused if two
     have the same."""
     named: dict[str, torch.Tensor] = {}
     for name, tensor in tensors:
-        own = own_name(model, name)
-        if own in named:
+        unwrapped = unwrapped_name(model, name)
+        if unwrapped in named:
             raise Refused(
-                f"two tensors of the model have the name {own!r} without wrappers such as"
+                f"two tensors of the model have the name {unwrapped!r} without wrappers such as"
                 " DistributedDataParallel; give the layers that contain them different names"
             )
-        named[own] = tensor
+        named[unwrapped] = tensor
     return named
 
 
-def own_name(model: torch.nn.Module, name: str) -> str:
+def unwrapped_name(model: torch.nn.Module, name: str) -> str:
     """A tensor's name without the attributes of wrappers on the way to it."""
     parts: list[str] = []
     module: object = model
     *path, last = name.split(".")
     for part in path:
-        if part != _inner(module):
+        if part != _inner_attribute(module):
             parts.append(part)
         module = getattr(module, part)
     return ".".join([*parts, last])
 
 
-def _inner(module: object) -> str | None:
+def _inner_attribute(module: object) -> str | None:
     """The attribute in which a wrapper has the module, None for other modules."""
-    for kind in type(module).__mro__:
-        if kind.__name__ in INNER and kind.__module__.partition(".")[0] in WRAPPING_PACKAGES:
-            return INNER[kind.__name__]
+    for base_class in type(module).__mro__:
+        if (
+            base_class.__name__ in INNER_ATTRIBUTES
+            and base_class.__module__.partition(".")[0] in WRAPPING_PACKAGES
+        ):
+            return INNER_ATTRIBUTES[base_class.__name__]
     return None
 
 
-def plain(name: str) -> str:
-    """A name without the text of wrappers, wherever it occurs: what peers compare, and what files
-    of earlier releases have. Different tensors can have the same."""
+def compared_name(name: str) -> str:
+    """Remove the wrappers' attribute names as text, wherever they occur. Peers compare these names,
+    and files of earlier releases have them. Two tensors may get the same name."""
     for wrapper in WRAPPERS:
         name = name.replace(wrapper, "")
     return name

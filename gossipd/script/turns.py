@@ -4,14 +4,11 @@ Theory of operation. The learner gives the script turns (`gossipd.script.protoco
 of a turn, the script writes its weights to shared memory and waits, while the learner exchanges
 them with the neighbours and mixes. The next turn begins with the mixed weights. With
 `training.delay`, the script does not wait: it trains on, and adds the change that the exchange made
-when that many steps are done. With `training.round_s`, the clock ends a turn
-(`gossipd.script.by_clock`).
+when that many steps are done. `gossipd.script.step_counter` decides when a turn is over.
 
 Rules kept here:
-- between exchanges, a step only counts and looks for messages;
-- several processes (`gossipd.script.ranks`) look for messages at the same steps only;
-- the guard (`gossipd.script.outliers`) may extend a turn. The next turns are shorter by these
-  steps, so the run has as many as the script has planned;
+- between exchanges, a step is only counted, and polls for messages;
+- several processes (`gossipd.script.ranks`) read messages at the same steps only;
 - a script that has lost its learner trains on, and attaches again after each turn;
 - a private script takes the steps of its turns and no others, because the daemon has counted these.
   So it has no delay, and waits for a learner that it has lost.
@@ -19,51 +16,31 @@ Rules kept here:
 
 from __future__ import annotations
 
-import math
 import time
-from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any, Protocol
 
-from gossipd.script.attached import Attached, forget
-from gossipd.script.by_clock import Deadline, RateShare, StepShare
+from gossipd.script.by_clock import RateScaler, StepScaler
 from gossipd.script.connection import Attachment, Connection
+from gossipd.script.end_warnings import EndWarnings
 from gossipd.script.handover import Handover
-from gossipd.script.losses import Losses, Reported
+from gossipd.script.losses import Losses, ReportedMetrics
 from gossipd.script.momentum import QuasiGlobalMomentum
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.preemption import is_preempted
+from gossipd.script.private_steps import Privately
+from gossipd.script.process_peers import AttachedPeer, forget
 from gossipd.script.protocol import Message, Refused
 from gossipd.script.ranks import Ranks
-from gossipd.script.speaking import say
+from gossipd.script.step_counter import StepCounter
 from gossipd.script.tensors import Ranges
+from gossipd.script.terminal import say
 
-TRAINS_ON = (
-    "this script trains on after the job's end, so its model is no longer the joint one. Leave the"
-    " loop when peer.finished is true (for Keras and skorch: gossipd manual scripts), or use"
-    " gossipctl model export"
-)
-BY_CLOCK = (
-    "the job's rounds go by the clock, so this machine may manage more or fewer than this script's"
-    " {} steps. Loop until peer.finished is true, and let schedules follow peer.progress"
-)
-# Between two looks for messages: each costs several microseconds.
-LOOK_S = 0.001
+# The minimum time between two polls for messages. Each costs several microseconds.
+POLL_S = 0.001
 
 
-@dataclass(frozen=True)
-class Privately:
-    """Of a private script (`gossipd.private`): the probability of a record to be in a step, what
-    to call with each turn of the learner, and a `check` that raises Refused if the weights must not
-    be handed in."""
-
-    rate: float
-    on_turn: Callable[[Message], None]
-    check: Callable[[], None] = lambda: None
-
-
-class ScriptPeer(Attached, Protocol):
-    """The attributes of `gossipd.Peer` in which the script reads what the learner has said."""
+class ScriptPeer(AttachedPeer, Protocol):
+    """The attributes of `gossipd.Peer` that `Turns` sets from the learner's messages."""
 
     finished: bool
     reason: str
@@ -79,7 +56,7 @@ class ScriptPeer(Attached, Protocol):
 
 
 class Turns:
-    """Answers the learner for one peer, which adds to `new_steps`, `losses` and `figures`."""
+    """Answers the learner for one peer, which adds to `steps`, `losses` and `metrics`."""
 
     def __init__(
         self,
@@ -90,12 +67,11 @@ class Turns:
         ranks: Ranks,
         optimizers: Optimizers | None,
         privately: Privately | None,
-        advises: bool,
+        end_warnings: EndWarnings,
     ) -> None:
-        """If it `advises`, it tells the owner when to save the model."""
-        self.new_steps = 0  # since the weights were last handed in
+        self.steps = StepCounter(optimizers, ranks)
         self.losses = Losses()
-        self.figures = Reported()
+        self.metrics = ReportedMetrics()
         self.model_version = -1  # of the learner's model that these weights come from
         self._peer = peer
         self._connection = connection
@@ -104,47 +80,43 @@ class Turns:
         self._ranks = ranks
         self._optimizers = optimizers
         self._privately = privately
-        self._advises = advises
+        self._end_warnings = end_warnings
         self._momentum: QuasiGlobalMomentum | None = None  # if the job's algorithm replaces it
-        self._done = 0  # steps of the run
-        self._turn_steps = 1  # by the clock, schedules count so many
-        self._borrowed = 0  # steps that extended turns have taken from the next ones
-        self._is_extended = False
-        self._noted_steps = 0  # `new_steps` when the guard last got a loss
-        self._deadline: Deadline | None = None
-        self._rate_share = RateShare(optimizers)
-        self._step_share = StepShare(handover.writable)
+        self._run_steps = 0  # the last value of `steps_done`
+        self._steps_at_last_loss = 0  # `steps.taken` when the guard last got a loss
+        self._rate_scaler = RateScaler(optimizers)
+        self._step_scaler = StepScaler(handover.writable)
         self._delay = 0
         self._awaits_turn = False
         self._is_new_turn = False
         self._is_paused = False
-        self._held: Message | None = None  # a message that needs `delay` steps first
-        self._looked_at = time.monotonic()
+        self._deferred: Message | None = None  # a message that needs `delay` steps first
+        self._polled_at = time.monotonic()
 
     def after_step(self) -> None:
         """Answer the learner, and hand in the weights at the end of a turn."""
-        if self.new_steps:
+        if self.steps.taken:
             self._handover.after_step()
-            self._step_share.after_step()
-        if self._awaits_turn and self.new_steps >= self._delay:
+            self._step_scaler.after_step()
+        if self._awaits_turn and self.steps.taken >= self._delay:
             self._listen(wait=True)
         elif self._ranks.count == 1:
-            if (now := time.monotonic()) - self._looked_at > LOOK_S:
-                self._looked_at = now
+            if (now := time.monotonic()) - self._polled_at > POLL_S:
+                self._polled_at = now
                 self._listen(wait=False)
         else:
-            self._connection.tell_steps(self.new_steps)
+            self._connection.send_progress(self.steps.taken)
         is_done = self.has_done_turn()
         self._ask_guard(is_done=is_done)
         if is_done and self._guard.is_waiting:
-            self._is_extended = True
+            self.steps.is_extended = True
         elif is_done:
             self._hand_in()
-            while self._borrowed and self.has_done_turn():  # all its steps were borrowed
+            while self.steps.borrowed and self.has_done_turn():  # all its steps were borrowed
                 self._hand_in()
         if self._is_new_turn:
             self._is_new_turn = False
-            self._look_for_more_layers()
+            self._add_unfrozen_layers()
 
     @property
     def weights_version(self) -> tuple[int, int]:
@@ -153,38 +125,29 @@ class Turns:
 
     def has_done_turn(self) -> bool:
         """Check whether the turn's steps are done, without those that a scaler has skipped."""
-        needed = self._turn_steps - self._borrowed if self._deadline is None else 1
-        if self.new_steps < needed or self._awaits_turn or self._peer.finished:
-            return False
-        if self._deadline is not None and not self._deadline.is_over(self.new_steps):
-            return False
-        if self._optimizers is not None:
-            self.new_steps -= self._optimizers.take_skipped()
-        return self.new_steps >= needed
+        return not self._awaits_turn and not self._peer.finished and self.steps.is_turn_complete()
 
     @property
     def steps_done(self) -> int:
-        """The steps of the run so far. The number never falls. By the clock, peers take different
-        steps, so all stand at the middle of their round."""
+        """The steps of the run so far, which never fall. By the clock, peers take different numbers
+        of steps, so all of them report the middle of their round."""
         if self._connection.attach is None and not self._peer.round:
-            return self.new_steps
+            return self.steps.taken
         if self._peer.finished:
-            return self._done
+            return self._run_steps
         rounds = self._peer.round if self._awaits_turn else max(0, self._peer.round - 1)
-        in_turn = self._borrowed + self.new_steps
-        if not self._is_extended and not self._borrowed:
-            in_turn = min(in_turn, self._turn_steps)
-        if self._deadline is not None and not self._awaits_turn:
-            in_turn = (self._turn_steps - 1) // 2
-        now = rounds * self._turn_steps + in_turn
-        self._done = min(
-            self._peer.steps, max(self._done, now)
-        )  # a peer may have to repeat a round
-        return self._done
+        if self.steps.is_by_clock and not self._awaits_turn:
+            in_turn = (self.steps.per_turn - 1) // 2
+        else:
+            in_turn = self.steps.position_in_turn()
+        position = rounds * self.steps.per_turn + in_turn
+        # A peer may have to repeat a round, but schedules must not go back.
+        self._run_steps = min(self._peer.steps, max(self._run_steps, position))
+        return self._run_steps
 
     def end_turn(self, samples: int) -> None:
         """Hand in a whole turn that was trained on so many samples, and wait for the next one."""
-        self.new_steps = self._turn_steps
+        self.steps.taken = self.steps.per_turn
         self._delay = 0
         self._handover.after_turn()
         self._hand_in(samples=samples)
@@ -195,14 +158,14 @@ class Turns:
             while not self._peer.finished and self._attachment is not None:
                 if self._awaits_turn:
                     self._listen(wait=True)
-                else:  # of another learner
+                else:  # a new learner has given the script a turn
                     self._hand_in(ends=True)
 
     def end_training(self) -> bool:
         """Hand in the last steps. Returns False if the job is finished, or no daemon goes on."""
         if self._attachment is None:
             return False
-        if not self._attachment.facts.get("ends"):
+        if not self._attachment.welcome.continues_after_end:
             say(
                 f"this script has ended in round {self._peer.round} of {self._peer.rounds}. The"
                 " daemon is older than the script's gossipd, and waits for another script:"
@@ -215,7 +178,7 @@ class Turns:
             if self._peer.finished:
                 return False
         if self._ranks.count > 1:  # at its exit, a process cannot count on the others
-            self.new_steps = 0
+            self.steps.taken = 0
             self._guard.end_turn()
         self._guard.conclude()
         if not is_preempted(waits=True):
@@ -235,62 +198,55 @@ class Turns:
 
     def warn_if_finished(self) -> None:
         """Say once that the script trains on after the job's end."""
-        if self._peer.finished and self._advises:
-            self._advises = False
-            say(TRAINS_ON)
+        if self._peer.finished:
+            self._end_warnings.on_step_after_end()
 
-    def compare_plans(self, steps: int) -> None:
+    def warn_if_plan_is_longer(self, planned_steps: int) -> None:
         """Tell the owner at the beginning if the job ends before the script's own plan."""
-        if not steps or self._peer.finished or not self._advises:
-            return
-        if self._deadline is not None:
-            say(BY_CLOCK.format(steps))
-        elif steps > (left := self._peer.steps - self.steps_done):
-            say(
-                f"the job ends after {left} more steps, before this script's {steps}: save the"
-                " model when peer.finished is true"
+        if planned_steps and not self._peer.finished:
+            self._end_warnings.on_attached(
+                planned_steps,
+                steps_left=self._peer.steps - self.steps_done,
+                is_by_clock=self.steps.is_by_clock,
             )
 
     def _ask_guard(self, *, is_done: bool) -> None:
         """Let the guard look at a new step. `is_done`: the turn has its planned steps."""
-        if self._attachment is None or self.new_steps == self._noted_steps:
+        if self._attachment is None or self.steps.taken == self._steps_at_last_loss:
             return
         guard = self._guard
         if (loss := self.losses.take_step()) is not None:
-            self._noted_steps = self.new_steps
+            self._steps_at_last_loss = self.steps.taken
             guard.add(loss)
         if self._awaits_turn:  # with a delay; the learner's model may be changing
             return
-        turn_left = self._turn_steps - self._borrowed - self.new_steps
-        run_left: float = turn_left + (self._peer.rounds - self._peer.round) * self._turn_steps
-        if self._deadline is not None:
-            turn_left = -self._deadline.steps_beyond(self.new_steps) if is_done else 1
-            run_left = math.inf
+        later_rounds = self._peer.rounds - self._peer.round
+        turn_left, run_left = self.steps.steps_left(later_rounds, is_complete=is_done)
         changes = guard.changes
-        guard.after_step(self.new_steps, turn_left=turn_left, run_left=run_left)
-        if guard.changes != changes:  # which is no step to be scaled
-            self._step_share.begin_turn(self._step_share.end_turn())
-        if guard.discarded == self.new_steps:
+        guard.after_step(self.steps.taken, turn_left=turn_left, run_left=run_left)
+        if guard.changes != changes:  # the guard's change must not be scaled like a step
+            self._step_scaler.begin_turn(self._step_scaler.end_turn())
+        if guard.discarded == self.steps.taken:
             self.losses = Losses()
 
     # The exchange.
 
     def _hand_in(self, *, ends: bool = False, samples: int = 0) -> None:
-        """The turn's steps are done, or the script `ends`. `samples`: as in
-        `gossipd.script.protocol`."""
+        """Send `done`, because the turn is over or the script `ends`, and wait for the learner's
+        answer. `samples`: as in `gossipd.script.protocol`."""
         if self._privately is not None:
             self._privately.check()
         if self._attachment is None:
             self._attach_again()
             return
         guard = self._guard
-        steps = max(0, self.new_steps - guard.discarded)
+        steps = max(0, self.steps.taken - guard.discarded)
         first_loss = self.losses.first()
-        loss, parts = self.losses.take()
+        loss, named_losses = self.losses.take()
         finite = not steps or self._handover.are_finite(self._attachment)
         sizes = self._handover.measure(self._attachment) if steps else None
-        figures = parts | self.figures.take()
-        self._connection.tell(
+        metrics = named_losses | self.metrics.take()
+        self._connection.send(
             "done",
             steps=steps,
             loss=loss if steps else None,
@@ -299,32 +255,29 @@ class Turns:
             judged=guard.has_judged,
             finding=guard.finding,
             discarded=guard.discarded,
-            figures=figures,
+            figures=metrics,
             finite=finite,
             ends=ends,
             samples=samples,
-            share=self._rate_share.end_turn() * self._step_share.end_turn(),
+            share=self._rate_scaler.end_turn() * self._step_scaler.end_turn(),
             momentum=0.0 if self._momentum is None else self._momentum.beta,
         )
         if guard.has_interfered:  # so the turn has no mean gradient
             self._handover.end_correction()
         guard.end_turn(self._ranks.share(sizes["change"]) if sizes else None)
-        if self._deadline is None and (self._is_extended or self._borrowed):
-            self._borrowed = max(0, self._borrowed + self.new_steps - self._turn_steps)
-        self._is_extended = False
-        self.new_steps = 0
-        self._noted_steps = 0
+        self.steps.end_turn()
+        self._steps_at_last_loss = 0
         self._awaits_turn = True
         if steps:
-            self._listen(wait=True)  # until the learner wants the weights
+            self._listen(wait=True)  # until the learner asks for the weights
         if self._awaits_turn and not self._delay and not self._peer.finished and not ends:
             self._listen(wait=True)
 
-    def _look_for_more_layers(self) -> None:
-        """After an exchange: layers that the script trains by now take part from here on."""
+    def _add_unfrozen_layers(self) -> None:
+        """After an exchange: if the script trains more layers by now, attach again with them."""
         if self._attachment is None or not self._handover.has_grown():
             return
-        if not self._attachment.facts.get("grows"):
+        if not self._attachment.welcome.accepts_new_layers:
             say("this daemon is too old to exchange layers that are unfrozen later; upgrade it")
             return
         say(
@@ -334,16 +287,17 @@ class Turns:
         self._attach_again()
 
     def _listen(self, *, wait: bool) -> None:
-        """Answer the learner's messages; `wait` for the next turn."""
+        """Answer the learner's messages. With `wait`, block until it sends a turn, asks for the
+        weights, undoes the turn, or finishes."""
         while self._attachment is not None:
-            message = self._held or self._connection.next(wait=wait or self._is_paused)
+            message = self._deferred or self._connection.receive(wait=wait or self._is_paused)
             if message is None:
-                self._connection.tell_steps(self.new_steps)
+                self._connection.send_progress(self.steps.taken)
                 return
             if not wait and self._is_early(message):
-                self._held = message
+                self._deferred = message
                 return
-            self._held = None
+            self._deferred = None
             self._answer(message)
             if wait and message["kind"] in ("turn", "write", "undo", "finish"):
                 return
@@ -353,7 +307,7 @@ class Turns:
     def _is_early(self, message: Message) -> bool:
         """Whether a message needs a newer model, which is taken in after `delay` steps."""
         is_new = message.get("model", self.model_version) != self.model_version
-        return is_new and not message["replace"] and self.new_steps < self._delay
+        return is_new and not message["replace"] and self.steps.taken < self._delay
 
     def _answer(self, message: Message) -> None:
         if "model" in message:
@@ -363,18 +317,18 @@ class Turns:
                 self._begin_turn(message)
             case "write":
                 assert self._attachment is not None
-                if self._deadline is not None and self._momentum is not None:
+                if self.steps.is_by_clock and self._momentum is not None:
                     self._momentum.rescale(carry=message["carry"], counts=message["counts"])
-                self._handover.write(self._attachment, self._turn_steps)
+                self._handover.write(self._attachment, self.steps.per_turn)
                 has_gradient = self._handover.write_gradient(self._attachment)
-                self._connection.tell("written", gradient=has_gradient)
+                self._connection.send("written", gradient=has_gradient)
             case "undo":
                 self._handover.undo()
-                self._connection.tell("undone")
+                self._connection.send("undone")
             case "evaluate":
-                self._connection.tell("figures", **self._peer.evaluated())
-            case "pause" | "resume" as word:
-                self._is_paused = word == "pause"
+                self._connection.send("figures", **self._peer.evaluated())
+            case "pause" | "resume":
+                self._is_paused = message["kind"] == "pause"
             case "say":
                 say(message["reason"])
             case "refuse":
@@ -382,7 +336,7 @@ class Turns:
                 raise Refused(message["reason"])
             case "finish":
                 self._handover.finish()
-                self._done = self.steps_done
+                self._run_steps = self.steps_done
                 self._peer.finished = True
                 self._peer.reason = message["reason"]
                 say(f"finished: {self._peer.reason}")
@@ -395,16 +349,11 @@ class Turns:
         self._peer.round = message["round"]
         self._peer.rounds = message["rounds"]
         self._peer.round_s = message.get("seconds", 0.0)
-        self._turn_steps = message["steps"]
+        self.steps.per_turn = message["steps"]
         self._delay = message["delay"]
-        self._peer.steps = self._peer.rounds * self._turn_steps
-        if self._peer.round == self._peer.rounds > 1 and self._advises:
-            seconds = self._peer.round_s
-            length = f"{seconds:g} s" if seconds else f"{self._turn_steps} more steps"
-            say(
-                f"the last round begins. After {length}, peer.finished"
-                " is true: save your model then"
-            )
+        self._peer.steps = self._peer.rounds * self.steps.per_turn
+        if self._peer.round == self._peer.rounds > 1:
+            self._end_warnings.on_last_round(steps=self.steps.per_turn, seconds=self._peer.round_s)
         if message.get("discards") and self._optimizers is not None:
             self._optimizers.drop_momentum()
         self._begin_momentum(message.get("mu", 0.0))
@@ -413,34 +362,30 @@ class Turns:
         if self._privately is not None:
             self._begin_private_turn(self._privately, message)
         if self._peer.round_s:  # after the momentum, whose hook has to see the script's own rate
-            self._rate_share.begin_turn(message["share"], self._handover.exchanged())
+            self._rate_scaler.begin_turn(message["share"], self._handover.exchanged())
             if self._optimizers is None:
-                self._step_share.begin_turn(message["share"])
+                self._step_scaler.begin_turn(message["share"])
         if message.get("judges") and self._attachment is not None:
             self._guard.begin_turn(self._attachment, message["norm"])
-        self._start_clock()
+        self.steps.start_clock(self._peer.round_s)
         self._awaits_turn = False
         self._is_new_turn = True
 
-    def _start_clock(self) -> None:
-        seconds = self._peer.round_s
-        self._deadline = Deadline(seconds, self._ranks) if seconds else None
-
     def _take_in(self, model: int, changed: Ranges | None) -> None:
-        """Continue from the learner's model of this version. None: take in the whole model, and
-        drop the steps since `done`."""
+        """Continue from the learner's model of this version. If `changed` is None, take in the
+        whole model, and drop the steps since `done`."""
         if model == self.model_version or self._attachment is None:
             return
         if changed is None and self._momentum is not None:
             self._momentum.forget()
         if changed is None:
             self._guard.end_turn()
-        keeps_steps = changed is not None and self.new_steps > 0
+        keeps_steps = changed is not None and self.steps.taken > 0
         self._handover.take_in(self._attachment, changed, keeps_steps=keeps_steps)
         self.model_version = model
 
     def _begin_private_turn(self, privately: Privately, turn: Message) -> None:
-        """Raises Refused, and leaves the job, if that has no privacy."""
+        """Leave the job and raise Refused if the job has no privacy."""
         self._delay = 0  # daemons of release 0.1.0 give private scripts a delay, too
         try:
             privately.on_turn(turn)
@@ -463,33 +408,33 @@ class Turns:
 
     def connect(self, attachment: Attachment) -> None:
         """Begin with the learner's first turn."""
-        facts = attachment.facts
+        welcome = attachment.welcome
         self._connection.attachment = attachment
         self.model_version = -1
-        self._peer.part = facts["part"]
-        self._peer.parts = facts["parts"]
+        self._peer.part = welcome.part
+        self._peer.parts = welcome.parts
         self._handover.on_attached(attachment)
-        if facts["starts"]:
+        if welcome.needs_initial_weights:
             self._handover.write_first(attachment)
-            self._connection.tell("ready")
-        self.new_steps = 0
+            self._connection.send("ready")
+        self.steps.taken = 0
         self.losses = Losses()
         self._awaits_turn = True
         self._is_paused = False
-        self._held = None
+        self._deferred = None
         self._listen(wait=True)
 
     def _attach_again(self) -> None:
         """The connection was lost. Without a daemon, train alone until the next attempt."""
         try:
-            attachment = self._connection.attach_again(patiently=self._privately is not None)
+            attachment = self._connection.attach_again(waits=self._privately is not None)
             if attachment is not None:
                 self.connect(attachment)
             else:
-                self.new_steps = 0
+                self.steps.taken = 0
                 self.losses = Losses()
                 self._awaits_turn = False
-                self._start_clock()
+                self.steps.start_clock(self._peer.round_s)
         except Refused as error:  # another job, which this script does not fit
             self._peer.finished = True
             self._peer.reason = str(error)
@@ -498,11 +443,10 @@ class Turns:
     def _disconnect(self) -> None:
         self._connection.drop()
         self._guard.end_turn()
-        self._borrowed = 0
-        self._is_extended = False
-        self._noted_steps = 0
+        self.steps.forget_borrowed()
+        self._steps_at_last_loss = 0
         self._handover.end_correction()
-        self._rate_share.end_turn()
-        self._step_share.end_turn()
-        self._held = None
+        self._rate_scaler.end_turn()
+        self._step_scaler.end_turn()
+        self._deferred = None
         self._is_paused = False

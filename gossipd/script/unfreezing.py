@@ -1,6 +1,6 @@
 """Layers that a script begins to train later, as transfer learning does with the body of a model.
 
-At each exchange, `requires_grad` is looked at again. What was trained once stays in the exchange,
+At each exchange, `requires_grad` is checked again. What was trained once stays in the exchange,
 because some scripts freeze and unfreeze layers in every step (GANs). A new tensor under a known
 name is no new layer: it takes the place of the old one (`gossipd.script.tensors`).
 
@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from gossipd.script.declared import Declared
+from gossipd.script.declarations import Declarations
 from gossipd.script.optimizers import listen_to_steps
-from gossipd.script.speaking import say
 from gossipd.script.tensors import Tensors
+from gossipd.script.terminal import say
 from gossipd.script.weights import modules_of, weights_of
 
 if TYPE_CHECKING:
@@ -25,24 +25,27 @@ if TYPE_CHECKING:
     from gossipd.script.tensors import Weights
 
 
-class Trained:
-    """What a script trains of its model."""
+class TrainedModel:
+    """The part of a script's model that is trained and exchanged, which may grow."""
 
     def __init__(self, model: Any, ranks: Ranks, *, shared: Any = (), personal: Any = ()) -> None:
         """Raises Refused if there is nothing to train, or what is declared does not fit."""
-        self.declared = Declared(model, shared=shared, personal=personal)
-        self._model, self._ranks = self.declared.model, ranks
+        self.declared = Declarations(model, shared=shared, personal=personal)
+        self._model = self.declared.model
+        self._ranks = ranks
         self.weights: Weights = weights_of(self._model, ranks, say, self.declared.shared())
         self.declared.check(self.exchanged())
         self.modules = modules_of(self._model)
         self.has_grown_before = False
         self.has_stepped = False
-        """Whether the weights are known to have steps on this owner's records."""
+        """Whether the weights are known to be trained on this owner's records."""
         self.are_new_layers_untrained = False
-        """Whether the layers that were added last are known to have none."""
+        """Whether the layers that were added last are known not to be trained on them."""
         self._originals: dict[str, torch.Tensor] = {}
-        self._sees_steps = False  # a script without an optimizer of torch changes weights unseen
-        self._known = {name: w for name, w in self.parameters().items() if w.requires_grad}
+        self._sees_steps = False  # False if the script has no optimizer of torch
+        self._known = {
+            name: weight for name, weight in self.parameters().items() if weight.requires_grad
+        }
 
     def keep_originals(self) -> None:
         """From now on, copy each new layer before an optimizer changes it."""
@@ -52,32 +55,44 @@ class Trained:
     def before_step(self, optimizer: Any) -> None:
         """Some optimizer of this process begins a step."""
         self._sees_steps = True
-        for name, weight in self._known_and_more()[1].items():
+        for name, weight in self._known_and_new()[1].items():
             if name not in self._originals:
                 self._originals[name] = weight.detach().clone()
 
     def after_step(self) -> None:
-        """The weights have a step on this owner's records."""
-        self.has_stepped, self.are_new_layers_untrained = True, False
+        """Note that the weights were trained on this owner's records."""
+        self.has_stepped = True
+        self.are_new_layers_untrained = False
 
-    def _known_and_more(self) -> tuple[dict[str, torch.Tensor], dict[str, torch.Tensor]]:
-        ids, now = {id(weight) for weight in self._known.values()}, self.parameters()
-        known = {name: w for name, w in now.items() if name in self._known or id(w) in ids}
-        return known, {name: w for name, w in now.items() if w.requires_grad and name not in known}
+    def _known_and_new(self) -> tuple[dict[str, torch.Tensor], dict[str, torch.Tensor]]:
+        """Return the parameters that are exchanged already, and those that are newly trained."""
+        ids = {id(weight) for weight in self._known.values()}
+        parameters = self.parameters()
+        known = {
+            name: weight
+            for name, weight in parameters.items()
+            if name in self._known or id(weight) in ids
+        }
+        return known, {
+            name: weight
+            for name, weight in parameters.items()
+            if weight.requires_grad and name not in known
+        }
 
     def has_grown(self) -> bool:
-        """Whether the script trains more than before. Then `weights` are new."""
-        known, more = self._known_and_more()
-        if more:
-            self.declared.check([*self.exchanged(), *more.values()])
-        self._known = known | more
-        if not more:
+        """Check whether the script trains more layers than before. If so, rebuild `weights`."""
+        known, new = self._known_and_new()
+        if new:
+            self.declared.check([*self.exchanged(), *new.values()])
+        self._known = known | new
+        if not new:
             return False
-        self.has_grown_before, self.are_new_layers_untrained = True, self._sees_steps
-        for name in more.keys() & self._originals.keys():
+        self.has_grown_before = True
+        self.are_new_layers_untrained = self._sees_steps
+        for name in new.keys() & self._originals.keys():
             original = self._originals.pop(name)
-            if original.shape == more[name].shape:
-                more[name].detach().copy_(original)
+            if original.shape == new[name].shape:
+                new[name].detach().copy_(original)
             else:
                 self.are_new_layers_untrained = False
         frozen = [weight for weight in self._known.values() if not weight.requires_grad]
@@ -91,7 +106,7 @@ class Trained:
         return True
 
     def parameters(self) -> dict[str, torch.Tensor]:
-        """All that the model has now, also the frozen ones."""
+        """Return all parameters that the model has now, also the frozen ones."""
         if not (modules := modules_of(self._model)):
             return {}
         return {
@@ -101,7 +116,7 @@ class Trained:
         }
 
     def tensors(self) -> list[torch.Tensor]:
-        """Those that an optimizer of this model can have."""
+        """Return the tensors that an optimizer of this model can have."""
         return list((self.parameters() or self._model).values())
 
     def exchanged(self) -> list[torch.Tensor]:
@@ -109,7 +124,7 @@ class Trained:
         return self.weights.tensors() if isinstance(self.weights, Tensors) else []
 
     def exchanged_parameters(self) -> list[torch.Tensor]:
-        """The same without the buffers."""
+        """Return `exchanged` without the buffers."""
         return self.exchanged()[: len(self.weights.parameters)]
 
     def writable(self) -> list[Any]:

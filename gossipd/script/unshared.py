@@ -1,9 +1,9 @@
-"""Tensors that a script trains or changes, and that are neither exchanged nor declared personal.
-With them, the owners end with different models.
+"""Warn of tensors that a script changes, and that are neither exchanged nor declared personal. With
+such tensors, the owners end with different models.
 
 Rules kept here:
-- they are named when they are found, and again at the end. The script goes on, because it may keep
-  them apart on purpose;
+- they are reported when they are found, and again at the end. The script goes on, because it may
+  keep them apart on purpose;
 - every torch optimizer of the script's thread counts, also one that `attach` was not given;
 - values are compared by their hashes, so that no copy is kept. Small tensors are read after turn 1,
   2, 4, 8 and so on, large ones (a frozen base) only at the beginning and the end.
@@ -18,17 +18,17 @@ import weakref
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from gossipd.script.declared import named_tensors
-from gossipd.script.frozen import CHUNK, Mark, mark
+from gossipd.script.declarations import named_tensors
+from gossipd.script.frozen import CHUNK, TensorHash, hash_tensor
 from gossipd.script.optimizers import Optimizers, listen_to_steps, weights_in
-from gossipd.script.speaking import say
 from gossipd.script.tensors import is_ordinary, local_part
-from gossipd.script.unfreezing import Trained
+from gossipd.script.terminal import say
+from gossipd.script.unfreezing import TrainedModel
 
 if TYPE_CHECKING:
     from torch import Tensor
 
-MAX_NAMED = 4
+MAX_LISTED = 4
 # An integer tensor of at most so many values is taken for a counter, or for a seed as Keras has it.
 COUNTER_VALUES = 2
 OUTSIDE = (
@@ -53,20 +53,21 @@ OTHERS = (
 )
 
 
-class Unshared:
+class UnsharedWatcher:
     """Watches a script that has attached torch modules or tensors."""
 
-    def __init__(self, trained: Trained, optimizers: Optimizers | None) -> None:
-        self._trained, self._turns = trained, 0
+    def __init__(self, trained: TrainedModel, optimizers: Optimizers | None) -> None:
+        self._trained = trained
+        self._turns = 0
         self._threads = {threading.current_thread()}
         self._checked: weakref.WeakSet[Any] = weakref.WeakSet()  # optimizers that have stepped
         # If the model loses one of these, `gossipd.script.handover` says so.
-        self._first = weights_in(optimizers.all if optimizers else ())
-        self._first &= set(map(id, trained.parameters().values()))
-        self._marks: dict[tuple[str, int], tuple[object, str]] = {}  # type and shape, and the hash
-        self._named: set[str] = set()
-        self._said: list[str] = []
-        self._compare(is_last=True)
+        self._initial_ids = weights_in(optimizers.all if optimizers else ())
+        self._initial_ids &= set(map(id, trained.parameters().values()))
+        self._hashes: dict[tuple[str, int], tuple[object, str]] = {}  # dtype and shape, and hash
+        self._reported_names: set[str] = set()
+        self._warnings: list[str] = []
+        self._changed_tensors(is_last=True)
         listen_to_steps(self)
 
     def before_step(self, optimizer: Any) -> None:
@@ -80,93 +81,104 @@ class Unshared:
         self._threads.add(threading.current_thread())
         self._turns += 1
         if self._turns.bit_count() == 1:
-            self._look(is_last=False)
+            self._check(is_last=False)
 
     def finish(self) -> None:
         """Training has ended. Earlier findings may be far up in the script's output."""
-        for text in self._said:
+        for text in self._warnings:
             say(f"reminder: {text}")
-        self._look(is_last=True)
+        self._check(is_last=True)
 
-    def _look(self, *, is_last: bool) -> None:
+    def _check(self, *, is_last: bool) -> None:
         for optimizer in list(self._checked):  # it may have got more groups
             self._check_optimizer(optimizer)
-        changed = self._compare(is_last=is_last)
-        self._named |= changed.keys()
-        weights = {id(w) for w in self._trained.parameters().values() if w.is_floating_point()}
+        changed = self._changed_tensors(is_last=is_last)
+        self._reported_names |= changed.keys()
+        weights = {
+            id(weight)
+            for weight in self._trained.parameters().values()
+            if weight.is_floating_point()
+        }
         frozen = [name for name, tensor in changed.items() if id(tensor) in weights]
-        for text, names in ((FROZEN, frozen), (OTHERS, [n for n in changed if n not in frozen])):
+        others = [name for name in changed if name not in frozen]
+        for text, names in ((FROZEN, frozen), (OTHERS, others)):
             if names:
-                self._say_once(text.format(_some(names), json.dumps(self._patterns(names))))
+                self._say_once(text.format(_short_list(names), json.dumps(self._patterns(names))))
 
     def _check_optimizer(self, optimizer: Any) -> None:
         trained = self._trained
         known = [*trained.tensors(), *trained.exchanged(), *trained.declared.personal().values()]
-        places = set(map(_place, known))
+        addresses = set(map(_address, known))
         outside = [
             weight
             for group in optimizer.param_groups
             for weight in group["params"]
             if weight.requires_grad or weight.grad is not None
-            if _place(weight) not in places and id(weight) not in self._first
+            if _address(weight) not in addresses and id(weight) not in self._initial_ids
         ]
-        name, shapes = type(optimizer).__name__, [tuple(weight.shape) for weight in outside]
-        is_alike = sorted(shapes) == sorted(shape for _, shape in trained.weights.parameters)
-        if is_alike and not weights_in([optimizer]) & set(map(id, known)):
+        name = type(optimizer).__name__
+        shapes = [tuple(weight.shape) for weight in outside]
+        has_same_shapes = sorted(shapes) == sorted(shape for _, shape in trained.weights.parameters)
+        if has_same_shapes and not weights_in([optimizer]) & set(map(id, known)):
             self._say_once(COPY.format(name))
         elif outside:
-            self._say_once(OUTSIDE.format(name, _some([str(list(shape)) for shape in shapes])))
+            self._say_once(
+                OUTSIDE.format(name, _short_list([str(list(shape)) for shape in shapes]))
+            )
 
-    def _compare(self, *, is_last: bool) -> dict[str, Tensor]:
-        """The tensors that have other values than when they were last read. One with another type
-        or shape (`model.half()`, a cache that grows) begins anew."""
+    def _changed_tensors(self, *, is_last: bool) -> dict[str, Tensor]:
+        """Return the tensors whose values have changed since they were last read. A new dtype or
+        shape (`model.half()`, a cache that grows) does not count as a change."""
         changed: dict[str, Tensor] = {}
         for number, name, tensor in self._watched():
-            form, before = (tensor.dtype, tensor.shape), self._marks.get((name, number))
-            is_known = before is not None and before[0] == form
+            dtype_and_shape = (tensor.dtype, tensor.shape)
+            before = self._hashes.get((name, number))
+            is_known = before is not None and before[0] == dtype_and_shape
             # A layer that was unfrozen in this turn is exchanged from the next one on.
             if is_known and not is_last and (tensor.numel() > CHUNK or tensor.requires_grad):
                 continue
-            now = self._marks[name, number] = form, Mark.read(mark(name, local_part(tensor))).exact
-            if is_known and now != before:
+            current = dtype_and_shape, TensorHash.parse(hash_tensor(name, local_part(tensor))).exact
+            self._hashes[name, number] = current
+            if is_known and current != before:
                 changed[name] = tensor
         return changed
 
     def _watched(self) -> Iterator[tuple[int, str, Tensor]]:
-        """The number of its model, its name, and each tensor that should stay as it is."""
+        """Yield each tensor that should not change, after the number of its model and its name."""
         trained = self._trained
         skipped = {*map(id, trained.exchanged()), *trained.declared.personal()}
         for number, module in enumerate(trained.modules):
             metrics = [layer for layer in module.modules() if _is_metric(layer)]
             skipped |= {id(tensor) for _, tensor in named_tensors(metrics)}
             for name, tensor in named_tensors(module):
-                if id(tensor) in skipped or name in self._named:
+                if id(tensor) in skipped or name in self._reported_names:
                     continue
                 is_counter = not tensor.is_floating_point() and tensor.numel() <= COUNTER_VALUES
                 if is_ordinary(tensor) and not tensor.is_meta and not is_counter:
                     yield number, name, tensor
 
     def _patterns(self, names: list[str]) -> list[str]:
-        """Few patterns that fit these tensors and no others: by their ending or beginning."""
+        """Return a few patterns, by prefix or suffix, that match these tensors and no others."""
         others = {name for name, _ in named_tensors(self._trained.modules)} - set(names)
         patterns = []
         for name in names:
-            first, last = name.partition(".")[0] + ".", re.split("[./]", name)[-1]
-            if last != name and not any(other.endswith(last) for other in others):
-                patterns.append(f"*{last}")
-            elif "." in name and not any(other.startswith(first) for other in others):
-                patterns.append(f"{first}*")
+            prefix = name.partition(".")[0] + "."
+            suffix = re.split("[./]", name)[-1]
+            if suffix != name and not any(other.endswith(suffix) for other in others):
+                patterns.append(f"*{suffix}")
+            elif "." in name and not any(other.startswith(prefix) for other in others):
+                patterns.append(f"{prefix}*")
             else:
                 patterns.append(name)
         return list(dict.fromkeys(patterns))
 
     def _say_once(self, text: str) -> None:
-        if text not in self._said:
-            self._said.append(text)
+        if text not in self._warnings:
+            self._warnings.append(text)
             say(text)
 
 
-def _place(tensor: Tensor) -> int:
+def _address(tensor: Tensor) -> int:
     """Equal for tensors in the same memory, such as a parameter and its entry in a state_dict."""
     try:
         return tensor.untyped_storage().data_ptr() or id(tensor)
@@ -176,9 +188,11 @@ def _place(tensor: Tensor) -> int:
 
 def _is_metric(layer: object) -> bool:
     """Metrics of torchmetrics are layers, but their sums are no part of the model."""
-    return any(kind.__module__.startswith("torchmetrics.") for kind in type(layer).__mro__)
+    return any(
+        base_class.__module__.startswith("torchmetrics.") for base_class in type(layer).__mro__
+    )
 
 
-def _some(words: list[str]) -> str:
-    more = len(words) - MAX_NAMED
-    return ", ".join(words[:MAX_NAMED]) + (f" and {more} more" if more > 0 else "")
+def _short_list(items: list[str]) -> str:
+    omitted = len(items) - MAX_LISTED
+    return ", ".join(items[:MAX_LISTED]) + (f" and {omitted} more" if omitted > 0 else "")

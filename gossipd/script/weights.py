@@ -32,7 +32,7 @@ def weights_of(
         arrays: Any = model
         return Arrays(arrays)
     if not modules or not all(hasattr(module, "named_parameters") for module in modules):
-        raise Refused(f"{ACCEPTED}, not {_kinds(model)}")
+        raise Refused(f"{ACCEPTED}, not {_describe_types(model)}")
     if modules == [model]:
         if _is_average(model):
             raise Refused(
@@ -41,13 +41,15 @@ def weights_of(
         return Tensors(model, ranks, say, shared)
     names = [*model] if isinstance(model, Mapping) else [*range(len(model))]
     for name, module in zip(names, modules, strict=True):
-        is_shared = any(id(t) in shared for t in (*module.parameters(), *module.buffers()))
+        is_shared = any(
+            id(tensor) in shared for tensor in (*module.parameters(), *module.buffers())
+        )
         if not is_shared and not any(weight.requires_grad for weight in module.parameters()):
             raise Refused(
                 f"model {name} has no trainable tensors; leave it out. If it has an average or"
                 " statistics that all peers shall share, list it in shared=[…]"
             )
-    return Tensors(_together(model), ranks, say, shared)
+    return Tensors(_as_one_module(model), ranks, say, shared)
 
 
 def modules_of(model: Any) -> list[Any]:
@@ -65,7 +67,7 @@ def _is_average(model: Any) -> bool:
     return isinstance(model, AveragedModel)
 
 
-def _together(models: Any) -> Any:
+def _as_one_module(models: Any) -> Any:
     """Several modules as one, whose tensors have names such as `generator.0.weight`."""
     from torch import nn
 
@@ -77,11 +79,11 @@ def _together(models: Any) -> Any:
         raise Refused(f"give the models other names: {error}") from None
 
 
-def _kinds(model: Any) -> str:
+def _describe_types(model: Any) -> str:
     """What was given instead of a model."""
-    several = isinstance(model, Mapping | list | tuple)
+    is_container = isinstance(model, Mapping | list | tuple)
     values = model.values() if isinstance(model, Mapping) else model
-    inside = sorted({type(value).__name__ for value in values}) if several else []
+    inside = sorted({type(value).__name__ for value in values}) if is_container else []
     return type(model).__name__ + (f" of {' and '.join(inside)}" if inside else "")
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from gossipd.script.speaking import say
+from gossipd.script.terminal import say
 
 if TYPE_CHECKING:
     from gossipd.peer import Peer

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 
-from gossipd.script.tensors import WRAPPERS, plain
+from gossipd.script.tensors import WRAPPERS, compared_name
 
 # opacus and Lightning Fabric have wrappers, too.
 PREFIXES = (*WRAPPERS, "_module.", "_forward_module.")
@@ -38,7 +38,7 @@ def _readings(found: Collection[str], wanted: Collection[str]) -> Iterator[Mappi
         known = {name.removeprefix(prefix): there for name, there in known.items()}
         yield known
     # Wrapped layers inside the model, and exports of scripts with earlier releases.
-    short = {plain(name): name for name in found}
-    own = {plain(name) for name in wanted}
+    short = {compared_name(name): name for name in found}
+    own = {compared_name(name) for name in wanted}
     if len(short) == len(found) and len(own) == len(wanted):
-        yield {name: short[plain(name)] for name in wanted if plain(name) in short}
+        yield {name: short[compared_name(name)] for name in wanted if compared_name(name) in short}

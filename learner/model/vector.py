@@ -62,9 +62,9 @@ class Layout:
     """Whether earlier releases take other values for personal."""
     own_names: tuple[str, ...] = field(default=(), compare=False)
     """Of a script's tensors in its model's state_dict; the entries have those that peers compare
-    (`gossipd.script.tensors.plain`)."""
+    (`gossipd.script.tensors.compared_name`)."""
     rest: Mapping[str, Mapping[str, Any]] = field(default_factory=dict, compare=False)
-    """Of a script's model, what exports need besides (`gossipd.script.tensors.Rest`)."""
+    """Of a script's model, what exports need besides (`gossipd.script.tensors.StateExtras`)."""
 
     @classmethod
     def of(

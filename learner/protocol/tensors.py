@@ -47,7 +47,7 @@ def meaning(facts: Facts, marks: Sequence[str]) -> str:
     The `marks` of its frozen weights replace their samples, which include weights without use."""
     parts = {name: _hash(list(words)) for name, words in facts.items() if _is_optional(name)}
     if (parts or marks) and digest(facts):
-        others = {name: words for name, words in facts.items() if name != frozen.SAMPLES}
+        others = {name: words for name, words in facts.items() if name != frozen.SAMPLES_PROPERTY}
         parts[""] = _hash(digest(others))
     return " ".join(f"{_hash(name)[:6]}={value[:10]}" for name, value in sorted(parts.items()))
 
@@ -85,9 +85,13 @@ def decode(data: bytes | bytearray | memoryview) -> Tensors:
 def differences(here: Tensors, there: Tensors, where: str) -> str:
     """The first facts and tensors in which a model here differs from that at `where`. Raises
     ValueError for marks of frozen weights that cannot be read."""
-    marks = [[*map(str, one.get(frozen.FACT, ()))] for one in (here, there)]
+    marks = [[*map(str, one.get(frozen.HASHES_PROPERTY, ()))] for one in (here, there)]
     in_values = frozen.difference(marks[0], marks[1], where) if all(marks) else ""
-    told = {frozen.FACT, frozen.SAMPLES} if all(marks) else {frozen.FACT}
+    told = (
+        {frozen.HASHES_PROPERTY, frozen.SAMPLES_PROPERTY}
+        if all(marks)
+        else {frozen.HASHES_PROPERTY}
+    )
     told |= set(filter(_is_optional, here.keys() ^ there.keys()))
     wrong = []
     for name in dict.fromkeys([*there, *here]):

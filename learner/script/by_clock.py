@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from statistics import median_high
 
 from gossipd.messages import Message as OwnerMessage
+from gossipd.script.handshake import Hello
 from gossipd.script.protocol import Message
 from learner.errors import LearnerError
 from learner.job import pace
@@ -24,6 +25,14 @@ WHOLE_TURNS = OwnerMessage(
     "the job has training.round_s, but the fit of a Flower client cannot be ended by the clock",
     f'{FIXED_STEPS}; with training.mode = "async", no client waits for another',
 )
+
+
+def check_follows_clock(hello: Hello) -> None:
+    """Raise LearnerError (script) if a script cannot end its turns by the clock."""
+    if hello.follows_clock is None:
+        raise LearnerError("script", TOO_OLD)
+    if not hello.follows_clock:
+        raise LearnerError("script", WHOLE_TURNS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,27 +55,22 @@ class TurnClock:
         self.scale = 1.0
         self._momentum = 0.0  # of the script's optimizer, if it begins anew in each round
         self._turns = pace.ScriptTurns()
-        self._whole: deque[int] = deque(maxlen=pace.RECENT)  # the steps of the last whole turns
-
-    def admit(self, hello: Message) -> None:
-        """Raise LearnerError (script) if a new script cannot follow the clock."""
-        if "by_clock" not in hello:
-            raise LearnerError("script", TOO_OLD)
-        if not hello["by_clock"]:
-            raise LearnerError("script", WHOLE_TURNS)
+        self._whole_turn_steps: deque[int] = deque(
+            maxlen=pace.RECENT
+        )  # the steps of the last whole turns
 
     @property
     def usual_steps(self) -> int:
         """The steps of a whole turn, 0 before the first one."""
-        return median_high(self._whole) if self._whole else 0
+        return median_high(self._whole_turn_steps) if self._whole_turn_steps else 0
 
     @property
     def rate_share(self) -> float:
-        """By what the script should multiply its learning rate in the next turn."""
+        """The factor for the script's learning rate in the next turn."""
         return pace.rate_share(self._usual_scale())
 
     def begin_round(self) -> None:
-        """Forget the last turn's figures, because this round may have no steps."""
+        """Forget the last turn's scaling, because this round may have no steps."""
         self.counted = 0
         self.scale = 1.0
 
@@ -81,12 +85,12 @@ class TurnClock:
         if done["ends"] or not is_whole:
             self.scale = min(self.scale, self._usual_scale())
         else:
-            self._whole.append(steps)
+            self._whole_turn_steps.append(steps)
         stretch = self.scale / done["share"]
         missing = pace.carried(self.counted, beta) - self.scale * pace.carried(steps, beta)
         return Scaling(stretch, carry=missing / stretch / steps, counts=self.counted / steps)
 
     def _usual_scale(self) -> float:
-        if not (self._whole and self.effective):
+        if not (self._whole_turn_steps and self.effective):
             return 1.0
         return pace.scale(self.usual_steps, self.effective, self._momentum)

@@ -1,5 +1,5 @@
-"""A script's model as the folder that its library loads: an exported file, put together with what
-the script has said (`gossipd.exports.archive`).
+"""Export a script's model as the folder that its library loads. This combines an exported file with
+the archive that the script has sent (`gossipd.exports.archive`).
 
 A run has one archive for each layout, because its best model may be from before layers were
 unfrozen.
@@ -25,7 +25,7 @@ from learner.errors import LearnerError
 from learner.model import checkpoint
 from learner.questions import ScriptFolder
 
-NAME = "folder-{}.zip"
+ARCHIVE_NAME = "folder-{}.zip"
 NO_ARCHIVE = (
     "only a model of transformers or PEFT can be exported as a folder, and no script has attached"
     " one to this peer in this run (its gossipd must be 0.2 or later); name a file"
@@ -35,18 +35,18 @@ NO_ARCHIVE = (
 def keep(descriptor: int, run: Path, layout: str) -> None:
     """Copy a script's archive into the run's folder, atomically. Raises OSError."""
     run.mkdir(parents=True, exist_ok=True)
-    path = run / NAME.format(layout)
+    path = run / ARCHIVE_NAME.format(layout)
     with (
-        open(descriptor, "rb", closefd=False) as given,
+        open(descriptor, "rb", closefd=False) as stream,
         whole_file(path, private=True, unfinished=path.with_name(f".{path.name}")) as copy,
     ):
-        given.seek(0)
-        shutil.copyfileobj(given, copy)
+        stream.seek(0)
+        shutil.copyfileobj(stream, copy)
 
 
 def assemble(file: Path, run: Path, folder: Path) -> list[str]:
     """Write the folder, and return the names in it. Raises LearnerError."""
-    archives = sorted(run.glob(NAME.format("*")), key=lambda path: -path.stat().st_mtime_ns)
+    archives = sorted(run.glob(ARCHIVE_NAME.format("*")), key=lambda path: -path.stat().st_mtime_ns)
     problems: list[LearnerError] = []
     for path in archives:
         try:
@@ -75,28 +75,30 @@ def _write(archive: zipfile.ZipFile, file: Path, folder: Path) -> list[str]:
     if "refused" in recipe:
         reason = f"this model cannot be exported as a folder: {recipe['refused']!s:.500}"
         raise LearnerError("model", f"{reason}. Save it in the script, or name a file")
-    members = [one for one in archive.infolist() if one.filename.startswith(FILES)]
-    sizes = [(one.filename.removeprefix(FILES), one.file_size) for one in members]
+    members = [member for member in archive.infolist() if member.filename.startswith(FILES)]
+    sizes = [(member.filename.removeprefix(FILES), member.file_size) for member in members]
     check_files([(recipe["weights"], 0), *sizes])
     with safetensors.safe_open(file, framework="pt") as exported:
-        facts = json.loads((exported.metadata() or {}).get(METADATA, "{}"))
-        known = set(exported.keys())
+        metadata = json.loads((exported.metadata() or {}).get(METADATA, "{}"))
+        exported_names = set(exported.keys())
         tensors = {}
-        for name, (source, kind, shape) in recipe["tensors"].items():
-            if not isinstance(dtype := getattr(torch, kind), torch.dtype):
-                raise TypeError(f"{kind!r} is no type of tensors")
-            found = exported.get_tensor(source) if source in known else None
-            if found is None or list(found.shape) != shape:
-                found = _frozen(archive, source, dtype, shape)
-            tensors[name] = found.to(dtype)
-        checkpoint.export_tensors(folder / recipe["weights"], tensors, facts)
+        for name, (source, dtype_name, shape) in recipe["tensors"].items():
+            if not isinstance(dtype := getattr(torch, dtype_name), torch.dtype):
+                raise TypeError(f"{dtype_name!r} is no type of tensors")
+            tensor = exported.get_tensor(source) if source in exported_names else None
+            if tensor is None or list(tensor.shape) != shape:
+                tensor = _frozen_tensor(archive, source, dtype, shape)
+            tensors[name] = tensor.to(dtype)
+        checkpoint.export_tensors(folder / recipe["weights"], tensors, metadata)
     for member, (name, _) in zip(members, sizes, strict=True):
-        with archive.open(member) as given, (folder / name).open("xb") as copy:
-            shutil.copyfileobj(given, copy)
+        with archive.open(member) as stream, (folder / name).open("xb") as copy:
+            shutil.copyfileobj(stream, copy)
     return sorted([recipe["weights"], *(name for name, _ in sizes)])
 
 
-def _frozen(archive: zipfile.ZipFile, name: str, dtype: torch.dtype, shape: list[int]) -> Tensor:
+def _frozen_tensor(
+    archive: zipfile.ZipFile, name: str, dtype: torch.dtype, shape: list[int]
+) -> Tensor:
     """A tensor that peers do not exchange. Raises _OtherLayout, ValueError."""
     try:
         member = archive.getinfo(TENSORS + name)

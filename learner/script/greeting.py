@@ -1,17 +1,22 @@
 """The answer to a script's hello, as far as the job decides it: refusals, warnings and the welcome.
 
-`learner.script.run_model` checks the script's model, and `gossipd.script.protocol` has the fields.
+`learner.script.run_model` checks the script's model, and `gossipd.script.handshake` has the fields.
 """
 
 from __future__ import annotations
 
+import os
+
 from gossipd.messages import Message as OwnerMessage
+from gossipd.script.handshake import Hello, Welcome
 from gossipd.script.protocol import VERSION, Message
 from learner.errors import LearnerError
 from learner.job.algorithms import QUASI_GLOBAL, SCAFFOLD
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
+from learner.script.by_clock import check_follows_clock
 
+SAME_RELEASE = "install the same gossipd for both"
 NO_MOMENTUM = (
     "the job's algorithm qg-dsgdm replaces the momentum of the script's optimizer: write"
     " gossipd.attach(model, optimizer) with torch.optim.SGD(…, momentum=0.9, nesterov=True), or"
@@ -26,7 +31,7 @@ OLD_COUNT = (
     "this script's copy of gossipd counts calls of peer.step, not the optimizer's steps. The ε on"
     " record is too small unless the script calls it after each step: upgrade that copy"
 )
-SAMPLES_ARE_TOLD = (
+SAMPLES_ARE_SHARED = (
     "this job weighs peers by their records, so your partners learn this number: samples={}"
 )
 UNCORRECTED = (
@@ -41,59 +46,78 @@ def script_mu(job: Job) -> float:
     return job.algorithm.mu if job.algorithm.name == QUASI_GLOBAL else 0.0
 
 
-def why_uncorrected(job: Job, hello: Message) -> str:
+def why_uncorrected(job: Job, hello: Hello) -> str:
     """Say why a script takes part without the correction that its job has, or return ''."""
     if job.algorithm.name != SCAFFOLD:
         return ""
-    return str(hello.get("uncorrected", "its copy of gossipd is too old"))
+    if hello.why_uncorrected is None:
+        return "its copy of gossipd is too old"
+    return hello.why_uncorrected
 
 
-def check_hello(job: Job, hello: Message) -> None:
-    """Raise LearnerError (script) if a script's gossipd or optimizer does not fit."""
-    if hello["version"] != VERSION:
-        raise LearnerError(
-            "script",
-            OwnerMessage(
-                f"its gossipd speaks version {hello['version']} of the protocol between script"
-                f" and daemon, this daemon {VERSION}",
-                "install the same gossipd for both",
-            ),
+def read_hello(message: Message) -> Hello:
+    """Raises LearnerError (script) for another version of the protocol, or a malformed hello."""
+    version = message.get("version")
+    if version != VERSION:
+        finding = (
+            f"its gossipd speaks version {version} of the protocol between script and daemon, this"
+            f" daemon {VERSION}"
         )
-    if script_mu(job) and not hello.get("nesterov"):
+        raise LearnerError("script", OwnerMessage(finding, SAME_RELEASE))
+    try:
+        return Hello.from_message(message)
+    except ValueError as error:
+        finding = f"its hello is malformed: {error}"
+        raise LearnerError("script", OwnerMessage(finding, SAME_RELEASE)) from None
+
+
+def check_hello(job: Job, hello: Hello) -> None:
+    """Raise LearnerError (script) if a script cannot take its steps as the job needs them."""
+    if script_mu(job) and not hello.has_nesterov_momentum:
         raise LearnerError("script", NO_MOMENTUM)
+    if job.training.round_s:
+        check_follows_clock(hello)
 
 
-def privacy_warnings(job: Job, hello: Message) -> list[str]:
+def warnings_for(job: Job, hello: Hello) -> list[str]:
+    """List what the owner of an accepted script has to know about its part in the job."""
+    warnings = privacy_warnings(job, hello)
+    if reason := why_uncorrected(job, hello):
+        warnings.append(UNCORRECTED.format(reason))
+    return warnings
+
+
+def privacy_warnings(job: Job, hello: Hello) -> list[str]:
     """What the owner of a script has to know about what it reveals, and about its part in a
     private job."""
-    if job.algorithm.name == SCAFFOLD and weighs_records(job) and hello["samples"] > 1:
-        return [SAMPLES_ARE_TOLD.format(hello["samples"])]
+    if job.algorithm.name == SCAFFOLD and weighs_records(job) and hello.samples > 1:
+        return [SAMPLES_ARE_SHARED.format(hello.samples)]
     if not job.privacy.active:
         return []
-    if not hello["rate"]:
+    if not hello.sampling_rate:
         return [NO_NOISE]
     warnings = []
     if job.training.delay:
         warnings.append(NO_DELAY)
-    if "real_steps" not in hello:
+    if hello.counts_optimizer_steps is None:
         warnings.append(OLD_COUNT)
     return warnings
 
 
-def welcome(job: Job, hello: Message, *, part: int, starts: bool) -> Message:
-    """Return the fields of the welcome. If the script `starts`, its weights are the first ones."""
-    shared = job.partition
-    return {
-        "part": part,
-        "parts": 1 if shared.kind == "none" else shared.parts,
-        "buffers": job.model.buffers == "average",
-        "starts": starts,
-        "ends": True,
-        "grows": True,
-        "compares": True,
-        "meanings": True,
-        "folders": True,
-        "guards": job.training.guard,
-        "corrects": job.algorithm.name == SCAFFOLD and not why_uncorrected(job, hello),
-        "joint": job.privacy.secure_aggregation,
-    }
+def make_welcome(job: Job, hello: Hello, *, part: int, needs_weights: bool) -> Welcome:
+    """Accept a script. With `needs_weights`, the run begins with the script's weights."""
+    return Welcome(
+        pid=os.getpid(),
+        part=part,
+        parts=1 if job.partition.kind == "none" else job.partition.parts,
+        exchanges_buffers=job.model.buffers == "average",
+        needs_initial_weights=needs_weights,
+        has_guard=job.training.guard,
+        corrects_gradients=job.algorithm.name == SCAFFOLD and not why_uncorrected(job, hello),
+        has_secure_aggregation=job.privacy.secure_aggregation,
+        continues_after_end=True,
+        accepts_new_layers=True,
+        accepts_folder=True,
+        compares_properties=True,
+        compares_optional_properties=True,
+    )

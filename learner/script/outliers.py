@@ -1,7 +1,8 @@
 """The learner's part in the guard against accidents (`training.guard`) for a training script.
 
 The script judges its steps by their losses (`gossipd.script.outliers`). The learner tells the owner
-what it has found, and holds back what needs no loss. Such a round has no steps.
+what it has found, and holds back the turns that can be judged without losses. Such a round has no
+steps.
 
 Rules kept here:
 - a turn that is not finite is held back;
@@ -37,8 +38,8 @@ PRIVATE_TURNS = 200
 # A bad record can end one epoch and begin the next. This leaves one more turn.
 PATIENCE = 3
 # A checkpoint's tensor. Release 0.4.0 wrote the other one, with two more columns after the first.
-STORED = "script.turn_sizes"
-STORED_BY_0_4 = "script.recent_turns"
+SIZES_KEY = "script.turn_sizes"
+SIZES_KEY_0_4 = "script.recent_turns"
 
 GOES_ON = "and training goes on from the last good model"
 REPORT_LOSS = "so that the guard can judge updates, call peer.step(loss=loss) after each step"
@@ -51,7 +52,7 @@ FINDINGS = {
 }
 
 
-class Turn(NamedTuple):
+class TurnSizes(NamedTuple):
     """The sizes of a turn. `effort` is its steps times its `rate`, 0 if that is unknown."""
 
     change: float
@@ -64,11 +65,11 @@ class TurnGuard:
 
     def __init__(self, *, is_private: bool) -> None:
         self._is_private = is_private
-        self._recent: deque[Turn] = deque(maxlen=PRIVATE_TURNS if is_private else RECENT_TURNS)
-        self._successive = 0  # outliers of a private job
-        self._not_finite = 0  # successive turns
-        self._held_back = 0  # all
-        self._unjudged = 0  # large turns that were sent
+        self._recent: deque[TurnSizes] = deque(maxlen=PRIVATE_TURNS if is_private else RECENT_TURNS)
+        self._successive_outliers = 0  # in a private job
+        self._successive_not_finite = 0
+        self._held_back_turns = 0
+        self._unjudged_turns = 0  # large turns that were sent
         self._last_loss: float | None = None  # of the turn before, also if it was held back
         self._finding = ""
         self._advice: tuple[str, ...] = ()
@@ -76,7 +77,7 @@ class TurnGuard:
     @property
     def has_diverged(self) -> bool:
         """Whether so many successive turns were not finite that the script is refused."""
-        return self._not_finite > (0 if self._is_private else PATIENCE)
+        return self._successive_not_finite > (0 if self._is_private else PATIENCE)
 
     def note_finding(self, done: Message) -> None:
         """Keep for the owner what the script's own guard has found."""
@@ -93,15 +94,15 @@ class TurnGuard:
         """Judge a turn by the script's `done`. `norm` is that of the parameters before it."""
         sizes = done["sizes"]
         effort = done["steps"] * sizes.get("rate", 0.0) * done.get("share", 1.0)
-        turn = Turn(sizes["change"], done["steps"], effort)
+        turn = TurnSizes(sizes["change"], done["steps"], effort)
         total = sum(turn)
         if not self._is_private:  # these have no noise
             total += sizes.get("moments", 0.0) + sizes.get("statistics", 0.0)
         if not done["finite"] or not math.isfinite(total):
-            self._not_finite += 1
+            self._successive_not_finite += 1
             self._hold_back("was not finite. It was held back")
             return True
-        self._not_finite = 0
+        self._successive_not_finite = 0
         is_unjudged = not self._is_private and not done.get("judged")
         is_worse = is_unjudged and self._has_extreme_loss(done)
         self._last_loss = done.get("loss")
@@ -109,13 +110,15 @@ class TurnGuard:
             self._hold_back("was large, and had an extreme loss. It was held back")
             return True
         ratio = self._ratio(turn, norm)
-        if self._is_private and ratio > MAX_RATIO * 2 ** max(0, self._successive + 1 - PATIENCE):
-            self._successive += 1
+        if self._is_private and ratio > MAX_RATIO * 2 ** max(
+            0, self._successive_outliers + 1 - PATIENCE
+        ):
+            self._successive_outliers += 1
             self._hold_back(f"was {ratio:,.0f} times as large as expected. It was held back")
             return True
         if ratio > MAX_RATIO and not done.get("judged"):
             self._warn_of_size(done, ratio)
-        self._successive = 0
+        self._successive_outliers = 0
         self._recent.append(turn)
         return False
 
@@ -137,46 +140,46 @@ class TurnGuard:
         """Return the recent turns, for a checkpoint."""
         if not self._recent:
             return {}
-        return {STORED: torch.tensor(list(self._recent), dtype=torch.float64)}
+        return {SIZES_KEY: torch.tensor(list(self._recent), dtype=torch.float64)}
 
     def restore(self, state: State) -> None:
         """Take the recent turns from a checkpoint. Those before release 0.4.0 have none."""
         self._recent.clear()
-        if (rows := state.get(STORED, state.get(STORED_BY_0_4))) is not None:
-            self._recent.extend(Turn(row[0], *row[-2:]) for row in rows.tolist())
+        if (rows := state.get(SIZES_KEY, state.get(SIZES_KEY_0_4))) is not None:
+            self._recent.extend(TurnSizes(row[0], *row[-2:]) for row in rows.tolist())
 
     def _has_extreme_loss(self, done: Message) -> bool:
-        """Compare a turn's mean loss with earlier ones, unless these may be no errors."""
+        """Compare a turn's mean loss with earlier ones, if these are all positive."""
         earlier = [loss for loss in (done.get("first_loss"), self._last_loss) if loss is not None]
         if done.get("loss") is None or not earlier or min(earlier) <= 0:
             return False
         return is_extreme(done["loss"], min(earlier))
 
-    def _ratio(self, turn: Turn, norm: float) -> float:
-        """Compute how many times a turn is as large as the recent ones let expect."""
+    def _ratio(self, turn: TurnSizes, norm: float) -> float:
+        """Compute how many times larger a turn is than the recent ones predict."""
         if not any(earlier.change for earlier in self._recent):
             return 0.0
-        largest = Turn(*map(max, zip(*self._recent, strict=True)))
+        largest = TurnSizes(*map(max, zip(*self._recent, strict=True)))
         more_steps = max(1.0, turn.steps / largest.steps)
         more_effort = max(1.0, turn.effort / largest.effort) if largest.effort else more_steps
         return turn.change / max(largest.change * more_effort, MIN_CHANGE * norm)
 
     def _warn_of_size(self, done: Message, ratio: float) -> None:
-        """Tell of a large turn that is sent. Rare rewards cause many, so not of each one."""
-        self._unjudged += 1
-        if self._unjudged.bit_count() > 1 and not self._is_private:
+        """Warn of a large turn that is sent. Rare rewards cause many, so warn ever more rarely."""
+        self._unjudged_turns += 1
+        if self._unjudged_turns.bit_count() > 1 and not self._is_private:
             return
         self._finding = f"was sent, although it is {ratio:,.0f} times as large as the earlier ones"
         if self._is_private:
             self._finding += (
-                f": after {self._successive} rounds that were held back, this counts as the new"
-                " scale"
+                f": after {self._successive_outliers} rounds that were held back, this counts as"
+                " the new scale"
             )
         else:
             self._advice = CHECK_DATA, REPORT_LOSS if "judged" in done else UPGRADE
 
     def _hold_back(self, finding: str) -> None:
-        self._held_back += 1
+        self._held_back_turns += 1
         self._finding = f"{finding}, {GOES_ON}"
-        if self._held_back > 1:
-            self._finding += f" ({self._held_back} times so far)"
+        if self._held_back_turns > 1:
+            self._finding += f" ({self._held_back_turns} times so far)"

@@ -1,8 +1,8 @@
 """The model of a script's run: its memory, what it means, and whether another script's fits it.
 
 Rules kept here:
-- the first script of a run decides the layout and the facts. They are in the checkpoints, so that a
-  restarted peer can give its model to others before its script is back;
+- the first script of a run decides the layout and the properties. They are in the checkpoints, so
+  that a restarted peer can give its model to others before its script is back;
 - a script that trains more layers than before gets new memory, which becomes the run's when the
   script has written to it;
 - a joint model (secure aggregation) takes no weights that a script has trained outside a round,
@@ -11,11 +11,13 @@ Rules kept here:
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 import torch
 from torch import Tensor
 
 from gossipd.script import frozen
-from gossipd.script.protocol import Message
+from gossipd.script.handshake import Hello, Properties, to_properties
 from learner.errors import LearnerError
 from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import Job
@@ -30,12 +32,12 @@ from learner.protocol.tensors import (
     mean_the_same,
     meaning,
 )
-from learner.script.answers import words_of
 from learner.script.shared_model import SharedModel, layout_of
 from learner.training.local_training import State
 
 # A checkpoint's tensors.
-FACTS, MARKS = "script.facts", "script.frozen"
+PROPERTIES_KEY = "script.facts"
+HASHES_KEY = "script.frozen"
 TOO_OLD = "its copy of gossipd is too old for a job with privacy.secure_aggregation; upgrade it"
 HAS_TRAINED = (
     "it has trained its model already, and all members could see these first weights, in spite of"
@@ -50,21 +52,29 @@ NEW_LAYERS_TRAINED = (
 )
 
 
+@dataclass(frozen=True, slots=True)
+class Growth:
+    """The new memory for a script that trains more layers, and that script's hello."""
+
+    memory: SharedModel
+    hello: Hello
+
+
 class RunModel:
     """What the scripts of one peer train in a run."""
 
-    def __init__(self, job: Job, known: Layout | None) -> None:
-        """`known` is the layout of an earlier script. Raises LearnerError (model)."""
-        self.facts: dict[str, tuple[str, ...]] = {}
+    def __init__(self, job: Job, layout: Layout | None) -> None:
+        """`layout` is the layout of an earlier script. Raises LearnerError (model)."""
+        self.properties: Properties = {}
         """What must be equal at all peers besides the layout, as the first script said it."""
-        self.marks: tuple[str, ...] = ()
-        """The same of its frozen weights (`gossipd.script.frozen`)."""
+        self.frozen_hashes: tuple[str, ...] = ()
+        """The hashes of its frozen weights (`gossipd.script.frozen`)."""
         self.has_weights = False
         self.is_joint = job.privacy.secure_aggregation
-        self.grown: tuple[SharedModel, Message] | None = None
-        """New memory and the script's hello, until the script has written to it."""
+        self.growth: Growth | None = None
+        """Set until the script has written its weights to the new memory."""
         self._job = job
-        self._shared = self._new_memory(known) if known is not None else None
+        self._shared = self._new_memory(layout) if layout is not None else None
 
     @property
     def memory(self) -> SharedModel:
@@ -72,41 +82,60 @@ class RunModel:
         assert self._shared is not None, "no script was attached yet"
         return self._shared
 
-    def admit(self, hello: Message) -> SharedModel:
+    def admit(self, hello: Hello) -> SharedModel:
         """The memory for this script. Raises LearnerError (layout) if its model is another one."""
         layout = layout_of(hello, buffers=self._job.model.buffers == "average")
-        is_other = self._shared is not None and layout != self._shared.layout
+        has_other_layout = self._shared is not None and layout != self._shared.layout
         if self.is_joint:
-            self._refuse_own_weights(hello, layout, grows=is_other and hello.get("grown", False))
-        if self._shared is None or (is_other and not self.has_weights):
+            self._refuse_trained_weights(hello, layout, grows=has_other_layout and hello.has_grown)
+        if self._shared is None or (has_other_layout and not self.has_weights):
             self._shared = self._new_memory(layout)
-        elif is_other and hello.get("grown"):
-            self.grown = self._new_memory(layout), hello
-            return self.grown[0]
+        elif has_other_layout and hello.has_grown:
+            self.growth = Growth(self._new_memory(layout), hello)
+            return self.growth.memory
         if layout != self.memory.layout:
-            wrong = differences(dict(layout.shapes), dict(self.memory.layout.shapes), "in the run")
+            difference = differences(
+                dict(layout.shapes), dict(self.memory.layout.shapes), "in the run"
+            )
             raise LearnerError(
                 "layout",
-                f"its model is not that of this run: {wrong}. Start the run's script, or submit the"
-                " job with --fresh",
+                f"its model is not that of this run: {difference}. Start the run's script, or"
+                " submit the job with --fresh",
             )
-        facts, marks = _meaning(hello)
-        are_equal = frozen.agree(frozen.digest(marks), frozen.digest(self.marks))
-        meanings = meaning(facts, marks), meaning(self.facts, self.marks)
-        if not (are_equal and mean_the_same((digest(facts), digest(self.facts)), meanings)):
-            run = {**self.facts, frozen.FACT: self.marks}
-            wrong = differences({**facts, frozen.FACT: marks}, run, "in the run")
-            raise LearnerError("layout", f"its model does not mean what the run's does: {wrong}")
-        self.facts, self.marks = facts | self.facts, self.marks or marks
+        self._compare_properties(hello)
         return self.memory
 
+    def _compare_properties(self, hello: Hello) -> None:
+        """Raise LearnerError (layout) if they differ from the run's. Else adopt the new ones."""
+        properties = _all_properties(hello)
+        hashes = hello.frozen_hashes
+        frozen_weights_match = frozen.agree(
+            frozen.digest(hashes), frozen.digest(self.frozen_hashes)
+        )
+        meanings = meaning(properties, hashes), meaning(self.properties, self.frozen_hashes)
+        if not (
+            frozen_weights_match
+            and mean_the_same((digest(properties), digest(self.properties)), meanings)
+        ):
+            of_run = {**self.properties, frozen.HASHES_PROPERTY: self.frozen_hashes}
+            difference = differences(
+                {**properties, frozen.HASHES_PROPERTY: hashes}, of_run, "in the run"
+            )
+            raise LearnerError(
+                "layout", f"its model does not mean what the run's does: {difference}"
+            )
+        self.properties = properties | self.properties
+        self.frozen_hashes = self.frozen_hashes or hashes
+
     def grow(self) -> None:
-        """The script has written all its layers, the mixed ones too, to the new memory, from which
-        the next learner begins."""
-        assert self.grown is not None
+        """Switch to the new memory, to which the script has written all its layers. The next
+        learner begins with it."""
+        assert self.growth is not None
         old = self.memory
-        (self._shared, hello), self.grown = self.grown, None
-        self.facts, self.marks = _meaning(hello)
+        self._shared = self.growth.memory
+        self.properties = _all_properties(self.growth.hello)
+        self.frozen_hashes = self.growth.hello.frozen_hashes
+        self.growth = None
         if self.is_joint:  # the script's copy of the old layers may be rounded, or trained further
             kept = dict(zip(old.layout.entries, old.layout.parts(old.x[0]), strict=True))
             new = self.memory
@@ -114,33 +143,33 @@ class RunModel:
                 if entry in kept:
                     part.copy_(kept[entry])
 
-    def _refuse_own_weights(self, hello: Message, layout: Layout, *, grows: bool) -> None:
+    def _refuse_trained_weights(self, hello: Hello, layout: Layout, *, grows: bool) -> None:
         """Raises LearnerError (script) if the joint model would get weights that were trained
         here."""
-        if "stepped" not in hello:
+        if hello.has_stepped is None:
             raise LearnerError("script", TOO_OLD)
-        if not self.has_weights and hello["stepped"]:
+        if not self.has_weights and hello.has_stepped:
             raise LearnerError("script", HAS_TRAINED)
         if self.has_weights and grows:
             new_buffers = set(layout.entries[layout.parameters :]) - set(self.memory.layout.entries)
-            if new_buffers or not hello["untrained"]:
+            if new_buffers or not hello.are_new_layers_untrained:
                 raise LearnerError("script", NEW_LAYERS_TRAINED)
 
     def state(self, *, copy: bool) -> State:
         """The weights or a copy of them, and what they mean, for a checkpoint."""
         state = self.memory.state(copy=copy)
-        if self.facts:
-            state[FACTS] = _tensor(encode((), self.facts))
-        if self.marks:
-            state[MARKS] = _tensor("\n".join(self.marks).encode())
+        if self.properties:
+            state[PROPERTIES_KEY] = _tensor(encode((), self.properties))
+        if self.frozen_hashes:
+            state[HASHES_KEY] = _tensor("\n".join(self.frozen_hashes).encode())
         return state
 
     def restore(self, state: State) -> None:
-        """Take from a checkpoint what no script has said yet."""
-        if FACTS in state and not self.facts:
-            self.facts = words_of(decode(bytes(state[FACTS].numpy())))
-        if MARKS in state and not self.marks:
-            self.marks = tuple(bytes(state[MARKS].numpy()).decode().split("\n"))
+        """Take the properties from a checkpoint, unless a script has sent them already."""
+        if PROPERTIES_KEY in state and not self.properties:
+            self.properties = to_properties(decode(bytes(state[PROPERTIES_KEY].numpy())))
+        if HASHES_KEY in state and not self.frozen_hashes:
+            self.frozen_hashes = tuple(bytes(state[HASHES_KEY].numpy()).decode().split("\n"))
 
     def close(self) -> None:
         """No further script can get the memory."""
@@ -152,11 +181,10 @@ class RunModel:
         return SharedModel(layout, has_delay=self._job.training.delay > 0, corrects=corrects)
 
 
-def _meaning(hello: Message) -> tuple[dict[str, tuple[str, ...]], tuple[str, ...]]:
-    """A script's facts and marks."""
-    told = list(words_of(hello.get("meaning", {})).items())[:MAX_OPTIONAL]
-    optional = {f"{OPTIONAL}{name}": words for name, words in told if words}
-    return words_of(hello.get("facts", {})) | optional, tuple(map(str, hello.get("frozen", ())))
+def _all_properties(hello: Hello) -> Properties:
+    """Combine a script's properties with its optional ones, whose names get a prefix."""
+    optional = list(hello.optional_properties.items())[:MAX_OPTIONAL]
+    return hello.properties | {f"{OPTIONAL}{name}": values for name, values in optional if values}
 
 
 def _tensor(data: bytes) -> Tensor:

@@ -18,31 +18,33 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from gossipd.script.protocol import Line, LineClosed, Message
+from gossipd.script.handshake import Hello, Welcome
+from gossipd.script.protocol import ChannelClosed, JsonChannel, Message
 from gossipd.system import channels, local_connections
 from learner.errors import LearnerError
+from learner.script.greeting import read_hello
 
 WAIT_S = 0.1
 HELLO_S = 10.0  # a connected script introduces itself within this time
 NO_SCRIPT = "no training script is attached to this peer"
 
-Greet = Callable[[Message], tuple[Message, Sequence[int]]]
+Greet = Callable[[Hello], tuple[Welcome, Sequence[int]]]
 
 
 class ScriptServer:
     """Accepts training scripts at a path and exchanges messages with the current one."""
 
     def __init__(self, path: Path, greet: Greet, keep: Callable[[int], None]) -> None:
-        """`greet` answers a hello with the fields and file descriptors of the welcome, or raises
+        """`greet` answers a hello with the welcome and the file descriptors, or raises
         LearnerError to refuse the script. `keep` gets the file descriptor of a message `folder`.
         Raises LearnerError (disk) if it cannot listen."""
-        self.refused = ""
+        self.refusal = ""
         """Why the last script was refused, '' if it was not."""
         self.steps = 0
         """The steps that the script has done in its turn."""
         self._greet = greet
-        self._keep = keep
-        self._line: Line | None = None
+        self._keep_archive = keep
+        self._channel: JsonChannel | None = None
         self._inbox: dict[str, Message] = {}
         try:
             self._listener = local_connections.listen(path)
@@ -58,51 +60,54 @@ class ScriptServer:
     @property
     def is_attached(self) -> bool:
         """Whether a script is attached."""
-        return self._line is not None
+        return self._channel is not None
 
     def accept(self) -> None:
         """Greet or refuse the script that connects."""
         try:
-            line = Line(self._listener.accept())
+            channel = JsonChannel(self._listener.accept())
         except (BlockingIOError, ConnectionError):  # the script has gone, or tries again
             return
         self._read()  # notices that the last script has ended
         try:
-            hello = line.receive(HELLO_S)
+            hello = channel.receive(HELLO_S)
             if hello is None or hello["kind"] != "hello":
-                line.close()
-            elif self._line is not None:
-                _refuse(line, "another training script is attached to this peer; end it first")
+                channel.close()
+            elif self._channel is not None:
+                _refuse(channel, "another training script is attached to this peer; end it first")
             else:
-                self._welcome(line, hello)
-        except LineClosed:
-            line.close()
+                self._welcome(channel, hello)
+        except ChannelClosed:
+            channel.close()
 
-    def _welcome(self, line: Line, hello: Message) -> None:
+    def _welcome(self, channel: JsonChannel, hello: Message) -> None:
         try:
-            fields, segments = self._greet(hello)
+            welcome, segments = self._greet(read_hello(hello))
         except LearnerError as error:
-            self.refused = str(error)
-            _refuse(line, str(error))
+            self.refusal = str(error)
+            _refuse(channel, str(error))
             return
         try:
-            line.send("welcome", segments=segments, pid=os.getpid(), **fields)
+            channel.send("welcome", segments=segments, **welcome.to_message())
         except OSError as error:
-            self.refused = (
+            self.refusal = (
                 f"the script cannot get the model's memory ({error.strerror}); run it as the"
                 " daemon's user, and not as administrator"
             )
-            _refuse(line, self.refused)
+            _refuse(channel, self.refusal)
             return
-        self._line, self._inbox, self.steps, self.refused = line, {}, 0, ""
+        self._channel = channel
+        self._inbox = {}
+        self.steps = 0
+        self.refusal = ""
 
     def send(self, kind: str, **fields: Any) -> None:
         """Send the script a message. Raises LearnerError (script) without one."""
         try:
-            if self._line is not None:
-                self._line.send(kind, **fields)
+            if self._channel is not None:
+                self._channel.send(kind, **fields)
                 return
-        except LineClosed:
+        except ChannelClosed:
             self.drop()
         raise LearnerError("script", NO_SCRIPT)
 
@@ -115,11 +120,14 @@ class ScriptServer:
     ) -> Message:
         """The script's next message of a kind. `meanwhile` is called at least every WAIT_S. Raises
         LearnerError (script) if the script ends, or does not answer within `limit_s`."""
-        line, until = self._line, time.monotonic() + limit_s
+        channel = self._channel
+        deadline = time.monotonic() + limit_s
         while kind not in self._inbox:
-            if self._line is not line or line is None:  # another one may be attached already
+            if (
+                self._channel is not channel or channel is None
+            ):  # another one may be attached already
                 raise LearnerError("script", "the training script has ended")
-            if time.monotonic() > until:
+            if time.monotonic() > deadline:
                 raise LearnerError("script", f"the script has not answered for {limit_s:g} s")
             self.serve()
             meanwhile()
@@ -131,18 +139,20 @@ class ScriptServer:
 
     def serve(self) -> None:
         """Wait up to WAIT_S for a script or a message, and handle it."""
-        sources: list[Any] = [self._listener, *([self._line] if self._line is not None else [])]
+        sources: list[Any] = [self._listener]
+        if self._channel is not None:
+            sources.append(self._channel)
         ready = channels.wait_readable(sources, WAIT_S)
         if self._listener in ready:
             self.accept()
         self._read()
 
-    def drop(self, refused: str = "") -> None:
-        """End the connection to the script; `refused` says why if its model cannot be trained."""
-        self.refused = refused or self.refused
-        if self._line is not None:
-            self._line.close()
-        self._line = None
+    def drop(self, refusal: str = "") -> None:
+        """End the connection to the script; `refusal` says why if its model cannot be trained."""
+        self.refusal = refusal or self.refusal
+        if self._channel is not None:
+            self._channel.close()
+        self._channel = None
 
     def close(self) -> None:
         """Accept no more scripts, and end the connection to the current one."""
@@ -151,10 +161,10 @@ class ScriptServer:
 
     def _read(self) -> None:
         """Sort the messages that have arrived into the inbox."""
-        with contextlib.suppress(LineClosed):
-            while self._line is not None and (message := self._line.receive(0.0)) is not None:
-                if message["kind"] == "folder" and self._line.segments:
-                    self._take_file(self._line.segments.pop(0))
+        with contextlib.suppress(ChannelClosed):
+            while self._channel is not None and (message := self._channel.receive(0.0)) is not None:
+                if message["kind"] == "folder" and self._channel.segments:
+                    self._take_file(self._channel.segments.pop(0))
                 self._inbox[message["kind"]] = message
                 self.steps = message.get("steps", self.steps)
             return
@@ -163,12 +173,12 @@ class ScriptServer:
     def _take_file(self, descriptor: int) -> None:
         try:
             if stat.S_ISREG(os.fstat(descriptor).st_mode):
-                self._keep(descriptor)
+                self._keep_archive(descriptor)
         finally:
             os.close(descriptor)
 
 
-def _refuse(line: Line, reason: str) -> None:
-    with contextlib.suppress(LineClosed):
-        line.send("refuse", reason=reason)
-    line.close()
+def _refuse(channel: JsonChannel, reason: str) -> None:
+    with contextlib.suppress(ChannelClosed):
+        channel.send("refuse", reason=reason)
+    channel.close()

@@ -12,17 +12,19 @@ import safetensors
 import torch
 from torch import Tensor, nn
 
-from gossipd.script.protocol import Message
+from gossipd.script.handshake import Hello
 from gossipd.script.segments import BYTES_PER_VALUE, Segments
-from gossipd.script.tensors import plain
+from gossipd.script.tensors import compared_name
 from gossipd.system.shared_memory import new_segment
 from learner.errors import LearnerError
 from learner.metadata.checkpoint_facts import checkpoint_files
 from learner.model.vector import Entry, Layout
 from learner.protocol import tensors
 
-# A checkpoint's tensors with the layout as JSON, uint8, and the number of parameters in it.
-STORED, PARAMETERS, REST = "script.layout", "script.parameters", "script.rest"
+# A checkpoint's tensors.
+LAYOUT_KEY = "script.layout"  # names and shapes as JSON, uint8
+PARAMETERS_KEY = "script.parameters"  # how many of these tensors are parameters
+EXTRAS_KEY = "script.rest"  # `StateExtras` as JSON, uint8
 
 
 class SharedModel:
@@ -63,9 +65,9 @@ class SharedModel:
         stored = torch.frombuffer(text, dtype=torch.uint8)
         return {
             "x": self.x.clone() if copy else self.x,
-            STORED: stored,
-            PARAMETERS: torch.tensor(self.layout.parameters),
-            REST: torch.frombuffer(
+            LAYOUT_KEY: stored,
+            PARAMETERS_KEY: torch.tensor(self.layout.parameters),
+            EXTRAS_KEY: torch.frombuffer(
                 bytearray(json.dumps(self.layout.rest).encode()), dtype=torch.uint8
             ),
         }
@@ -77,14 +79,15 @@ class NamedTensors(nn.Module):
     def __init__(self, shared: SharedModel) -> None:
         super().__init__()
         layout = shared.layout
-        own = dict(zip(layout.names, layout.parts(shared.x[0]), strict=True))
-        tied, constants = (layout.rest.get(kind, {}) for kind in ("tied", "constants"))
+        exchanged = dict(zip(layout.names, layout.parts(shared.x[0]), strict=True))
+        tied = layout.rest.get("tied", {})
+        constants = layout.rest.get("constants", {})
         self._tensors = {
-            **own,
-            **{name: own[first] for name, first in tied.items() if first in own},
+            **exchanged,
+            **{name: exchanged[first] for name, first in tied.items() if first in exchanged},
             **{
-                name: torch.tensor(values, dtype=getattr(torch, kind))
-                for name, (kind, values) in constants.items()
+                name: torch.tensor(values, dtype=getattr(torch, dtype))
+                for name, (dtype, values) in constants.items()
             },
         }
 
@@ -92,11 +95,11 @@ class NamedTensors(nn.Module):
         return self._tensors
 
 
-def layout_of(hello: Message, *, buffers: bool) -> Layout:
+def layout_of(hello: Hello, *, buffers: bool) -> Layout:
     """The layout of a script's tensors, with or without its buffers. Raises LearnerError (layout)
     if two tensors have one name."""
-    shapes = [*hello["parameters"], *(hello["buffers"] if buffers else ())]
-    return _layout(shapes, len(hello["parameters"]), hello.get("rest", {}))
+    shapes = [*hello.parameters, *(hello.buffers if buffers else ())]
+    return _layout(shapes, len(hello.parameters), hello.state_extras)
 
 
 def stored_layout(checkpoints: Path) -> Layout | None:
@@ -104,25 +107,29 @@ def stored_layout(checkpoints: Path) -> Layout | None:
     for path in checkpoint_files(checkpoints):
         try:
             with safetensors.safe_open(path, framework="pt") as file:
-                shapes = tensors.decode(bytes(file.get_tensor(STORED).numpy()))
-                parameters = int(file.get_tensor(PARAMETERS))
+                shapes = tensors.decode(bytes(file.get_tensor(LAYOUT_KEY).numpy()))
+                parameters = int(file.get_tensor(PARAMETERS_KEY))
                 # Checkpoints of earlier releases do not have it.
-                has_rest = REST in file.keys()  # noqa: SIM118 (no dictionary)
-                rest = json.loads(bytes(file.get_tensor(REST).numpy())) if has_rest else {}
+                has_extras = EXTRAS_KEY in file.keys()  # noqa: SIM118 (no dictionary)
+                extras = (
+                    json.loads(bytes(file.get_tensor(EXTRAS_KEY).numpy())) if has_extras else {}
+                )
         except (OSError, ValueError, safetensors.SafetensorError):
             continue
-        return _layout([*shapes.items()], parameters, rest)
+        return _layout([*shapes.items()], parameters, extras)
     return None
 
 
 def _layout(
-    shapes: Sequence[tuple[str, Sequence[Any]]], parameters: int, rest: Mapping[str, Any]
+    shapes: Sequence[tuple[str, Sequence[Any]]], parameters: int, extras: Mapping[str, Any]
 ) -> Layout:
-    """Of tensors with these own names and shapes. Their types do not matter, because float32 values
-    are exchanged."""
+    """Make the layout of tensors with these unwrapped names and shapes. Their dtypes do not matter,
+    because float32 values are exchanged."""
     names = tuple(str(name) for name, _ in shapes)
     if len(set(names)) < len(names):
-        twice = next(name for name in names if names.count(name) > 1)
-        raise LearnerError("layout", f"two tensors of the script have the name {twice!r}")
-    entries = (Entry(plain(str(n)), tuple(map(int, shape)), "float32") for n, shape in shapes)
-    return Layout(tuple(entries), parameters, own_names=names, rest=rest)
+        duplicate = next(name for name in names if names.count(name) > 1)
+        raise LearnerError("layout", f"two tensors of the script have the name {duplicate!r}")
+    entries = (
+        Entry(compared_name(str(name)), tuple(map(int, shape)), "float32") for name, shape in shapes
+    )
+    return Layout(tuple(entries), parameters, own_names=names, rest=extras)

@@ -12,10 +12,9 @@ Rules kept here:
 
 from __future__ import annotations
 
-import contextlib
 import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
@@ -32,44 +31,31 @@ from learner.errors import LearnerError
 from learner.job.settings import Job
 from learner.model.fragments import Ranges, put
 from learner.model.vector import ANOTHER_MODEL, Layout
-from learner.script import folder
-from learner.script.answers import evaluation_of, finite
+from learner.script.answers import evaluation_of, finite_metrics
+from learner.script.attachment import NOT_FINITE, AttachedScript
 from learner.script.by_clock import Scaling, TurnClock
-from learner.script.greeting import (
-    UNCORRECTED,
-    check_hello,
-    privacy_warnings,
-    script_mu,
-    welcome,
-    why_uncorrected,
-)
+from learner.script.greeting import script_mu
 from learner.script.outliers import TurnGuard
 from learner.script.run_model import RunModel
-from learner.script.server import NO_SCRIPT, ScriptServer
+from learner.script.server import NO_SCRIPT
 from learner.script.shared_model import NamedTensors
 from learner.training.evaluation import Evaluation
 from learner.training.local_training import Correction, Progress, State
 
-RESTS = (
+ONLY_MIXING = (
     "this peer only mixes now, because its privacy budget affords no more steps or the job's last"
     " rounds settle; the script waits. See gossipctl status"
 )
 TOO_MANY_STEPS = "the private script has taken {} steps where {} were counted; they are not sent"
-GOES_ON = "this script's weights are replaced by the model that this peer has in the run"
-NO_FOLDER = "this model cannot be exported as a folder: the daemon cannot store its files ({})"
 NO_PARTNER_GRADIENT = (
     "a partner sends a model but no gradients, so the joint model may lose most of what scaffold"
     " gains. That partner's script says why"
 )
 INCOMPLETE_ROUNDS = 3  # a single round may lack a gradient after an accident
-NOT_FINITE = (
-    "the script's weights are not finite: training diverged; lower its learning rate or clip its"
-    " gradients"
-)
-
 
 # A checkpoint's tensors.
-SAMPLES, ENDED = "script.samples", "script.ended"
+SAMPLES_KEY = "script.samples"
+ENDED_KEY = "script.ended"
 EVALUATION_S = 600.0  # after this time, a round has no evaluation
 
 
@@ -91,33 +77,26 @@ class ScriptTrainer:
         """Listen for scripts at the socket `path`; `run` is the folder of the checkpoints. `known`
         is the layout of an earlier script; without it, wait for the first one. `wait` is called
         regularly meanwhile, with the reason. Raises LearnerError."""
-        self.samples: tuple[int, ...] = (1,)
         self.model = RunModel(job, known)
         self.clock = TurnClock() if job.training.round_s else None
         self.guard = TurnGuard(is_private=job.privacy.active) if job.training.guard else None
         self.is_held_back = False  # this round's turn
         self.between_steps: Callable[[], None] = lambda: None
-        self._job, self._part, self._run = job, part, run
+        self._job = job
         self._round = 0
         self._norm = 0.0  # of the parameters before the turn, for the guard
-        self._version = 0  # the version of `x`; the script takes in one that it does not have
-        self._changed: Ranges = ()  # what was put into `x` since the last message to the script
-        self._replaces = True  # whether the script has to drop its own steps
-        self._discards = False  # and its optimizer's momentum, before its next turn
-        self._batch_size = self._drawn = 0  # samples of a step and of the last turn, if it tells
-        self._evaluates, self._told_problem = False, ""
-        self._finished = ""  # why, once the job is finished
+        self._drops_momentum = False  # whether the script has to, before its next turn
+        self._drawn = 0  # the samples of the last turn, if the script reports them
         self._progress = Progress(None, 0)
         self._is_working = False  # whether a turn is under way
         self._rests = False
-        self._has_ended, self._turn_s = False, 0.0  # the script, and how long its last turn took
-        self._rate, self._noise = 0.0, 0.0  # of a private script
-        self._planned_rate = 0.0  # that of the noise
-        self._warnings: list[str] = []  # for the script, before its first turn
-        self._processes = 1  # of the script
+        self._last_turn_s = 0.0
+        self._noise = 0.0  # of a private script
+        self._planned_rate = 0.0  # the sampling rate for which the noise was chosen
         self._has_correction = False  # whether the shared memory has one for the next turn
-        self._has_gradient = False  # or the mean gradient of the last turn
-        self._server = ScriptServer(path, self._greet, self._keep)
+        self._has_gradient = False  # whether it has the mean gradient of the last turn
+        self._script = AttachedScript(job, self.model, part=part, path=path, run=run)
+        self._server = self._script.server
         if known is None:
             self.wait_for_script(wait)
 
@@ -134,94 +113,37 @@ class ScriptTrainer:
         """The script's tensors."""
         return self.model.memory.layout
 
+    @property
+    def samples(self) -> tuple[int, ...]:
+        """The size of the script's training set."""
+        return (self._script.samples,)
+
     # The script.
 
     def wait_for_script(self, wait: Callable[[str], None]) -> None:
         """Wait until a script is attached."""
-        model = self.model
-        while not self._server.is_attached or not model.has_weights or model.grown is not None:
-            self._server.serve()
-            if not self._server.is_attached:
-                model.grown, refused = None, self._server.refused  # one may attach during the wait
-                wait(f"{NO_SCRIPT}; the last one was refused: {refused}" if refused else NO_SCRIPT)
-            elif model.grown is not None and self._server.take("ready"):
-                model.grow()
-                if self.guard is not None:
-                    self.guard.forget()
-            elif not model.has_weights and self._server.take("ready"):
-                with contextlib.suppress(LearnerError):
-                    self._check_script(all(finite_rows(self.x)))
-                    model.has_weights = True
+        self._script.wait(wait, on_grown=self._reset_guard)
+
+    def _reset_guard(self) -> None:
+        if self.guard is not None:
+            self.guard.forget()
 
     @property
     def idle_sources(self) -> dict[Any, Callable[[], None]]:
         """What to call between commands, by the socket that is then readable."""
-        return {self._server.listener: self._accept}
+        return {self._server.listener: self._script.accept}
 
-    def tell(self, word: str, reason: str) -> None:
-        """Tell the script to `pause`, `resume` or `finish`, or that it is refused (`refuse`). One
-        that attaches after `finish` is told so at once."""
-        if word == "finish":
-            self._finished = reason
-        if word == "finish" and not self._is_working:
-            # With a delay, the script has done further steps since its last turn.
-            self._replaces = True
-            self._version += 1
-        if self._server.is_attached:
-            with contextlib.suppress(LearnerError):  # it has just ended
-                self._send(word, reason=reason)
-        if word == "refuse":
-            self._server.drop(refused=reason)
+    def tell(self, kind: str, reason: str) -> None:
+        """Send the script `pause`, `resume`, `say`, `finish` or `refuse`. A script that attaches
+        after `finish` gets that message at once."""
+        if kind == "finish" and not self._is_working:
+            self._script.reload_model()  # with a delay, it has taken steps since its last turn
+        self._script.tell(kind, reason)
 
     def close(self) -> None:
         """End the connection to the script, which looks for another learner then."""
         self._server.close()
         self.model.close()
-
-    def _accept(self) -> None:
-        self._server.accept()
-        if self._finished and self._server.is_attached:
-            self._send("finish", reason=self._finished)
-
-    def _greet(self, hello: Message) -> tuple[Message, Sequence[int]]:
-        """See `server.Greet`."""
-        check_hello(self._job, hello)
-        if self.clock is not None:
-            self.clock.admit(hello)
-        memory = self.model.admit(hello)
-        has_grown = memory is not self.model.memory
-        starts = has_grown or not self.model.has_weights
-        fields = welcome(self._job, hello, part=self._part, starts=starts)
-        descriptors = memory.descriptors_for(corrects=fields["corrects"])
-        if has_grown:  # the script attaches again, to the learner that begins with these layers
-            return fields, descriptors
-        self.samples, self._processes = (hello["samples"],), hello["processes"]
-        self._evaluates, self._replaces = hello["evaluates"], True
-        self._told_problem = ""
-        self._batch_size = hello.get("batch_size", 0) if hello["samples"] > 1 else 0
-        self._rate, self._has_ended = hello["rate"], False
-        self._warnings = privacy_warnings(self._job, hello)
-        if reason := why_uncorrected(self._job, hello):
-            self._warnings.append(UNCORRECTED.format(reason))
-        if self.model.has_weights:
-            self._warnings.append(GOES_ON)
-        return fields, descriptors
-
-    def _keep(self, archive: int) -> None:
-        """Store how the script's library saves its model, for exports."""
-        memory = self.model.memory if self.model.grown is None else self.model.grown[0]
-        try:
-            folder.keep(archive, self._run, memory.layout.digest)
-        except OSError as error:
-            self._warnings.append(NO_FOLDER.format(error.strerror or error))
-
-    def _send(self, kind: str, **fields: object) -> None:
-        """Send a message with the version of the model that it needs."""
-        changed = [(part.start, part.stop) for part in self._changed]
-        self._server.send(
-            kind, model=self._version, replace=self._replaces, changed=changed, **fields
-        )
-        self._replaces, self._changed = False, ()
 
     # Training.
 
@@ -255,17 +177,19 @@ class ScriptTrainer:
     @property
     def rate(self) -> float:
         """See LocalTraining."""
-        return self._rate
+        return self._script.hello.sampling_rate
 
     def use_noise(self, noise: float) -> None:
         """See LocalTraining."""
-        self._noise, self._planned_rate = noise, self._rate
+        self._noise = noise
+        self._planned_rate = self.rate
 
     def begin(self, round: int, *, rests: bool = False) -> None:
         """Start round `round` (from 1). If it `rests`, the script waits."""
-        if rests and not self._rests and not self._has_ended:
-            self.tell("say", RESTS)
-        self._round, self._rests = round, rests
+        if rests and not self._rests and not self._script.has_ended:
+            self.tell("say", ONLY_MIXING)
+        self._round = round
+        self._rests = rests
         self.is_held_back = False
         if self.clock is not None:
             self.clock.begin_round()
@@ -277,41 +201,19 @@ class ScriptTrainer:
         """One turn of the script. Raises LearnerError (script) if it is not there or ends."""
         if not self.model.has_weights:
             raise LearnerError("script", NO_SCRIPT)
-        if self._has_ended:
+        if self._script.has_ended:
             self._let_others_train()
-        if self._rests or self._has_ended:
+        if self._rests or self._script.has_ended:
             return
-        if self._job.privacy.active and self._rate != self._planned_rate:
+        if self._job.privacy.active and self.rate != self._planned_rate:
             raise LearnerError("script", "another script is attached, with other batches")
-        while self._warnings:
-            self._server.send("say", reason=self._warnings.pop())
-        training = self._job.training
-        delay = 0 if self._rate else training.delay
-        judges = self.guard is not None and not self._job.privacy.active
-        self._norm = 0.0 if self.guard is None else float(self.x[0, : self.layout.trained].norm())
-        self._send(
-            "turn",
-            round=self._round,
-            rounds=training.rounds,
-            steps=steps,
-            delay=delay,
-            noise=self._noise,
-            clip=self._job.privacy.clip,
-            mu=script_mu(self._job),
-            corrected=self._has_correction,
-            discards=self._discards,
-            seconds=training.round_s,
-            share=1.0 if self.clock is None else self.clock.rate_share,
-            judges=judges,
-            norm=self._norm,
-        )
-        self._discards = False
-        self._is_working, began = True, time.monotonic()
+        self._script.send_warnings()
+        self._send_turn(steps)
+        began = time.monotonic()
+        self._is_working = True
         try:
             done = self._server.receive("done", self.between_steps)
-            self._check_script(done["finite"] or bool(done.get("sizes")))  # else the guard judges
-            if self._rate and done["steps"] > steps:
-                self._refuse(TOO_MANY_STEPS.format(done["steps"], steps))
+            self._check_turn(done, steps)
             if self.guard is not None:
                 self.guard.note_finding(done)
             if done["steps"] and not self._take_turn(done):
@@ -321,13 +223,56 @@ class ScriptTrainer:
                 self.is_held_back = True
         finally:
             self._is_working = False
-        self._has_ended, self._turn_s = done.get("ends", False), time.monotonic() - began
-        self.samples = (done.get("samples") or self.samples[0],)
-        # Only clients of Flower tell their samples after a turn, which is their whole training.
-        self._drawn = done.get("samples") or done["steps"] * self._batch_size
+        self._last_turn_s = time.monotonic() - began
+        self._note_progress(done)
+
+    def _send_turn(self, steps: int) -> None:
+        training = self._job.training
+        delay = 0 if self.rate else training.delay
+        judges = self.guard is not None and not self._job.privacy.active
+        self._norm = 0.0 if self.guard is None else float(self.x[0, : self.layout.trained].norm())
+        self._script.send_with_model(
+            "turn",
+            round=self._round,
+            rounds=training.rounds,
+            steps=steps,
+            delay=delay,
+            noise=self._noise,
+            clip=self._job.privacy.clip,
+            mu=script_mu(self._job),
+            corrected=self._has_correction,
+            discards=self._drops_momentum,
+            seconds=training.round_s,
+            share=1.0 if self.clock is None else self.clock.rate_share,
+            judges=judges,
+            norm=self._norm,
+        )
+        self._drops_momentum = False
+
+    def _check_turn(self, done: Message, counted_steps: int) -> None:
+        """Refuse a script that has diverged, or has taken private steps that were not counted.
+
+        After a divergence the optimizer's state is lost too, so only a new process can continue. If
+        the turn has `sizes`, the guard decides instead."""
+        if not done["finite"] and not done.get("sizes"):
+            self._script.refuse(NOT_FINITE)
+        if self.rate and done["steps"] > counted_steps:
+            self._script.refuse(TOO_MANY_STEPS.format(done["steps"], counted_steps))
+
+    def _note_progress(self, done: Message) -> None:
+        script = self._script
+        script.has_ended = done.get("ends", False)
+        # Only clients of Flower report their samples after a turn, which is their whole training.
+        if samples := done.get("samples"):
+            script.samples = samples
+            self._drawn = samples
+        elif script.hello.samples > 1:
+            self._drawn = done["steps"] * script.hello.batch_size
+        else:
+            self._drawn = 0
         has_loss = done["loss"] is not None and math.isfinite(done["loss"])
         losses = torch.tensor([done["loss"]]) if has_loss else None
-        self._progress = Progress(losses, done["steps"], finite(done["figures"]))
+        self._progress = Progress(losses, done["steps"], finite_metrics(done["figures"]))
 
     def _take_turn(self, done: Message) -> bool:
         """Take in the script's weights. Returns False if the guard holds them back."""
@@ -341,10 +286,9 @@ class ScriptTrainer:
             return True
         if self.guard.has_diverged:
             self.guard.take_warning(self._round)  # the refusal says more
-            self._refuse(NOT_FINITE)
-        self._replaces = True
-        self._version += 1
-        self._send("undo")
+            self._script.refuse(NOT_FINITE)
+        self._script.reload_model()
+        self._script.send_with_model("undo")
         self._server.receive("undone")  # the mixing must not change `x` while the script reads it
         return False
 
@@ -389,25 +333,17 @@ class ScriptTrainer:
     def note_incomplete_rounds(self, count: int) -> None:
         """Tell the owner if a partner has sent no gradient in so many successive rounds."""
         if count == INCOMPLETE_ROUNDS:
-            self._warnings.append(NO_PARTNER_GRADIENT)
+            self._script.warnings.append(NO_PARTNER_GRADIENT)
 
     def _let_others_train(self) -> None:
-        """An asynchronous peer waits for nobody. Without its own training, it would have done all
-        rounds of the job at once."""
-        until = time.monotonic() + self._turn_s * (self._job.training.mode == "async")
-        while time.monotonic() < until and self._has_ended:
+        """In an async job, wait for as long as a turn took. Such a peer does not wait for its
+        neighbours, so without training it would use up all rounds of the job at once."""
+        if self._job.training.mode != "async":
+            return
+        until = time.monotonic() + self._last_turn_s
+        while time.monotonic() < until and self._script.has_ended:
             self._server.serve()
             self.between_steps()
-
-    def _check_script(self, is_finite: bool) -> None:
-        """Refuse a script whose weights are not finite. Its optimizer's state is lost too, so that
-        only a new process can continue."""
-        if not is_finite:
-            self._refuse(NOT_FINITE)
-
-    def _refuse(self, reason: str) -> NoReturn:
-        self.tell("refuse", reason)
-        raise LearnerError("script", reason)
 
     @property
     def lr(self) -> float:
@@ -441,24 +377,24 @@ class ScriptTrainer:
         ranges = ranges or (slice(0, self.layout.dimension),)
         if x.data_ptr() != self.x.data_ptr():
             put(self.x, ranges, x)
-        self._changed += ranges
-        self._version += 1
+        self._script.note_change(ranges)
         self.model.has_weights = True
 
     def reset_optimizer(self) -> None:
-        """The script drops the steps that it has done since."""
-        self._replaces = True
+        """Let the script drop the steps that it has taken since its last turn."""
+        self._script.drop_own_steps()
 
     def discard_steps(self) -> None:
         """The script takes in the whole model, and drops its optimizer's momentum."""
-        self._replaces = self._discards = True
-        self._version += 1
+        self._script.reload_model()
+        self._drops_momentum = True
         self._progress = Progress(None, 0)
 
     def take_progress(self) -> Progress:
-        """The loss and the figures that the script reported in its last turn."""
-        progress, self._progress = self._progress, Progress(None, 0)
-        return replace(progress, ended=self._has_ended)
+        """The loss and the metrics that the script reported in its last turn."""
+        progress = self._progress
+        self._progress = Progress(None, 0)
+        return replace(progress, ended=self._script.has_ended)
 
     def losses_so_far(self) -> Tensor:
         """The mean loss of the turn, float32 [1]. Raises LearnerError (job) if the script reports
@@ -472,28 +408,33 @@ class ScriptTrainer:
     def check(self) -> None:
         """Raises LearnerError (model) if a weight that was put into the model is not finite. The
         script has checked its own."""
-        if not all(all(finite_rows(self.x[:, part])) for part in self._changed):
+        if not all(all(finite_rows(self.x[:, part])) for part in self._script.changed_ranges):
             raise LearnerError("model", NOT_FINITE)
 
     def state(self, *, copy: bool = True) -> State:
         """The model or a copy of it, and the size of the script's training set."""
-        own = {SAMPLES: torch.tensor(self.samples), ENDED: torch.tensor(self._has_ended)}
+        script_state = {
+            SAMPLES_KEY: torch.tensor(self.samples),
+            ENDED_KEY: torch.tensor(self._script.has_ended),
+        }
         if self.guard is not None:
-            own |= self.guard.state()
-        return {**self.model.state(copy=copy), **own}
+            script_state |= self.guard.state()
+        return {**self.model.state(copy=copy), **script_state}
 
     def restore(self, state: State) -> None:
         """The inverse of `state`. Raises LearnerError (checkpoint) for another model's state."""
         if "x" not in state or state["x"].shape != self.x.shape:
             raise LearnerError("checkpoint", ANOTHER_MODEL)
         self.put(state["x"])
-        self._replaces = True
-        if SAMPLES in state:
-            self.samples = (int(state[SAMPLES]),)
+        self._script.drop_own_steps()
+        if SAMPLES_KEY in state:
+            self._script.samples = int(state[SAMPLES_KEY])
         self.model.restore(state)
         if self.guard is not None:
             self.guard.restore(state)
-        self._has_ended = ENDED in state and bool(state[ENDED]) and not self._server.is_attached
+        self._script.has_ended = (
+            ENDED_KEY in state and bool(state[ENDED_KEY]) and not self._server.is_attached
+        )
 
     def module(self) -> nn.Module:
         """The model's tensors under the script's names."""
@@ -501,18 +442,17 @@ class ScriptTrainer:
 
     def evaluate(self, data: Dataset, *, keeps: bool = False) -> list[Evaluation]:
         """What the script's `evaluate` returns for the current model; empty without a script."""
-        if not self._evaluates or not self._server.is_attached:
+        if not self._script.hello.evaluates or not self._server.is_attached:
             return []
-        if self._is_working and self._processes > 1:  # they look for messages between turns only
-            return []
+        if self._is_working and self._script.hello.processes > 1:
+            return []  # several processes read messages only between turns
         try:
             self._server.take("figures")  # of an evaluation that was given up
-            self._send("evaluate")
+            self._script.send_with_model("evaluate")
             answer = self._server.receive("figures", limit_s=EVALUATION_S)
-            seen, problem = evaluation_of(answer, self._job.data.task)
-            if problem and problem != self._told_problem:
-                self._told_problem = problem
-                self._server.send("say", reason=problem)
+            evaluation, problem = evaluation_of(answer, self._job.data.task)
+            if problem:
+                self._script.report_evaluation_problem(problem)
         except LearnerError:  # the script has ended; the next turn reports that
             return []
-        return [seen]
+        return [evaluation]

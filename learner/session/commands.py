@@ -153,7 +153,7 @@ class Session:
         return self._model.layout
 
     def configured(self) -> Answer:
-        marks = self._script.model.marks if self._script else self._marks
+        marks = self._script.model.frozen_hashes if self._script else self._marks
         reply = messages.Configured(
             layout=assembly.compatibility_digest(self._layout, self._data, self._trainer.x[0]),
             layout_text=assembly.describe(self._layout, self._data, self._trainer.x[0]),
@@ -189,13 +189,13 @@ class Session:
         is_as_released = self._job.model.freezes_as_released
         if self._job.depends_on_freezing and not (self._script or is_as_released):
             facts["model.freezing"] = ("version 2 (gossipd 0.2)",)  # for older peers, too
-        facts[frozen.FACT] = marks
+        facts[frozen.HASHES_PROPERTY] = marks
         return reply, memoryview(tensors.encode(self._layout.shapes, facts))
 
     @property
     def _facts(self) -> dict[str, tuple[str, ...]]:
         """Facts of the data and the script that the job does not fix, and that peers compare."""
-        said = self._script.model.facts if self._script else {}
+        said = self._script.model.properties if self._script else {}
         return {"inputs": self._data.inputs, **said}
 
     def run_local(self, command: messages.RunLocal, payload: Received) -> Answer:

@@ -17,7 +17,7 @@ from gossipd.inputs.limits import beyond_memory
 from gossipd.inputs.networks import WEIGHT_BYTES
 from gossipd.inputs.site_intercepts import at_site
 from gossipd.messages import Message
-from gossipd.script.frozen import mark
+from gossipd.script.frozen import hash_tensor
 from learner import seeds
 from learner.aggregation.distances import exact_norm
 from learner.aggregation.mean import exact_sum
@@ -241,7 +241,9 @@ def frozen_marks(job: Job, trainer: LocalTraining) -> tuple[str, ...]:
         still = (still_buffers(module) & module.state_dict().keys()) - sent
         buffers = module.named_buffers()
         tensors |= {n: one for n, one in buffers if n in still and one.is_floating_point()}
-    return tuple(mark(name.replace(ORIGINAL, "weight"), one) for name, one in tensors.items())
+    return tuple(
+        hash_tensor(name.replace(ORIGINAL, "weight"), one) for name, one in tensors.items()
+    )
 
 
 def _shares(job: Job, model: nn.Module, layout: Layout, device: torch.device) -> Tensor:

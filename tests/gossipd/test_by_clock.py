@@ -12,11 +12,12 @@ import gossipd
 from daemon.job.posting.older_peers import unknown_to
 from daemon.job.round.paces import Paces
 from gossipd.script import by_clock
+from gossipd.script.handshake import Hello
 from learner.errors import LearnerError
 from learner.imports import torchvision
 from learner.job import pace
 from learner.job.reading import job_from_table
-from learner.script.by_clock import TurnClock
+from learner.script.by_clock import check_follows_clock
 from tests.gossipd.test_trainers import beside, hugging_face, trained
 
 JOB = job_from_table({"model": {"name": "script"}, "training": {"round_s": 8}}, source="test")
@@ -160,10 +161,10 @@ def test_several_processes_agree_on_the_end_with_few_broadcasts(time):
     assert len(shared) <= 16
 
 
-@pytest.mark.parametrize(("hello", "remedy"), [({}, "upgrade"), ({"by_clock": False}, "Flower")])
-def test_a_script_that_cannot_follow_the_clock_is_refused(hello, remedy):
+@pytest.mark.parametrize(("follows_clock", "remedy"), [(None, "upgrade"), (False, "Flower")])
+def test_a_script_that_cannot_follow_the_clock_is_refused(follows_clock, remedy):
     with pytest.raises(LearnerError, match=f"{remedy}.*without training.round_s"):
-        TurnClock().admit(hello)
+        check_follows_clock(Hello(parameters=[], follows_clock=follows_clock))
 
 
 def test_older_daemons_do_not_know_the_job():

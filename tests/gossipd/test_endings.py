@@ -80,16 +80,15 @@ def test_a_restarted_learner_knows_that_the_script_has_ended(learner, training, 
 
 
 def test_what_an_older_daemon_cannot_do_is_told(learner, training, monkeypatch, capsys):
-    from learner.script.trainer import ScriptTrainer
+    from gossipd.script.handshake import Welcome
 
-    greet = ScriptTrainer._greet
+    to_message = Welcome.to_message
 
-    def without_new_fields(self, hello):
-        fields, segments = greet(self, hello)
+    def without_new_fields(welcome):
         new = ("ends", "grows", "compares")
-        return {key: value for key, value in fields.items() if key not in new}, segments
+        return {key: value for key, value in to_message(welcome).items() if key not in new}
 
-    monkeypatch.setattr(ScriptTrainer, "_greet", without_new_fields)
+    monkeypatch.setattr(Welcome, "to_message", without_new_fields)
     script = training(lambda: Counting(agree={"classes": "cat"}).train(2).peer.end())
     learner.configure(local_steps=2)
     learner.round(1)
@@ -179,7 +178,7 @@ def test_only_a_script_without_an_error_has_trained_all_that_it_wanted(last, end
     """After an error, the daemon waits for another script."""
     code = f"""
 import sys
-from gossipd.script.attached import remember, take_place
+from gossipd.script.process_peers import remember, take_place
 
 class Peer:
     def end(self):

@@ -13,8 +13,8 @@ from daemon.job.posting.older_peers import unknown_to
 from gossipd.script import by_clock, evidence, outliers
 from gossipd.script.connection import Connection
 from learner.job.reading import job_from_table
+from learner.script.attachment import AttachedScript
 from learner.script.outliers import TurnGuard
-from learner.script.trainer import ScriptTrainer
 from tests.gossipd.test_secure_scripts import add_up, joint_of, offer
 
 STEPS = 5
@@ -186,7 +186,7 @@ def test_an_accident_is_discarded_by_the_clock(learner, training, monkeypatch):
 
 
 def test_a_script_does_not_judge_for_an_older_daemon(learner, training, monkeypatch):
-    send = ScriptTrainer._send
+    send = AttachedScript.send_with_model
 
     def send_as_before(self, kind, *, judges=None, norm=None, **fields):
         send(self, kind, **fields)
@@ -196,7 +196,7 @@ def test_a_script_does_not_judge_for_an_older_daemon(learner, training, monkeypa
         assert (done["steps"], done["judged"]) == (STEPS, False)
         return done["loss"] > 10 * max(1, done["first_loss"])
 
-    monkeypatch.setattr(ScriptTrainer, "_send", send_as_before)
+    monkeypatch.setattr(AttachedScript, "send_with_model", send_as_before)
     monkeypatch.setattr(TurnGuard, "holds_back", judge_as_before)
     script = training(lambda: fit({7}, steps=3 * STEPS))
     assert [done.steps for done in run(learner, rounds=3)] == [STEPS, 0, STEPS]
@@ -216,13 +216,13 @@ def with_arrays(length):
 def test_without_evidence_a_large_update_is_sent_with_a_warning(
     learner, training, monkeypatch, is_older, advice
 ):
-    tell = Connection.tell
+    send = Connection.send
 
-    def tell_as_before(self, kind, *, sizes=None, judged=None, **fields):
-        tell(self, kind, **fields)
+    def send_as_before(self, kind, *, sizes=None, judged=None, **fields):
+        send(self, kind, **fields)
 
     if is_older:
-        monkeypatch.setattr(Connection, "tell", tell_as_before)
+        monkeypatch.setattr(Connection, "send", send_as_before)
     script = training(lambda: with_arrays(lambda round: (1, 1000)[round - 1]))
     warnings = [str(done.outlier) for done in run(learner, rounds=2)]
     assert not warnings[0]

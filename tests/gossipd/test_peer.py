@@ -8,8 +8,8 @@ import torch
 from torch import nn
 
 import gossipd
-from gossipd.script.protocol import Line
-from gossipd.script.tensors import plain
+from gossipd.script.protocol import JsonChannel
+from gossipd.script.tensors import compared_name
 from learner.protocol.messages import (
     AwaitScript,
     Evaluate,
@@ -200,7 +200,7 @@ def test_a_script_that_replaces_another_in_a_round_does_not_wait_for_ever(
     learner, script, monkeypatch
 ):
     end, greeted, two = threading.Event(), threading.Event(), []
-    send = Line.send
+    send = JsonChannel.send
 
     def send_and_tell(line, kind, **fields):
         send(line, kind, **fields)
@@ -213,7 +213,7 @@ def test_a_script_that_replaces_another_in_a_round_does_not_wait_for_ever(
         if not two:
             end.set()
             one.ended()
-            monkeypatch.setattr(Line, "send", send_and_tell)
+            monkeypatch.setattr(JsonChannel, "send", send_and_tell)
             two.append(script())
             assert greeted.wait(LIMIT_S)  # before the learner looks at the first one again
 
@@ -375,7 +375,7 @@ def test_a_model_without_trainable_tensors_is_refused(folder, model, reason):
 
 
 def test_names_do_not_depend_on_wrappers(folder):
-    assert plain("module._orig_mod.layer.0.weight") == "layer.0.weight"
+    assert compared_name("module._orig_mod.layer.0.weight") == "layer.0.weight"
 
 
 def test_with_fragments_a_round_changes_one_part_of_the_weights(learner, script):

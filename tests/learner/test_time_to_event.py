@@ -13,7 +13,7 @@ import gossipd
 from cli.results.answer_file import write_csv
 from cli.results.prediction_text import answers
 from cli.results.verdict import comparison
-from gossipd.script.evaluations import packed
+from gossipd.script.evaluations import pack_predictions
 from gossipd.tasks.scoring import Predictions
 from learner import algorithms, lab
 from learner.data.dataset import Dataset, load
@@ -165,7 +165,7 @@ def test_a_weak_model_is_ahead_on_many_records_and_few_events_are_named():
 
 def test_a_scripts_outputs_and_targets_are_scored():
     def evaluated(outputs, y):
-        arrays = packed({"outputs": outputs, "targets": y})
+        arrays = pack_predictions({"outputs": outputs, "targets": y})
         return evaluation_of({"figures": {}, "predictions": arrays}, TASK)
 
     x, y = records(50)

@@ -5,7 +5,7 @@ import torch
 from torch import nn
 
 import gossipd
-from gossipd.script.agreement import facts_of
+from gossipd.script.agreement import properties_of
 from gossipd.script.ranks import Ranks
 from learner.protocol.messages import RunLocal, SaveCheckpoint
 from tests.gossipd.conftest import LearnerThread
@@ -19,7 +19,7 @@ def with_frozen_layer(seed=0):
 
 
 def facts(model, **agree):
-    return facts_of(model, agree, Ranks())
+    return properties_of(model, agree, Ranks())
 
 
 def test_frozen_weights_are_compared_by_their_values():

@@ -9,7 +9,7 @@ VALUES = torch.arange(1000.0).sin()
 
 
 def marks(values):
-    return [frozen.mark("norm", torch.ones(3)), frozen.mark("layer.weight", values)]
+    return [frozen.hash_tensor("norm", torch.ones(3)), frozen.hash_tensor("layer.weight", values)]
 
 
 def compared(here, there):

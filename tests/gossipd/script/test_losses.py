@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 import torch
 
-from gossipd.script.losses import Losses, Reported
+from gossipd.script.losses import Losses, ReportedMetrics
 
 
 def mean(*losses):
@@ -70,7 +70,7 @@ def test_losses_are_only_read_at_the_end_of_a_turn():
 
 @pytest.mark.parametrize("output", [torch.zeros(()), torch.zeros(1), np.zeros(())])
 def test_losses_and_figures_are_copied_at_once(output):
-    losses, figures = Losses(), Reported()
+    losses, figures = Losses(), ReportedMetrics()
     output[...] = 9
     losses.add(output)
     figures.add({"dice": output})
@@ -88,7 +88,7 @@ def test_losses_of_16_bits_are_summed_in_more(loss):
 
 
 def test_figures_are_only_read_at_the_end_of_a_turn():
-    figures = Reported()
+    figures = ReportedMetrics()
     figures.add({"dice": torch.ones((), device="meta")})  # which cannot be read
     figures.add({"dice": torch.ones(())})
     assert figures.take() == {"dice": 1}

@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from gossipd.script import frozen
-from gossipd.script.agreement import facts_of, marks_of, told_by
+from gossipd.script.agreement import frozen_hashes_of, optional_properties_of, properties_of
 from gossipd.script.ranks import Ranks
 from learner.imports import torchvision
 from learner.protocol import tensors
@@ -21,13 +21,16 @@ def difference(here, there):
     has_body = frozen.agree(frozen.digest(here[1]), frozen.digest(there[1]))
     if has_body and tensors.mean_the_same(digests, meanings):
         return ""
-    mine, theirs = ({**facts, frozen.FACT: marks} for facts, marks in (here, there))
+    mine, theirs = ({**facts, frozen.HASHES_PROPERTY: marks} for facts, marks in (here, there))
     return tensors.differences(mine, theirs, "at anna")
 
 
 def said(model, tokenizer=None):
-    told = {tensors.OPTIONAL + name: words for name, words in told_by(model, tokenizer).items()}
-    return facts_of(model, None, Ranks()) | told, marks_of(model, Ranks())
+    told = {
+        tensors.OPTIONAL + name: words
+        for name, words in optional_properties_of(model, tokenizer).items()
+    }
+    return properties_of(model, None, Ranks()) | told, frozen_hashes_of(model, Ranks())
 
 
 def test_a_fact_that_one_side_knows_is_no_difference():
@@ -44,11 +47,13 @@ def test_a_fact_that_one_side_knows_is_no_difference():
 
 
 def test_earlier_releases_compare_what_they_did():
-    samples = {frozen.SAMPLES: ["w 12345678"]}
+    samples = {frozen.SAMPLES_PROPERTY: ["w 12345678"]}
     assert tensors.digest(samples | {LABELS: ["no"]}) == tensors.digest(samples) != ""
-    newer = samples | {LABELS: ["no"]}, [frozen.mark("w", torch.ones(1))]
+    newer = samples | {LABELS: ["no"]}, [frozen.hash_tensor("w", torch.ones(1))]
     assert difference(newer, (samples, [])) == ""
-    assert "frozen weights is w 12345678" in difference(newer, ({frozen.SAMPLES: ["w 0"]}, []))
+    assert "frozen weights is w 12345678" in difference(
+        newer, ({frozen.SAMPLES_PROPERTY: ["w 0"]}, [])
+    )
 
 
 def test_the_longest_meaning_can_be_sent():

@@ -8,7 +8,7 @@ import torch
 from torch import nn
 
 from gossipd.script.evaluations import Evaluations
-from gossipd.script.record_count import CountedFigures
+from gossipd.script.record_count import CountedMetrics
 from learner.protocol.messages import Evaluate
 
 
@@ -82,7 +82,7 @@ def test_a_script_can_save_its_model_as_torchscript_while_it_is_counted():
 
 
 def test_a_flower_client_tells_its_count():
-    assert Evaluations(lambda: CountedFigures({"accuracy": 1.0}, 70)).answer()["counted"] == 70
+    assert Evaluations(lambda: CountedMetrics({"accuracy": 1.0}, 70)).answer()["counted"] == 70
 
 
 def test_the_model_and_its_copies_keep_nothing_of_gossipd():

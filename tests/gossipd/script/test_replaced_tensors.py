@@ -10,7 +10,7 @@ from torch.nn.utils import prune
 import gossipd
 from gossipd.script.ranks import Ranks
 from gossipd.script.tensors import Tensors, dimension
-from gossipd.script.unfreezing import Trained
+from gossipd.script.unfreezing import TrainedModel
 
 
 def network():
@@ -35,7 +35,7 @@ CHANGES = {
 
 @pytest.mark.parametrize("change", CHANGES)
 def test_the_tensors_that_the_model_has_now_are_read_and_written(change):
-    trained = Trained(model := network(), Ranks())
+    trained = TrainedModel(model := network(), Ranks())
     CHANGES[change](model)
     assert not trained.has_grown()
     tensors = [*model.parameters(), model[1].running_mean, model[1].running_var]
@@ -62,7 +62,7 @@ def test_a_parameter_that_no_longer_fits_is_named(change, text):
 
 
 def test_buffers_that_cannot_be_exchanged_are_named_once(capsys):
-    weights = Trained(model := network(), Ranks()).weights
+    weights = TrainedModel(model := network(), Ranks()).weights
     model[1].running_mean = torch.ones(5)
     model.register_buffer("centre", torch.ones(2))
     model.register_buffer("cache", torch.ones(2), persistent=False)

@@ -7,7 +7,7 @@ import pytest
 import torch
 
 from gossipd.script import evaluations
-from gossipd.script.evaluations import Evaluations, unpacked
+from gossipd.script.evaluations import Evaluations, unpack_predictions
 from gossipd.tasks import task_named
 from learner.protocol.messages import Evaluate
 
@@ -17,7 +17,7 @@ LOGITS = torch.linspace(-2, 1, 200) + 2 * Y
 
 def through_the_line(given, task="class"):
     answer = json.loads(json.dumps(Evaluations(lambda: given).answer()))
-    return unpacked(answer["predictions"], task_named(task))
+    return unpack_predictions(answer["predictions"], task_named(task))
 
 
 def test_a_script_gets_the_metrics_and_keeps_its_own_figures(learner, script):
@@ -92,7 +92,7 @@ def test_outputs_that_do_not_fit_are_refused():
     with pytest.raises(ValueError, match="from 0 to 1"):
         through_the_line({"probabilities": LOGITS, "targets": Y})
     with pytest.raises(ValueError, match="cannot be read"):
-        unpacked({"records": 3, "outputs": "AAAA", "targets": ""}, task_named("class"))
+        unpack_predictions({"records": 3, "outputs": "AAAA", "targets": ""}, task_named("class"))
 
 
 def test_a_plain_figure_may_have_the_name_of_an_array():

@@ -12,6 +12,7 @@ from torch.nn.utils import parametrizations as P
 from torch.optim.swa_utils import AveragedModel
 
 import gossipd
+from gossipd.script.handshake import Hello
 from gossipd.script.ranks import Ranks
 from gossipd.script.weights import weights_of
 from learner.protocol.messages import Evaluate, Export, Import, Imported, SaveCheckpoint, Snapshot
@@ -78,7 +79,7 @@ def test_an_export_loads_in_the_users_own_code(learner, script, folder, make):
     learner.finish()
     one.ended()
     layout = stored_layout(folder / "checkpoints")
-    assert layout.rest == weights_of(model, Ranks()).rest
+    assert layout.rest == weights_of(model, Ranks()).state_extras
     users = make()
     users.load_state_dict(load_file(path))
     for name, tensor in model.state_dict().items():
@@ -100,8 +101,8 @@ def test_the_file_of_another_script_can_be_imported(learner, script, folder):
 
 
 def test_peers_compare_the_names_of_earlier_releases():
-    hello = {"parameters": [["module.weight", [2]], ["text_module.bias", [1]]], "buffers": []}
-    earlier = {"parameters": [["weight", [2]], ["text_bias", [1]]], "buffers": []}
+    hello = Hello(parameters=[("module.weight", (2,)), ("text_module.bias", (1,))])
+    earlier = Hello(parameters=[("weight", (2,)), ("text_bias", (1,))])
     layout, known = (layout_of(message, buffers=True) for message in (hello, earlier))
     assert layout == known
     assert layout.digest == known.digest == "19eca6d9c4ea270b"  # of release 10f101a

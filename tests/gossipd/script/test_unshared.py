@@ -9,7 +9,7 @@ from torch.nn.utils import prune
 
 import gossipd
 from gossipd.script.frozen import CHUNK
-from gossipd.script.turns import Privately
+from gossipd.script.private_steps import Privately
 from learner.protocol.messages import Snapshot
 
 

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from gossipd.script.handshake import Hello
 from learner.job.defaults import ScriptFacts, choose, continues, is_fallback, open_keys
 from learner.job.reading import job_from_json, job_from_table
 from learner.job.sizes import counted
@@ -140,5 +141,5 @@ def test_with_scaffold_a_script_without_samples_counts_as_the_median(algorithm, 
 )
 def test_a_script_is_told_if_its_partners_learn_its_samples(weighting, samples, lines):
     job = script_job(algorithm={"name": "scaffold", "weighting": weighting})
-    warnings = privacy_warnings(job, {"samples": samples})
+    warnings = privacy_warnings(job, Hello(parameters=[], samples=samples))
     assert ["learn this number: samples=450" in line for line in warnings] == [True] * lines

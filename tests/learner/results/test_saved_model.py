@@ -6,6 +6,7 @@ import torch
 from torch import nn
 
 import gossipd
+from gossipd.script.handshake import Hello
 from learner.errors import LearnerError
 from learner.job.settings import Data, Job, Model, Partition
 from learner.metadata.checkpoint_facts import Facts
@@ -103,7 +104,7 @@ def test_checkpoints_of_earlier_releases_are_exported_by_means_of_the_data(
 
 
 def test_a_scripts_model_has_the_scripts_names(tmp_path):
-    hello = {"parameters": [["body.weight", [2, 3]], ["head.bias", [4]]], "buffers": []}
+    hello = Hello(parameters=[("body.weight", (2, 3)), ("head.bias", (4,))])
     shared = SharedModel(layout_of(hello, buffers=False), has_delay=False)
     shared.x.copy_(torch.arange(10.0))
     facts = Facts(3, "{}", shared.layout.digest, 3)

@@ -1,8 +1,9 @@
-"""Second copies of the weights that optimizers keep, and towards which they pull the model.
+"""Copies of the weights that some optimizers keep, such as Lookahead's slow weights.
 
-Left alone, such a copy would undo an exchange. So it moves by as much as the exchange moves its
-weight. It becomes equal to the weight when the model is replaced, and at the end of the job: then
-`optimizer.eval()` or a last synchronisation leaves all owners with the same model.
+The optimizer pulls the model towards its copy, which would undo an exchange. So the copy moves by
+as much as its weight does. It becomes equal to the weight when the model is replaced, and at the
+end of the job: then `optimizer.eval()` or a last synchronisation leaves all owners with the same
+model.
 """
 
 from __future__ import annotations
@@ -18,14 +19,21 @@ if TYPE_CHECKING:
 
 # Keys of an optimizer's state: Lookahead's slow weights in its usual implementations (also inside
 # Ranger), and the first weights of MADGRAD.
-SLOW = ("lookahead_slow_buff", "slow_buffer", "slow_param", "slow_params", "cached_params", "x0")
+SLOW_WEIGHT_KEYS = (
+    "lookahead_slow_buff",
+    "slow_buffer",
+    "slow_param",
+    "slow_params",
+    "cached_params",
+    "x0",
+)
 # Those of optimizers with a `train` and an `eval` mode (Defazio et al., "The Road Less Scheduled").
-SCHEDULE_FREE = ("x", "y", "z")
+SCHEDULE_FREE_KEYS = ("x", "y", "z")
 
 
 @contextlib.contextmanager
 def moving_along(optimizers: Optimizers | None) -> Iterator[None]:
-    """The copies keep their distance to the weights while these are changed. Needs no memory."""
+    """Move the copies by as much as the block moves their weights. Allocates no memory."""
     pairs = _copies(optimizers)
     for weight, copy in pairs:
         copy.sub_(weight.detach().to(copy.device))
@@ -37,22 +45,22 @@ def moving_along(optimizers: Optimizers | None) -> Iterator[None]:
 
 
 def make_equal(optimizers: Optimizers | None) -> None:
-    """The copies take the values of the weights."""
+    """Set the copies to the values of their weights."""
     for weight, copy in _copies(optimizers):
         copy.copy_(weight.detach())
 
 
 def _copies(optimizers: Optimizers | None) -> list[tuple[Tensor, Tensor]]:
-    """Each weight with each of its copies; once, although wrappers may share their state."""
-    found: dict[int, tuple[Tensor, Tensor]] = {}
+    """List each (weight, copy) once, although wrappers may share their optimizer's state."""
+    pairs: dict[int, tuple[Tensor, Tensor]] = {}
     for optimizer in optimizers.with_wrappers if optimizers is not None else ():
         has_modes = hasattr(optimizer, "train") and hasattr(optimizer, "eval")
-        keys = {*SLOW, *(SCHEDULE_FREE if has_modes else ())}
+        keys = {*SLOW_WEIGHT_KEYS, *(SCHEDULE_FREE_KEYS if has_modes else ())}
         for weight, state in getattr(optimizer, "state", {}).items():
             if not isinstance(state, dict) or not hasattr(weight, "shape"):
                 continue
             for key in keys & state.keys():
                 copy = state[key]
                 if getattr(copy, "shape", None) == weight.shape and copy is not weight:
-                    found[id(copy)] = weight, copy.detach()
-    return list(found.values())
+                    pairs[id(copy)] = weight, copy.detach()
+    return list(pairs.values())

@@ -6,5 +6,5 @@ import sys
 
 
 def say(text: str) -> None:
-    """Tell the user of the script."""
+    """Print a line for the script's owner to standard error."""
     print(f"gossipd: {text}", file=sys.stderr, flush=True)

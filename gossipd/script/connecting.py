@@ -1,0 +1,122 @@
+"""Wait until a daemon's learner listens for scripts, and exchange hello and welcome with it."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from gossipd.client import UNREACHABLE, ControlError, Target, call
+from gossipd.script.connection import Attachment
+from gossipd.script.handshake import Hello, Welcome
+from gossipd.script.plan import Planner
+from gossipd.script.preemption import refuse_if_preempted
+from gossipd.script.protocol import (
+    ChannelClosed,
+    JsonChannel,
+    Message,
+    NotRunning,
+    Refused,
+)
+from gossipd.script.ranks import Ranks
+from gossipd.script.segments import BYTES_PER_VALUE, Segments
+from gossipd.script.tensors import Weights, dimension
+from gossipd.script.terminal import say
+from gossipd.system import local_connections
+
+POLL_S = 0.3
+SCRIPT = "script"  # the job's model.name for training scripts
+
+
+def connect_in_first_process(ranks: Ranks, connect: Callable[[], Attachment]) -> Attachment:
+    """Connect in the first process; the others get the welcome, or the same error."""
+    attachment: Attachment | None = None
+    outcome: Welcome | Exception | None = None
+    if ranks.is_first:
+        try:
+            attachment = connect()
+            outcome = attachment.welcome
+        except (NotRunning, Refused) as error:
+            outcome = error
+    shared_outcome: Welcome | Exception = ranks.share(outcome)
+    if isinstance(shared_outcome, Exception):
+        raise shared_outcome
+    return attachment or Attachment(shared_outcome)
+
+
+def connect_to_learner(
+    target: Target, weights: Weights, hello: Hello, planner: Planner
+) -> Attachment:
+    """Wait for the learner and connect to it. Raises NotRunning or Refused."""
+    last_reason = ""
+    while True:
+        refuse_if_preempted()
+        planner.plan(hello.why_uncorrected or "")  # another job may arrive while the script waits
+        path = _script_socket(target)
+        with contextlib.suppress(OSError):
+            channel = JsonChannel(local_connections.connect(path))
+            try:
+                channel.send("hello", **hello.to_message())
+                if (reply := channel.receive()) is not None:
+                    attachment = _attachment_from(reply, channel, weights)
+                    planner.explain()
+                    return attachment
+            except ChannelClosed:  # the daemon ends, or serves another script
+                channel.close()
+        if (reason := _why_waiting(target)) != last_reason:
+            say(f"waiting: {reason}")
+            last_reason = reason
+        time.sleep(POLL_S)
+
+
+def _script_socket(target: Target) -> Path:
+    """Where the learner of the script's job waits."""
+    if target.job:
+        with contextlib.suppress(ControlError):
+            return Path(call(target, "train.status")["script_socket"])
+    return target.socket_path.with_suffix(".script")
+
+
+def _attachment_from(reply: Message, channel: JsonChannel, weights: Weights) -> Attachment:
+    """Read the learner's reply to a hello, and map the shared memory. Raises Refused."""
+    if reply["kind"] == "refuse":
+        channel.close()
+        raise Refused(reply["reason"])
+    try:
+        welcome = Welcome.from_message(reply)
+    except ValueError as error:
+        channel.close()
+        raise Refused(
+            f"the daemon's welcome is malformed ({error}); install the same gossipd for both"
+        ) from None
+    shapes = [*weights.parameters, *(weights.buffers if welcome.exchanges_buffers else ())]
+    size_bytes = BYTES_PER_VALUE * dimension(shapes)
+    segments = Segments(channel.segments, size_bytes, corrects=welcome.corrects_gradients)
+    return Attachment(welcome, channel, segments)
+
+
+def _why_waiting(target: Target) -> str:
+    """Why no learner accepts a script now. Raises NotRunning without a daemon, and Refused if the
+    network trains a built-in model."""
+    try:
+        job = call(target, "job.show")["job"]
+        status = call(target, "train.status")
+    except ControlError as error:
+        if error.exit_code == UNREACHABLE:
+            hint = "or set GOSSIPD_ALONE=1 to train without a network"
+            raise NotRunning(f"{error}, {hint}") from None
+        return str(error)
+    if job is None:
+        return (
+            'the network has no job yet; submit one with [model] name = "script":'
+            " gossipctl job submit FILE (gossipd manual scripts)"
+        )
+    if (name := job["model"]["name"]) != SCRIPT:
+        raise Refused(
+            f"the network trains the built-in model {name!r}, not a script; its daemons do that by"
+            ' themselves. To train this script, submit a job with [model] name = "script"'
+            " (gossipd manual scripts)"
+        )
+    reason = status["reason"]
+    return f"the daemon is {status['state']}" + (f" ({reason})" if reason else "")

@@ -1,0 +1,143 @@
+"""The tensors that a script declares as `shared` or `personal`, which `attach` would not exchange.
+
+A tensor joins the exchange only on request: it may be meant to stay with its owner, and peers of
+all releases must find the same tensors in the same script.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from fnmatch import fnmatchcase
+from typing import TYPE_CHECKING, Any
+
+from gossipd.script.protocol import Refused
+from gossipd.script.tensors import unwrapped_name
+from gossipd.script.weights import modules_of
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+# Pruning and weight_norm compute an attribute from the parameter that has its name and this ending.
+COMPUTED_FROM = ("_orig", "_v")
+
+
+class Declarations:
+    """A script's model, and the modules, tensors and patterns of names that it declares."""
+
+    def __init__(self, model: Any, *, shared: Any = (), personal: Any = ()) -> None:
+        """Raises TypeError for other entries, and Refused for a pattern that fits no tensor."""
+        self._original_model = model
+        shared = _entries("shared", shared)
+        self._personal = _entries("personal", personal)
+        for pattern in (entry for entry in (*shared, *self._personal) if isinstance(entry, str)):
+            if not self._tensors_of([pattern]):
+                raise Refused(
+                    f"no tensor of the model has the name {pattern!r}; use a name of its"
+                    ' state_dict(), or a pattern such as "*moving_mean"'
+                )
+        inside = {id(tensor) for _, tensor in named_tensors(model)} if shared else set()
+        self._shared = [entry for entry in shared if self._tensors_of([entry]).keys() <= inside]
+        outside = [entry for entry in shared if self._tensors_of([entry]).keys() - inside]
+        # If an outside module is trained, its frozen weights are a base, which is not sent.
+        self._shared += [entry for entry in outside if not self._is_trained(entry)]
+        self.model = _extended(model, outside) if outside else model
+        """The script's model, extended by the shared modules and tensors outside it."""
+
+    def shared(self) -> dict[int, Tensor]:
+        """Return the tensors that are exchanged even if they are frozen, by their ids."""
+        return self._tensors_of(self._shared)
+
+    def personal(self) -> dict[int, Tensor]:
+        """Return the tensors that may differ between owners, by their ids."""
+        return self._tensors_of(self._personal)
+
+    def check(self, exchanged: Iterable[Tensor]) -> None:
+        """Raise Refused if a personal tensor is among the `exchanged` ones, or a shared one is
+        not."""
+        ids = set(map(id, exchanged))
+        personal = self.personal()
+        for name, tensor in named_tensors(self.model) if personal else ():
+            if id(tensor) in personal and id(tensor) in ids:
+                raise Refused(
+                    f"{name} cannot be personal: the trained weights and buffers of an attached"
+                    " model are exchanged. Attach only the modules that all owners share, and list"
+                    " only the others as personal"
+                )
+        for entry in self._shared:
+            if not ids & self._tensors_of([entry]).keys():
+                description = entry if isinstance(entry, str) else f"this {type(entry).__name__}"
+                raise Refused(
+                    f"{description} cannot be shared: only floating-point parameters and finite"
+                    " buffers in the model's state_dict() can be averaged. Make it one, or call it"
+                    " personal"
+                )
+
+    def _is_trained(self, entry: Any) -> bool:
+        return any(tensor.requires_grad for tensor in self._tensors_of([entry]).values())
+
+    def _tensors_of(self, entries: list[Any]) -> dict[int, Tensor]:
+        tensors: list[Tensor] = []
+        for entry in entries:
+            if isinstance(entry, str):
+                tensors += [
+                    tensor
+                    for name, tensor in named_tensors(self._original_model)
+                    if fnmatchcase(name, entry)
+                ]
+            elif _is_module(entry):
+                tensors += [tensor for _, tensor in named_tensors(entry)]
+            else:
+                tensors.append(entry)
+        return {id(tensor): tensor for tensor in tensors}
+
+
+def named_tensors(model: Any) -> Iterator[tuple[str, Tensor]]:
+    """Yield the parameters, the buffers, and the tensors that are plain attributes of layers. With
+    several models, the names have no prefix for the model."""
+    if isinstance(model, Mapping) and not modules_of(model):
+        yield from model.items()
+    for root in filter(_is_module, modules_of(model)):
+        from torch import Tensor
+
+        for name, tensor in (*root.named_parameters(), *root.named_buffers()):
+            yield unwrapped_name(root, name), tensor
+        for path, layer in root.named_modules():
+            for name, value in vars(layer).items():
+                is_state = isinstance(value, Tensor) and value.grad_fn is None
+                if is_state and not any(hasattr(layer, name + suffix) for suffix in COMPUTED_FROM):
+                    yield unwrapped_name(root, f"{path}.{name}".lstrip(".")), value
+
+
+def _is_module(entry: Any) -> bool:
+    return hasattr(entry, "named_parameters")
+
+
+def _is_entry(entry: Any) -> bool:
+    return isinstance(entry, str) or _is_module(entry) or hasattr(entry, "requires_grad")
+
+
+def _entries(option: str, argument: Any) -> list[Any]:
+    entries = (
+        [argument] if _is_entry(argument) or not isinstance(argument, Iterable) else list(argument)
+    )
+    for entry in entries:
+        if not _is_entry(entry):
+            raise TypeError(
+                f"{option} takes a list of torch modules, tensors and names of tensors, not"
+                f" {type(entry).__name__}"
+            )
+    return entries
+
+
+def _extended(model: Any, outside: list[Any]) -> Any:
+    """Combine the model with the entries outside it, as if the script had attached a list."""
+    from torch import nn
+
+    if not modules_of(model):
+        raise Refused("put the shared tensors into the dictionary that you attach")
+    if not all(_is_module(entry) or isinstance(entry, nn.Parameter) for entry in outside):
+        raise Refused("a shared tensor outside the model must be a torch.nn.Parameter; make it one")
+    modules = [entry if _is_module(entry) else nn.ParameterList([entry]) for entry in outside]
+    if isinstance(model, Mapping):
+        return {**model, f"shared_{len(model)}": nn.ModuleList(modules)}
+    return [*modules_of(model), *modules]

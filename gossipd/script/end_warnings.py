@@ -1,0 +1,50 @@
+"""Tell a script's owner when the job ends, so that the script saves the joint model in time."""
+
+from __future__ import annotations
+
+from gossipd.script.terminal import say
+
+TRAINS_ON = (
+    "this script trains on after the job's end, so its model is no longer the joint one. Leave the"
+    " loop when peer.finished is true (for Keras and skorch: gossipd manual scripts), or use"
+    " gossipctl model export"
+)
+BY_CLOCK = (
+    "the job's rounds go by the clock, so this machine may manage more or fewer than this script's"
+    " {} steps. Loop until peer.finished is true, and let schedules follow peer.progress"
+)
+
+
+class EndWarnings:
+    """The warnings for one script."""
+
+    def __init__(self, *, is_enabled: bool) -> None:
+        """A trainer's callback needs none, because it stops the training itself."""
+        self._is_enabled = is_enabled
+
+    def on_attached(self, planned_steps: int, *, steps_left: int, is_by_clock: bool) -> None:
+        """Warn if the job may end before the steps that the script plans."""
+        if not self._is_enabled:
+            return
+        if is_by_clock:
+            say(BY_CLOCK.format(planned_steps))
+        elif planned_steps > steps_left:
+            say(
+                f"the job ends after {steps_left} more steps, before this script's {planned_steps}:"
+                " save the model when peer.finished is true"
+            )
+
+    def on_last_round(self, *, steps: int, seconds: float) -> None:
+        """Announce the last round, which lasts `seconds`, or `steps` if that is 0."""
+        if self._is_enabled:
+            length = f"{seconds:g} s" if seconds else f"{steps} more steps"
+            say(
+                f"the last round begins. After {length}, peer.finished is true: save your"
+                " model then"
+            )
+
+    def on_step_after_end(self) -> None:
+        """Warn, once, that the script trains on."""
+        if self._is_enabled:
+            self._is_enabled = False
+            say(TRAINS_ON)

@@ -1,0 +1,178 @@
+"""The first two messages between a training script and its learner: the hello and the welcome.
+
+The two ends may come from different releases. So a key that the reader does not know is ignored,
+and a missing key gives the field's default. Only this module knows the keys of these messages.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import MISSING, dataclass, field, fields
+from typing import Any
+
+from gossipd.script.protocol import VERSION, Message
+from gossipd.script.tensors import Shapes, StateExtras
+
+Properties = dict[str, tuple[str, ...]]
+"""What must be equal at all peers besides the tensors' shapes: lists of strings, by name."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Hello:
+    """A script's description of itself. None stands for a script that is too old to say it."""
+
+    version: int = VERSION
+    pid: int = 0
+    processes: int = 1
+
+    parameters: Shapes
+    buffers: Shapes = field(default_factory=list)
+    state_extras: StateExtras = field(default_factory=dict)
+    properties: Properties = field(default_factory=dict)
+    """From `attach(agree=…)` and from samples of the frozen weights (`agreement`)."""
+    optional_properties: Properties = field(default_factory=dict)
+    """Compared only with peers that have them too (`meaning`)."""
+    frozen_hashes: tuple[str, ...] = ()
+    """One for each frozen tensor (`frozen`)."""
+    has_grown: bool = False
+    """Whether the script trains more layers than when it attached first."""
+    are_new_layers_untrained: bool = False
+    has_stepped: bool | None = None
+    """Whether the weights were trained on the owner's records."""
+
+    samples: int = 1
+    """The size of the training set; 1 if it is unknown."""
+    batch_size: int = 0
+    """The records of one step, in all processes together; 0 if that is unknown."""
+    sampling_rate: float = 0.0
+    """In a private script, the probability that a record is in a step; else 0."""
+    evaluates: bool = False
+    counts_optimizer_steps: bool | None = None
+    """False if the script counts the calls of `peer.step`."""
+    follows_clock: bool | None = None
+    """Whether the script can end a turn after a given time."""
+    why_uncorrected: str | None = None
+    """Why `scaffold` cannot correct the script's gradients; '' if it can."""
+    has_nesterov_momentum: bool = False
+
+    @classmethod
+    def from_message(cls, message: Message) -> Hello:
+        """Raises ValueError, which names the key that is missing or malformed."""
+        return cls(**_read(cls, _HELLO_KEYS, message))
+
+    def to_message(self) -> Message:
+        """Return the fields under their keys on the wire."""
+        return _write(self, _HELLO_KEYS)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Welcome:
+    """The learner's answer to a script that it accepts. It comes with the shared memory."""
+
+    pid: int = 0
+    part: int
+    """This peer's part of a shared data set, from 0."""
+    parts: int
+    exchanges_buffers: bool
+    needs_initial_weights: bool
+    """Whether the script has to write its weights first, and then send `ready`."""
+    has_guard: bool = False
+    """Whether the learner needs the `sizes` of each turn, and may send `undo`."""
+    corrects_gradients: bool = False
+    has_secure_aggregation: bool = False
+
+    # What older daemons cannot do.
+    continues_after_end: bool = False
+    """Whether the daemon goes on mixing the model of a script that has ended."""
+    accepts_new_layers: bool = False
+    accepts_folder: bool = False
+    """Whether it takes the message `folder`."""
+    compares_properties: bool = False
+    compares_optional_properties: bool = False
+
+    @classmethod
+    def from_message(cls, message: Message) -> Welcome:
+        """Raises ValueError, which names the key that is missing or malformed."""
+        return cls(**_read(cls, _WELCOME_KEYS, message))
+
+    def to_message(self) -> Message:
+        """Return the fields under their keys on the wire."""
+        return _write(self, _WELCOME_KEYS)
+
+
+def to_properties(lists: Mapping[str, Sequence[Any]]) -> Properties:
+    """Convert properties that were decoded from JSON."""
+    return {str(name): _to_strings(values) for name, values in lists.items()}
+
+
+def _to_strings(values: Sequence[Any]) -> tuple[str, ...]:
+    return tuple(map(str, values))
+
+
+def _to_shapes(pairs: Sequence[Any]) -> Shapes:
+    return [(str(name), tuple(map(int, shape))) for name, shape in pairs]
+
+
+# For each key on the wire: its field, and the function that converts its JSON value.
+_Keys = Mapping[str, tuple[str, Callable[[Any], Any]]]
+_HELLO_KEYS: _Keys = {
+    "version": ("version", int),
+    "pid": ("pid", int),
+    "processes": ("processes", int),
+    "parameters": ("parameters", _to_shapes),
+    "buffers": ("buffers", _to_shapes),
+    "rest": ("state_extras", dict),
+    "facts": ("properties", to_properties),
+    "meaning": ("optional_properties", to_properties),
+    "frozen": ("frozen_hashes", _to_strings),
+    "grown": ("has_grown", bool),
+    "untrained": ("are_new_layers_untrained", bool),
+    "stepped": ("has_stepped", bool),
+    "samples": ("samples", int),
+    "batch_size": ("batch_size", int),
+    "rate": ("sampling_rate", float),
+    "evaluates": ("evaluates", bool),
+    "real_steps": ("counts_optimizer_steps", bool),
+    "by_clock": ("follows_clock", bool),
+    "uncorrected": ("why_uncorrected", str),
+    "nesterov": ("has_nesterov_momentum", bool),
+}
+_WELCOME_KEYS: _Keys = {
+    "pid": ("pid", int),
+    "part": ("part", int),
+    "parts": ("parts", int),
+    "buffers": ("exchanges_buffers", bool),
+    "starts": ("needs_initial_weights", bool),
+    "guards": ("has_guard", bool),
+    "corrects": ("corrects_gradients", bool),
+    "joint": ("has_secure_aggregation", bool),
+    "ends": ("continues_after_end", bool),
+    "grows": ("accepts_new_layers", bool),
+    "folders": ("accepts_folder", bool),
+    "compares": ("compares_properties", bool),
+    "meanings": ("compares_optional_properties", bool),
+}
+
+
+def _read(record_type: type[Hello | Welcome], keys: _Keys, message: Message) -> dict[str, Any]:
+    """Return the arguments for a record, by the names of its fields."""
+    required = {
+        definition.name
+        for definition in fields(record_type)
+        if definition.default is MISSING and definition.default_factory is MISSING
+    }
+    arguments = {}
+    for key, (name, convert) in keys.items():
+        if key in message:
+            try:
+                arguments[name] = convert(message[key])
+            except (AttributeError, OverflowError, TypeError, ValueError):
+                raise ValueError(f"{key!r} cannot be {message[key]!r:.80}") from None
+        elif name in required:
+            raise ValueError(f"{key!r} is missing")
+    return arguments
+
+
+def _write(record: Hello | Welcome, keys: _Keys) -> Message:
+    values = {key: getattr(record, name) for key, (name, _) in keys.items()}
+    return {key: value for key, value in values.items() if value is not None}

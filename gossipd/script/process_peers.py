@@ -1,0 +1,74 @@
+"""The attached peers of this process. Each thread has at most one for each daemon.
+
+Rules kept here:
+- a second `attach`, such as a notebook's cell that runs again, replaces the first peer;
+- if the process ends without an error, its peers tell their daemons that the training is complete.
+  After an error, the daemons wait for another script;
+- an exit status other than 0 is an error. `atexit` cannot see it, so `sys.exit` is wrapped.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import os
+import sys
+import threading
+from typing import NoReturn, Protocol
+
+
+class AttachedPeer(Protocol):
+    """The part of `gossipd.Peer` that this module uses."""
+
+    def end(self) -> None:
+        """Train no further."""
+
+    def on_replaced(self, by: object) -> None:
+        """Another `attach`, with the optimizers `by`, takes its place."""
+
+
+PeerKey = tuple[int, str]  # the thread, and the daemon's socket
+_peers: dict[PeerKey, AttachedPeer] = {}
+_original_exit = sys.exit
+_has_failed = False
+
+
+def is_alone() -> bool:
+    """Whether the environment says that scripts train without a daemon."""
+    return os.environ.get("GOSSIPD_ALONE", "") not in ("", "0")
+
+
+def take_place(socket_path: object, optimizers: object) -> PeerKey:
+    """Return the key for a new peer of this thread. An earlier peer with it leaves the network."""
+    key = threading.get_ident(), str(socket_path)
+    if (previous := _peers.pop(key, None)) is not None:
+        previous.on_replaced(optimizers)
+    return key
+
+
+def remember(key: PeerKey, peer: AttachedPeer) -> None:
+    """Register a peer that has attached."""
+    _peers[key] = peer
+    sys.exit = _note_exit
+
+
+def forget(peer: AttachedPeer) -> None:
+    """Unregister a peer that has left the network."""
+    for key in [key for key, other in _peers.items() if other is peer]:
+        _peers.pop(key, None)
+
+
+def _note_exit(status: object = None, /) -> NoReturn:
+    """Call `sys.exit`, and remember whether the status is an error."""
+    global _has_failed
+    _has_failed = status not in (None, 0)
+    _original_exit(status)  # type: ignore[arg-type]
+
+
+@atexit.register
+def _end_all() -> None:
+    if _has_failed or getattr(sys, "last_value", None) is not None:  # an error ended the script
+        return
+    for peer in list(_peers.values()):
+        with contextlib.suppress(Exception, KeyboardInterrupt):  # the process is exiting
+            peer.end()

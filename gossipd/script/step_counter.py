@@ -1,0 +1,79 @@
+"""Count a script's optimizer steps, and decide when a turn has enough of them.
+
+A turn has a fixed number of steps, or ends by the clock (`gossipd.script.by_clock`). The guard
+(`gossipd.script.outliers`) may extend a turn. The extra steps are *borrowed* from the next turns,
+so that the run has as many steps as the script has planned.
+"""
+
+from __future__ import annotations
+
+import math
+
+from gossipd.script.by_clock import Deadline
+from gossipd.script.optimizers import Optimizers
+from gossipd.script.ranks import Ranks
+
+
+class StepCounter:
+    """The steps of the current turn."""
+
+    def __init__(self, optimizers: Optimizers | None, ranks: Ranks) -> None:
+        self.taken = 0
+        """The steps since the weights were last handed in."""
+        self.per_turn = 1
+        """The job's steps in a turn. By the clock, learning rate schedules count so many."""
+        self.borrowed = 0
+        """The steps that extended turns have taken from the next ones."""
+        self.is_extended = False
+        """Whether the guard has kept this turn open beyond its end."""
+        self._optimizers = optimizers
+        self._ranks = ranks
+        self._deadline: Deadline | None = None
+
+    @property
+    def is_by_clock(self) -> bool:
+        """Whether the clock ends the turn."""
+        return self._deadline is not None
+
+    def start_clock(self, seconds: float) -> None:
+        """End the turn after so many seconds from now; with 0, after `per_turn` steps."""
+        self._deadline = Deadline(seconds, self._ranks) if seconds else None
+
+    def is_turn_complete(self) -> bool:
+        """Check whether the turn has its steps, without those that GradScaler has skipped. All
+        processes call this."""
+        needed = 1 if self.is_by_clock else self.per_turn - self.borrowed
+        if self.taken < needed:
+            return False
+        if self._deadline is not None and not self._deadline.is_over(self.taken):
+            return False
+        if self._optimizers is not None:
+            self.taken -= self._optimizers.take_skipped()
+        return self.taken >= needed
+
+    def position_in_turn(self) -> int:
+        """Return how many steps of the turn count as done, including the borrowed ones."""
+        if self.is_extended or self.borrowed:
+            return self.borrowed + self.taken
+        return min(self.taken, self.per_turn)
+
+    def steps_left(self, later_rounds: int, *, is_complete: bool) -> tuple[int, float]:
+        """Return the planned steps that remain in the turn and in the run, which are negative
+        beyond their ends. `is_complete` is the result of `is_turn_complete`."""
+        if self._deadline is not None:
+            in_turn = -self._deadline.steps_beyond(self.taken) if is_complete else 1
+            return in_turn, math.inf
+        in_turn = self.per_turn - self.borrowed - self.taken
+        return in_turn, in_turn + later_rounds * self.per_turn
+
+    def end_turn(self) -> None:
+        """Count from 0 again, and carry the extra steps over to the next turn."""
+        if not self.is_by_clock and (self.is_extended or self.borrowed):
+            self.borrowed = max(0, self.borrowed + self.taken - self.per_turn)
+        self.is_extended = False
+        self.taken = 0
+
+    def forget_borrowed(self) -> None:
+        """Give the next turns their full length."""
+        self.borrowed = 0
+        self.is_extended = False

@@ -1,0 +1,169 @@
+"""The training script that is attached to this learner: its admission, and its copy of the model.
+
+Scripts come and go during a run. This module checks each new one, and remembers which changes of
+the shared model the script has not been told yet. `learner.script.trainer` gives it its turns.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import NoReturn
+
+from gossipd.script.handshake import Hello, Welcome
+from learner.aggregation.mean import finite_rows
+from learner.errors import LearnerError
+from learner.job.settings import Job
+from learner.model.fragments import Ranges
+from learner.script import folder
+from learner.script.greeting import check_hello, make_welcome, warnings_for
+from learner.script.run_model import RunModel
+from learner.script.server import NO_SCRIPT, ScriptServer
+
+WEIGHTS_REPLACED = "this script's weights are replaced by the model that this peer has in the run"
+NO_FOLDER = "this model cannot be exported as a folder: the daemon cannot store its files ({})"
+NOT_FINITE = (
+    "the script's weights are not finite: training diverged; lower its learning rate or clip its"
+    " gradients"
+)
+
+
+class AttachedScript:
+    """The current script of a run, or the last one while none is attached."""
+
+    def __init__(self, job: Job, model: RunModel, *, part: int, path: Path, run: Path) -> None:
+        """Listen at the socket `path`. `run` is the folder of the checkpoints. Raises
+        LearnerError (disk)."""
+        self.hello = Hello(parameters=[])
+        """The script's description of itself; the defaults until the first one attaches."""
+        self.samples = 1
+        """The size of its training set."""
+        self.has_ended = False
+        """Whether it has said that it trains no further."""
+        self.warnings: list[str] = []
+        """For its owner. They are sent before the next turn."""
+        self.changed_ranges: Ranges = ()
+        """What has changed in the shared model since the last `send_with_model`."""
+        self._job = job
+        self._model = model
+        self._part = part
+        self._run = run
+        self._model_version = 0
+        self._replaces_model = True  # whether the script has to drop its own steps
+        self._finish_reason = ""  # once the job is finished
+        self._last_evaluation_problem = ""
+        self.server = ScriptServer(path, self._greet, self._keep_archive)
+
+    # Admission.
+
+    def wait(self, on_waiting: Callable[[str], None], on_grown: Callable[[], None]) -> None:
+        """Wait until a script is attached and the model has weights. `on_waiting` is called
+        regularly, with the reason. `on_grown` is called if the script brings more layers."""
+        model = self._model
+        server = self.server
+        while not server.is_attached or not model.has_weights or model.growth is not None:
+            server.serve()
+            if not server.is_attached:
+                model.growth = None  # before the call, during which another script may attach
+                refusal = server.refusal
+                on_waiting(
+                    f"{NO_SCRIPT}; the last one was refused: {refusal}" if refusal else NO_SCRIPT
+                )
+            elif model.growth is not None and server.take("ready"):
+                model.grow()
+                on_grown()
+            elif not model.has_weights and server.take("ready"):
+                if all(finite_rows(model.memory.x)):
+                    model.has_weights = True
+                else:
+                    self.tell("refuse", NOT_FINITE)
+
+    def accept(self) -> None:
+        """Greet the script that connects. If the job is finished, tell it so at once."""
+        self.server.accept()
+        if self._finish_reason and self.server.is_attached:
+            self.send_with_model("finish", reason=self._finish_reason)
+
+    def _greet(self, hello: Hello) -> tuple[Welcome, Sequence[int]]:
+        """Return the welcome and the shared memory's descriptors. Raises LearnerError to refuse."""
+        check_hello(self._job, hello)
+        memory = self._model.admit(hello)
+        has_grown = memory is not self._model.memory
+        needs_weights = has_grown or not self._model.has_weights
+        welcome = make_welcome(self._job, hello, part=self._part, needs_weights=needs_weights)
+        descriptors = memory.descriptors_for(corrects=welcome.corrects_gradients)
+        if has_grown:  # the script attaches again, to the learner that begins with these layers
+            return welcome, descriptors
+        self.hello = hello
+        self.samples = hello.samples
+        self.has_ended = False
+        self._replaces_model = True
+        self._last_evaluation_problem = ""
+        self.warnings = warnings_for(self._job, hello)
+        if self._model.has_weights:
+            self.warnings.append(WEIGHTS_REPLACED)
+        return welcome, descriptors
+
+    def _keep_archive(self, descriptor: int) -> None:
+        """Store how the script's library saves its model, for exports."""
+        growth = self._model.growth
+        memory = self._model.memory if growth is None else growth.memory
+        try:
+            folder.keep(descriptor, self._run, memory.layout.digest)
+        except OSError as error:
+            self.warnings.append(NO_FOLDER.format(error.strerror or error))
+
+    # The script's copy of the model.
+
+    def note_change(self, ranges: Ranges) -> None:
+        """These ranges of the shared model have new values, which the script has to take in."""
+        self.changed_ranges += ranges
+        self._model_version += 1
+
+    def drop_own_steps(self) -> None:
+        """Let the next new model replace the script's weights, without the steps since its turn."""
+        self._replaces_model = True
+
+    def reload_model(self) -> None:
+        """Let the script take in the whole shared model, even if that has not changed."""
+        self._replaces_model = True
+        self._model_version += 1
+
+    # Messages.
+
+    def send_with_model(self, kind: str, **fields: object) -> None:
+        """Send a message with the version of the model that it needs. Raises LearnerError (script)
+        without a script."""
+        changed = [(part.start, part.stop) for part in self.changed_ranges]
+        self.server.send(
+            kind, model=self._model_version, replace=self._replaces_model, changed=changed, **fields
+        )
+        self._replaces_model = False
+        self.changed_ranges = ()
+
+    def send_warnings(self) -> None:
+        """Send all `warnings`. Raises LearnerError (script) without a script."""
+        while self.warnings:
+            self.server.send("say", reason=self.warnings.pop())
+
+    def report_evaluation_problem(self, problem: str) -> None:
+        """Tell the owner, unless the last problem was the same. Raises LearnerError (script)."""
+        if problem != self._last_evaluation_problem:
+            self._last_evaluation_problem = problem
+            self.server.send("say", reason=problem)
+
+    def tell(self, kind: str, reason: str) -> None:
+        """Send `pause`, `resume`, `say`, `finish` or `refuse`, if a script is attached."""
+        if kind == "finish":
+            self._finish_reason = reason
+        if self.server.is_attached:
+            with contextlib.suppress(LearnerError):  # it has just ended
+                self.send_with_model(kind, reason=reason)
+        if kind == "refuse":
+            self.server.drop(refusal=reason)
+
+    def refuse(self, reason: str) -> NoReturn:
+        """Send the script away, and raise LearnerError (script)."""
+        self.tell("refuse", reason)
+        raise LearnerError("script", reason)

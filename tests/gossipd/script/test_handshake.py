@@ -1,0 +1,104 @@
+import dataclasses
+import json
+
+import pytest
+
+from gossipd.script.handshake import Hello, Welcome
+from gossipd.script.protocol import JsonChannel, Refused
+from learner.errors import LearnerError
+from learner.script.greeting import read_hello
+
+# The keys on the wire, which other releases rely on.
+HELLO = {
+    "version": 3,
+    "parameters": [["weight", [2, 3]]],
+    "buffers": [["mean", [2]]],
+    "rest": {"tied": {"other": "weight"}, "constants": {}},
+    "grown": True,
+    "samples": 450,
+    "batch_size": 32,
+    "stepped": False,
+    "untrained": True,
+    "evaluates": True,
+    "processes": 2,
+    "pid": 7,
+    "rate": 0.25,
+    "real_steps": True,
+    "facts": {"classes": ["cat", "dog"]},
+    "frozen": ["base float32 0a 0b 1 1"],
+    "meaning": {"r": ["8"]},
+    "by_clock": True,
+    "uncorrected": "",
+    "nesterov": False,
+}
+WELCOME = {
+    "pid": 8,
+    "part": 1,
+    "parts": 4,
+    "buffers": True,
+    "starts": False,
+    "ends": True,
+    "grows": True,
+    "compares": True,
+    "meanings": True,
+    "folders": True,
+    "guards": True,
+    "corrects": False,
+    "joint": False,
+}
+
+
+@pytest.mark.parametrize(("record_type", "message"), [(Hello, HELLO), (Welcome, WELCOME)])
+def test_every_field_keeps_its_key_and_unknown_keys_are_ignored(record_type, message):
+    record = record_type.from_message(message | {"of_a_later_release": 1})
+    assert json.loads(json.dumps(record.to_message())) == message
+    assert len(dataclasses.fields(record)) == len(message)
+
+
+def test_what_an_older_script_does_not_say_is_unknown():
+    hello = read_hello({"version": 3, "parameters": [["weight", [2]]]})
+    assert hello == Hello(parameters=[("weight", (2,))])
+    assert hello.has_stepped is hello.follows_clock is hello.why_uncorrected is None
+
+
+def test_an_older_daemon_is_not_taken_to_have_newer_features():
+    welcome = Welcome.from_message({"part": 0, "parts": 1, "buffers": True, "starts": True})
+    features = {key for key, value in welcome.to_message().items() if value is True}
+    assert features == {"buffers", "starts"}
+
+
+@pytest.mark.parametrize(
+    ("message", "reason"),
+    [
+        ({"version": 3}, "malformed: 'parameters' is missing"),
+        (HELLO | {"parameters": ["weight"]}, "malformed: 'parameters' cannot be"),
+        (HELLO | {"samples": "many"}, "malformed: 'samples' cannot be 'many'"),
+        (HELLO | {"facts": []}, "malformed: 'facts' cannot be"),
+        ({"version": 4, "parameters": 1}, "speaks version 4"),
+    ],
+)
+def test_a_hello_that_cannot_be_read_is_refused_with_the_reason(message, reason):
+    with pytest.raises(LearnerError, match=reason):
+        read_hello(message)
+
+
+def test_a_learner_accepts_a_script_after_a_malformed_hello(learner, script, monkeypatch):
+    send = JsonChannel.send
+
+    def send_without_parameters(channel, kind, *, parameters=None, **fields):
+        send(channel, kind, **fields)
+
+    monkeypatch.setattr(JsonChannel, "send", send_without_parameters)
+    scripts = [script()]
+
+    def start_another(working):
+        if len(scripts) == 1 and "'parameters' is missing" in working.no_script:
+            monkeypatch.setattr(JsonChannel, "send", send)
+            scripts.append(script())
+
+    learner.between = start_another
+    learner.configure()
+    assert learner.round(1)[0].steps == 2
+    learner.finish()
+    assert isinstance(scripts[0].ended().error, Refused)
+    assert scripts[1].ended().error is None
