@@ -38,15 +38,15 @@ from cli.local.daemons import (
     local_peer,
     wait_until,
 )
-from cli.results.comparison import FILES
-from cli.results.verdict import comparison, interval
 from cli.tables import table
 from gossipd.tasks.metrics import is_larger_better, shown, title_of
+from gossipd_study.commands.comparison import FILES
+from gossipd_study.commands.verdict import comparison, interval
+from gossipd_study.results.prediction import answered
 from learner.data.dataset import load
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
 from learner.model import checkpoint
-from learner.results.prediction import answered
 from learner.session.files import meaning_of
 
 TEST, SITE, LABORATORY = "test.csv", "site", "laboratory.safetensors"

@@ -1,6 +1,6 @@
 """The runs that this peer has stored: their jobs, and their models without a learner.
 
-A checkpoint is read by `learner.results.saved_model`, one process at a time: it needs the library
+A checkpoint is read by `learner.saved_model`, one process at a time: it needs the library
 torch, and the learner may be training another job, or there is none.
 """
 
@@ -18,7 +18,6 @@ from daemon.job.processes.reach import reach_of, written_for
 from daemon.job.state.contribution import data_digest, read_tally
 from daemon.job.training import preparation
 from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir, saved_runs
-from daemon.study.totals.study_run import job_key
 from gossipd.api.models import ExportedModel, ModelEvaluation
 from gossipd.messages import Message
 from gossipd.system import shell
@@ -32,6 +31,11 @@ from learner.schema import SchemaError
 
 # A job whose columns are in no file here and at no neighbour is used without them.
 COLUMNS_S = 5.0
+
+
+def job_key(run: str) -> str:
+    """Where the store has the job of an answered run that has no checkpoint to hold it."""
+    return f"record job {run}"
 
 
 class StoredRuns:

@@ -54,7 +54,7 @@ from learner.job.defaults import is_fallback
 from learner.job.reading import job_from_json
 from learner.job.reasons import CODE, LARGE_BASE, PRIVACY, UNMASKED
 from learner.job.settings import Job
-from learner.metadata.answer import asked_threshold, has_plain_totals, has_totals
+from learner.metadata.totals import asked_threshold, has_plain_totals, has_totals
 from learner.sandbox.confinement import unconfined_refusal
 from learner.schema import SchemaError, as_table, flat, toml_value
 from overlay.identity.certificates import read_chain
@@ -218,7 +218,7 @@ class JobBoard:
         self.smallest_before = 0  # `smallest_group` of the last job that could run here
         self.recipients_before: tuple[str, ...] = ()  # that job's `Study.recipients`
         self.approval = Approval()
-        # By run: why its data need an approval (`daemon.study.totals.approved_records`).
+        # By run: why its data need an approval (`gossipd_study.totals.approved_records`).
         self.changed_records: dict[str, str] = {}
         self.withdrawal = ""  # its kind, if the owner has declined or withdrawn (`withdrawals`)
         self.is_restored = False  # from a backup, and the owner has not approved the job since

@@ -8,12 +8,12 @@ import pytest
 from cli.control.approval import in_short
 from daemon.advice.invitation import mail
 from daemon.advice.secure_sums import promises
-from daemon.api.steps.approval import view_of
-from learner.drafts.drafted_job import draft_job
+from gossipd_study.api.steps.approval import view_of
+from gossipd_study.drafts.drafted_job import draft_job
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
 from learner.job.settings import Privacy
-from learner.metadata.answer import revealed
+from learner.metadata.totals import revealed
 from learner.schema import as_table
 
 SITES = ("Cleveland", "Budapest", "Zurich")

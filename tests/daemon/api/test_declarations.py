@@ -11,20 +11,20 @@ from cli import gossipctl
 from cli.control.command import plain
 from cli.local.daemons import local_peer
 from daemon.api.methods import declared
-from daemon.api.steps.data import Correction, Reading
 from daemon.config.settings import PrivacySettings
 from daemon.control.errors import Code
 from daemon.job.record.statements import Signed
 from daemon.job.state.messages import STATES
 from daemon.job.state.round_result import IN_STATUS, STORED
-from daemon.page.steps.state import Form
-from daemon.study.shown_figures import Main, Result
 from gossipd.api.metrics import RoundFigures, RoundMetrics
 from gossipd.api.sites import SiteResult
 from gossipd.events import follow
 from gossipd.tasks.metrics import METRICS
+from gossipd_study.answer import descriptions, statistics, study_evaluation
+from gossipd_study.api.steps.data import Correction, Reading
+from gossipd_study.page.steps.state import Form
+from gossipd_study.site_figures.shown_figures import Main, Result
 from learner.job.settings import Privacy
-from learner.metadata import descriptions, statistics, study_evaluation
 from learner.protocol.messages import Evaluated, Scores
 from tests import published_api
 from tests.published_api import published, published_methods, resolved

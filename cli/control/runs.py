@@ -1,0 +1,154 @@
+"""A job's runs: job runs, job begin and job repeat, and what the status says of the roster."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from cli.control.command import Arguments, Commands, present, shows
+from cli.tables import pairs
+from cli.without_daemon import also_without_daemon
+from gossipd.client import Target, call
+from gossipd.system import shell
+
+if TYPE_CHECKING:
+    from gossipd.api.jobs import BegunStudy, RepeatedJob, ResubmittedJob
+    from gossipd.api.runs import DescribedRun, DescribedRuns
+    from gossipd.api.training import Roster
+
+STILL_MEMBER = (
+    "{} is still a member, so {}the next repeat adds it again; to exclude it: gossipctl revoke {}"
+)
+
+
+def add_run_actions(group: Commands) -> None:
+    """Declare the commands of this module in the group `job`."""
+    group.add(
+        "runs",
+        "list the runs, each with its date, what has changed, and its answer",
+        also_without_daemon(shows("job.runs", runs)),
+        "gossipctl job runs",
+    )
+    begin = group.add(
+        "begin", "let a study begin without some of its sites", _begin,
+        "gossipctl job begin", "gossipctl job begin --without Zurich",
+    )  # fmt: skip
+    repeat = group.add(
+        "repeat", "train the job anew, with today's sites and data", _repeat,
+        "gossipctl job repeat", "gossipctl job repeat --continue --without Zurich",
+    )  # fmt: skip
+    repeat.add_argument(
+        "--continue",
+        dest="continues",
+        action="store_true",
+        help="start from the last model, which contains what its sites have contributed",
+    )
+    repeat.add_argument(
+        "--with",
+        dest="add",
+        action="extend",
+        type=lambda text: text.split(","),
+        metavar="NAMES",
+        help="add these sites to the roster, with commas, even if they have not joined yet",
+    )
+    for command, help in (
+        (begin, "these sites, with commas; default: all that are missing now"),
+        (repeat, "take these sites off the roster, with commas"),
+    ):
+        command.add_argument(
+            "--without", action="extend", type=lambda text: text.split(","), metavar="NAMES",
+            help=help,
+        )  # fmt: skip
+
+
+def _begin(target: Target, arguments: Arguments) -> None:
+    present(lambda: call(target, "job.begin", {"without": arguments.without}), begun, arguments)
+
+
+def _repeat(target: Target, arguments: Arguments) -> None:
+    params = {"continues": arguments.continues, "without": arguments.without}
+    if arguments.add:
+        params["add"] = arguments.add
+    present(lambda: call(target, "job.repeat", params), repeated, arguments)
+
+
+def runs(answer: DescribedRuns) -> str:
+    """`gossipctl job runs`."""
+    return "\n\n".join(map(_run, answer["runs"])) or "there is no job yet"
+
+
+def _run(run: DescribedRun) -> str:
+    title = f"Run {run['number']}"
+    if run["at"]:
+        title += ", " + time.strftime("%d %B %Y", time.localtime(run["at"])).lstrip("0")
+    if not run["is_finished"]:
+        title += ": not finished yet" if run["is_current"] else ": replaced before its end"
+    rows = [
+        ("question", run["question"]),
+        ("sites", ", ".join(run["sites"])),
+        ("changed", " ".join(run["changes"])),
+        ("answer", " ".join(run["answer"])),
+        ("warning", " ".join(run["warnings"])),
+    ]
+    if run["is_finished"] or run["has_model"]:
+        rows.append(("report", f"gossipctl report {run['run']}"))
+    if run["has_model"]:
+        rows.append(("model", f"gossipctl model export FILE {run['run']}"))
+    return f"{title}\n{pairs([(label, text) for label, text in rows if text])}"
+
+
+def begun(answer: BegunStudy) -> str:
+    """`gossipctl job begin`."""
+    first = f"version {answer['version']} begins without {', '.join(answer['without'])}"
+    again = f"it goes on with only {len(answer['sites'])} sites, so their owners approve it again"
+    lines = [first, again] if answer["asks_again"] else [first]
+    return "\n".join([*lines, *_next(answer)])
+
+
+def repeated(answer: RepeatedJob) -> str:
+    """`gossipctl job repeat`."""
+    start = "again, from the last model" if answer["continues"] else "anew, from fresh weights"
+    lines = [f"version {answer['version']} trains {start}"]
+    lines += [f"{key}: {', '.join(answer[key])}" for key in ("added", "dropped") if answer[key]]
+    trains = "" if answer.get("closed") else "it trains if its owner approves, and "
+    for site in answer["still_members"]:
+        lines.append(STILL_MEMBER.format(site, trains, shell.quote(site)))
+    is_enough = len(answer["sites"]) - len(answer["away"]) >= answer["fewest_sites"]
+    if is_enough and (away := ",".join(answer["away"])):
+        again = "gossipctl job repeat --continue" if answer["continues"] else "gossipctl job repeat"
+        lines.append(f"away: {away}; to drop them: {again} --without {shell.quote(away)}")
+    return "\n".join([*lines, *_next(answer)])
+
+
+def _next(answer: ResubmittedJob) -> list[str]:
+    whom = ", ".join(answer["sites"]) or f"{answer['min_peers']} peers"
+    waits = answer["sites"] or answer["min_peers"] > 1
+    lines = [f"it waits until {whom} are ready; see: gossipctl status"] if waits else []
+    lines += [
+        answer[key]
+        for key in ("secure_aggregation", "budget", "withdrawal", "warning")
+        if answer.get(key)
+    ]
+    if approval := answer.get("approval"):
+        lines.append(f"ATTENTION: {approval}")
+    return lines
+
+
+def roster(found: Roster | None) -> list[tuple[str, str]]:
+    """The lines of a status: the sites that are ready, and each other one with its reason."""
+    if not found:
+        return []
+    sites = found["sites"]
+    ready = ", ".join(site["name"] for site in sites if site["state"] == "ready")
+    rows = [("sites ready", ready)] if ready else []
+    for site in sites:
+        if site["state"] == "ready":
+            continue
+        text = f"{site['name']}: {site['state']}"
+        if site["detail"]:
+            text += f" ({site['detail']})"
+        rows.append(("missing" if site["expected"] else "begins without", text))
+    for other in found.get("others", ()):
+        state = "trains too" if other["state"] == "ready" else other["state"]
+        rows.append(("not on the roster", f"{other['name']}: {state}"))
+    return rows
