@@ -30,8 +30,9 @@ from learner.data.tables.files.cells import Numbers, number_text
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import Table, missing
 from learner.data.tables.forms import as_codes
-from learner.data.tables.matching import Samples, fit, samples
+from learner.data.tables.matching import fit
 from learner.data.tables.own_codes import as_meant, unknown_columns
+from learner.data.tables.samples import Samples, samples
 from learner.job.columns import Column, OwnTable
 from learner.job.reasons import NO_COLUMN
 

@@ -10,7 +10,7 @@ import torch
 from torch import nn
 
 import gossipd
-from gossipd.script.evaluations import packed
+from gossipd.script.evaluations import pack_predictions
 from gossipd.tasks.scoring import Predictions
 from gossipd_study.commands.answer_file import write_csv
 from gossipd_study.commands.prediction_text import answers
@@ -165,7 +165,7 @@ def test_a_weak_model_is_ahead_on_many_records_and_few_events_are_named():
 
 def test_a_scripts_outputs_and_targets_are_scored():
     def evaluated(outputs, y):
-        arrays = packed({"outputs": outputs, "targets": y})
+        arrays = pack_predictions({"outputs": outputs, "targets": y})
         return evaluation_of({"figures": {}, "predictions": arrays}, TASK)
 
     x, y = records(50)

@@ -17,7 +17,8 @@ from gossipd_study.drafts.measurements import draft_number
 from learner.data.account import Account, Lost
 from learner.data.tables.files.notation import Unclear
 from learner.data.tables.files.reading import read
-from learner.data.tables.matching import fit, inputs, samples
+from learner.data.tables.matching import fit
+from learner.data.tables.samples import inputs, samples
 from learner.data.tables.source import by_columns
 from learner.job import columns
 from learner.job.columns import Column, OwnTable

@@ -15,7 +15,7 @@ import gossipd
 from gossipd.inputs.columns import one_line
 from gossipd_study.drafts.check import check
 from gossipd_study.drafts.drafted_job import draft_job
-from learner.data.tables import matching
+from learner.data.tables import matching, samples
 from learner.data.tables.source import opened
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable, read
@@ -53,7 +53,7 @@ def outcome(seed, folder):
     rows, notes = table.rows.tolist(), table.notes
     assert len(rows) == len(case.rows) or notes, "rows are missing without a note"
     found = matching.fit(table, read(job.data.columns), OwnTable())
-    x = matching.inputs(found, numpy.ones(len(rows), numpy.bool_))
+    x = samples.inputs(found, numpy.ones(len(rows), numpy.bool_))
     assert numpy.isfinite(x).all()
 
     try:

@@ -18,7 +18,7 @@ from gossipd_study.drafts.check import check
 from learner import lab
 from learner.data import dataset
 from learner.data.features import rows, store
-from learner.data.features.bases import Setting
+from learner.data.features.setting import Setting
 from learner.errors import LearnerError
 from learner.job.bases import feature_folders
 from learner.job.columns import OwnTable

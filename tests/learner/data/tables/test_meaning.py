@@ -12,8 +12,9 @@ from gossipd_study.drafts.columns import drafted_columns
 from gossipd_study.drafts.drafting import draft
 from gossipd_study.drafts.table_report import describe
 from learner.data.tables.files.reading import read
-from learner.data.tables.matching import fit, samples
+from learner.data.tables.matching import fit
 from learner.data.tables.own_scales import own_scales
+from learner.data.tables.samples import samples
 from learner.data.tables.suspicions import missing_codes
 from learner.job import columns
 from learner.job.columns import OwnTable, check_own
