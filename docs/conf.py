@@ -16,7 +16,7 @@ redirects = {
     "own-code": "algorithms.html",
     "topologies": "algorithms.html",
     "splits": "laboratory.html",
-    "performance": "training.html",
+    "performance": "bandwidth.html",
     "simulator": "failure-detection.html",
 }
 DECISIONS = {
@@ -39,11 +39,9 @@ DECISIONS = {
         "005-claimed-parts",
         "015-one-run-after-another",
         "016-waiting-follows-progress",
-        "021-samples-from-disk",
-        "022-fragments",
-        "023-data-links-use-threads",
-        "025-dashboard",
     ),
+    "bandwidth": ("022-fragments", "023-data-links-use-threads"),
+    "data": ("021-samples-from-disk",),
     "failure-detection": (
         "006-evidence",
         "008-membership-links",
@@ -53,7 +51,7 @@ DECISIONS = {
     "laboratory": ("010-the-laboratory",),
     "robustness": ("011-robust-mixing",),
     "scripts": ("020-training-scripts",),
-    "operations": ("024-reach",),
+    "operations": ("024-reach", "025-dashboard"),
     "privacy": ("027-privacy",),
 }
 redirects |= {

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 INSTALLED = Path(__file__).parent / "docs"
 FOLDER = INSTALLED if INSTALLED.is_dir() else Path(__file__).parents[1] / "docs"
+TOCTREE = re.compile(r"^:caption: (.+)\n([^`]+)", re.MULTILINE)  # a part's title, and its pages
 
 
 def pages() -> dict[str, Path]:
@@ -16,9 +18,17 @@ def pages() -> dict[str, Path]:
     return named
 
 
-def titles() -> dict[str, str]:
-    """The first heading of each page."""
+def title_of(file: Path) -> str:
+    """The first heading of a page."""
+    lines = file.read_text("utf-8").splitlines()
+    return next(line.removeprefix("# ") for line in lines if line.startswith("# "))
+
+
+def contents() -> dict[str, dict[str, str]]:
+    """For each part of the manual, its pages' titles by their names, in the order of index.md."""
+    files = pages()
+    index = (FOLDER / "index.md").read_text("utf-8")
     return {
-        name: next(line[2:] for line in file.read_text("utf-8").splitlines() if line[:2] == "# ")
-        for name, file in pages().items()
+        part: {name: title_of(files[name]) for name in names.split()}
+        for part, names in TOCTREE.findall(index)
     }

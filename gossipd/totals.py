@@ -1,4 +1,4 @@
-"""`gossipd.total`: add an array over the sites of a study (docs/scripts.md)."""
+"""`gossipd.total`: add an array over the sites of a study (docs/totals.md)."""
 
 from __future__ import annotations
 

@@ -31,9 +31,17 @@ def _show(arguments: argparse.Namespace) -> int:
     if file := manual.pages().get(name):
         pydoc.pager(file.read_text("utf-8"))
         return 0
-    listed = "\n".join(f"{page:26}{title}" for page, title in manual.titles().items())
+    listed = _table_of_contents(manual.contents())
     if name:
         print(f"gossipd: there is no page {name!r}. Choose one:\n{listed}", file=sys.stderr)
         return 2
     print(listed)
     return 0
+
+
+def _table_of_contents(contents: dict[str, dict[str, str]]) -> str:
+    paragraphs = []
+    for part, titles in contents.items():
+        lines = [f"  {name:26}{title}" for name, title in titles.items()]
+        paragraphs.append("\n".join([part, *lines]))
+    return "\n\n".join(paragraphs)

@@ -11,6 +11,7 @@ from gossipd.messages import Message, Remedy, Tone
 State = Literal["ok", "note", "problem"]
 
 SEE_OPERATIONS = Remedy("see gossipd manual operations", page="see Operations in the manual")
+SEE_UPGRADING = Remedy("see gossipd manual upgrading", page="see Upgrading in the manual")
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from importlib import metadata
 
 from daemon.advice.clock_watch import SET_CLOCK, look_at_clock
-from daemon.advice.finding import SEE_OPERATIONS, Finding, State
+from daemon.advice.finding import SEE_OPERATIONS, SEE_UPGRADING, Finding, State
 from daemon.node import Node
 from daemon.storage.kept import kept_copies
 from daemon.storage.permissions import why_open
@@ -90,7 +90,7 @@ def _stored(node: Node) -> Iterator[Finding]:
         size = f"{copy.size_bytes() / 1e6:.1f} MB"
         text = f"{size} are kept for another version of gossipd (data version {copy.version})"
         remedy = f"to delete them: {shell.command('delete folder', copy.folder)}"
-        yield Finding("kept data", "note", Message(text, SEE_OPERATIONS, remedy))
+        yield Finding("kept data", "note", Message(text, SEE_UPGRADING, remedy))
 
 
 @functools.cache

@@ -40,7 +40,7 @@ class InheritedPart(ModelPart):
 
 
 class SignedRecord(TypedDict):
-    """Whose records are in a model (gossipd manual studies)."""
+    """Whose records are in a model (gossipd manual results)."""
 
     run: Annotated[str, "the run's name"]
     job_sha256: Annotated[str, "of the job's text, or ''"]

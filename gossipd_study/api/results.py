@@ -37,7 +37,7 @@ from learner.schema import as_table
 WAIT_S = 2.0  # well below a client's timeout
 NO_FIGURE = "Training is finished, but this site has no figure on held-out records."
 NO_SCRIPT = (
-    "gossipd.total needs a job with study.sites and statistics.script (gossipd manual scripts)"
+    "gossipd.total needs a job with study.sites and statistics.script (gossipd manual totals)"
 )
 
 

@@ -78,7 +78,7 @@ def verdict(answer: ModelComparison) -> str:
     if "models" not in answer:
         return (
             "How sure this is, these numbers cannot say. For intervals and a verdict, let the"
-            " script's `evaluate` return its outputs and targets (gossipd manual scripts)."
+            " script's `evaluate` return its outputs and targets (gossipd manual metrics)."
         )
     word, main = answer["verdict"], answer["main"]
     if word == "no_partner":

@@ -27,15 +27,25 @@ def content(path: str) -> tuple[bytes, str] | None:
     for file in manual.FOLDER.glob("images/*"):
         if path == f"images/{file.name}" and file.suffix in PICTURES:
             return file.read_bytes(), PICTURES[file.suffix]
-    name, titles = path.removesuffix(".md"), manual.titles()
-    if name in titles:
-        text = manual.pages()[name].read_text("utf-8")
+    name = path.removesuffix(".md")
+    if page := manual.pages().get(name):
+        title = manual.title_of(page)
+        text = page.read_text("utf-8")
     elif name in ("", "index"):
-        text = "# Manual\n" + "".join(f"\n- [{titles[one]}](/manual/{one})" for one in titles)
+        title = "Manual"
+        text = _table_of_contents()
     else:
         return None
-    title = html.escape(titles.get(name, "Manual"))
-    return FRAME.format(title=title, body=_rendered(text)).encode(), HTML
+    return FRAME.format(title=html.escape(title), body=_rendered(text)).encode(), HTML
+
+
+def _table_of_contents() -> str:
+    """Return the manual's parts with links to their pages, as Markdown."""
+    lines = ["# Manual"]
+    for part, titles in manual.contents().items():
+        lines += ["", f"## {part}", ""]
+        lines += [f"- [{title}](/manual/{name})" for name, title in titles.items()]
+    return "\n".join(lines)
 
 
 def _rendered(text: str) -> str:

@@ -1,7 +1,7 @@
 """Which jobs have totals over their sites, and what those reveal to the other sites.
 
 The study package computes totals. Their description is in the core, because it is part of the text
-that an owner approves (docs/statistics.md). No numpy.
+that an owner approves (docs/totals.md). No numpy.
 """
 
 from __future__ import annotations

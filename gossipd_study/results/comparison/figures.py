@@ -1,6 +1,6 @@
 """From the outputs of several models on the same records to the result of a comparison.
 
-docs/training.md describes the result. Its keys `figure`, `all`, `gains`, `classes` and `last` are
+docs/metrics.md describes the result. Its keys `figure`, `all`, `gains`, `classes` and `last` are
 those of earlier releases, which had one figure with a symmetric interval.
 """
 

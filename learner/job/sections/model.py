@@ -69,7 +69,7 @@ class Model:
     code: str = setting(
         "",
         "the text of FILE.py; gossipctl job submit reads it in the folder of the job file, and"
-        " each owner before it runs (gossipd manual training)",
+        " each owner before it runs (gossipd manual jobs)",
         since=17,
     )
     attached: str = setting(

@@ -52,7 +52,7 @@ class Statistics:
     )
     script: bool = _setting(
         False,
-        "the owners' script computes totals of its own with gossipd.total (gossipd manual scripts)",
+        "the owners' script computes totals of its own with gossipd.total (gossipd manual totals)",
     )
     compare: str = setting(
         "",
