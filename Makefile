@@ -86,7 +86,7 @@ test-windows: $(INSTALLED) $(WINE)/python
 
 # The reference in docs/, from the code.
 reference: $(INSTALLED)
-	$(BIN)/python docs/generate.py
+	$(BIN)/python -m docs.programs.generate
 
 # The documentation as a website, in build/site.
 site: $(TRAINERS)

@@ -1,6 +1,5 @@
 """The reference in docs/ is what the code says, and the website has no errors."""
 
-import importlib
 import re
 import runpy
 import subprocess
@@ -10,20 +9,20 @@ from pathlib import Path
 
 import pytest
 
+from docs.programs import surface
+
 ROOT = Path(__file__).parents[1]
 
 
 def test_the_reference_is_up_to_date():
     done = subprocess.run(
-        [sys.executable, "docs/generate.py", "--check"],
+        [sys.executable, "-m", "docs.programs.generate", "--check"],
         cwd=ROOT, capture_output=True, text=True, timeout=300,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
 
 
-def test_a_released_name_that_is_gone_fails_and_a_new_one_is_to_be_written(monkeypatch):
-    monkeypatch.syspath_prepend(ROOT / "docs")
-    surface = importlib.import_module("surface")
+def test_a_released_name_that_is_gone_fails_and_a_new_one_is_to_be_written():
     file = {"metric a", "setting b = 1"}
     gone, new = surface.problems({"setting b = 2", "metric a"}, file)
     assert "no longer offers" in gone

@@ -26,7 +26,7 @@ const invalid: Errors["job_invalid"] = { kind: "job_invalid", problems: [] };
 
 
 def test_the_types_fit_real_answers_and_find_wrong_keys(tmp_path):
-    examples = json.loads((ROOT / "docs" / "answers.json").read_text())
+    examples = json.loads((ROOT / "docs" / "programs" / "answers.json").read_text())
     project = tmp_path / "node"
     project.mkdir()
     (project / "check.ts").write_text(f"{PROGRAM}const real: Results = {json.dumps(examples)};")

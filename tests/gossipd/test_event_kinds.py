@@ -19,7 +19,11 @@ EMITTER = re.compile(r"(.*\.)?_?(report|Report|events\.add)")
 
 @functools.cache
 def nodes():
-    paths = [path for room in ("daemon", "overlay") for path in (ROOT / room).rglob("*.py")]
+    paths = [
+        path
+        for room in ("daemon", "gossipd_study", "overlay")
+        for path in (ROOT / room).rglob("*.py")
+    ]
     texts = [text for text in map(Path.read_text, paths) if re.search("eport|events|kind", text)]
     return [node for text in texts for node in ast.walk(ast.parse(text))]
 

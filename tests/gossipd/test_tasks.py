@@ -204,7 +204,7 @@ def test_a_model_file_of_an_unknown_task_gives_no_answers(tmp_path, target):
 def test_no_code_outside_the_tasks_compares_a_target_with_a_name():
     found = [
         f"{path.relative_to(ROOT)}: {ast.unparse(node)}"
-        for room in ("cli", "daemon", "gossipd", "learner")
+        for room in ("cli", "daemon", "gossipd", "gossipd_study", "learner")
         for path in (ROOT / room).rglob("*.py")
         for text in [path.read_text()]
         if any(f'"{name}"' in text for name in tasks.TASKS)

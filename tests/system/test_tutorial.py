@@ -4,7 +4,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from docs.tutorial import Tutorial
+from docs.programs.tutorial import Tutorial
 from tests.system.browser import browser
 
 PUBLISHED = "hazard ratio 0.93, 95 % interval 0.63 to 1.37"

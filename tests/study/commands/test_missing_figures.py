@@ -7,7 +7,7 @@ from cli.control.history import metrics
 from cli.control.training import status
 from daemon.job.state.round_result import RoundResult
 
-EXAMPLES = Path(__file__).parents[3] / "docs" / "answers.json"
+EXAMPLES = Path(__file__).parents[3] / "docs" / "programs" / "answers.json"
 
 
 def test_a_loss_that_is_not_finite_leaves_the_other_figures():

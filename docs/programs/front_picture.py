@@ -1,6 +1,6 @@
 """Draw the README's picture from a real run: a crash, the repair and a new peer.
 
-    python -m docs.front_picture
+    python -m docs.programs.front_picture
 
 Six daemons train on a ring, where a repair is easy to see. Every edge, time and accuracy in the
 picture comes from their control API.
@@ -20,7 +20,7 @@ from matplotlib.figure import Figure
 
 from cli.local.daemons import LocalPeer, interrupt_on_sigterm, local_peer, wait_until
 
-PICTURE = Path(__file__).parent / "images" / "crash-and-repair.png"
+PICTURE = Path(__file__).parents[1] / "images" / "crash-and-repair.png"
 FIRST = "ABCDEF"
 KILLED = "C"
 NEW = "G"

@@ -37,7 +37,7 @@ from learner.job.settings import Job
 from learner.schema import default_of, settable, toml_value
 from learner.training.local_training import LocalTraining
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 FILE = ROOT / "docs" / "reference" / "surface.txt"
 PACKAGES = ("cli", "daemon", "gossipd", "gossipd_study", "learner", "overlay")
 RESULT = "result "  # the lines of `answers`
@@ -130,7 +130,11 @@ def _settings(file: str, schema: type[Any], section: str = "") -> Iterator[str]:
 
 def _events() -> Iterator[str]:
     """The kinds of events with the keys of their data, as far as the code spells them out."""
-    files = [path for name in ("daemon", "overlay") for path in sorted((ROOT / name).rglob("*.py"))]
+    files = [
+        path
+        for name in ("daemon", "gossipd_study", "overlay")
+        for path in sorted((ROOT / name).rglob("*.py"))
+    ]
     trees = [list(ast.walk(ast.parse(path.read_text()))) for path in files]
     classes = [node for tree in trees for node in tree if isinstance(node, ast.ClassDef)]
     # Exceptions have the kind of the event that reports them, as an attribute of the class.

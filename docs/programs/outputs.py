@@ -1,6 +1,6 @@
 """Run the commands of the README and the manual, and renew the output that the pages show.
 
-    python -m docs.outputs [PAGE.md …]
+    python -m docs.programs.outputs [PAGE.md …]
 
 In a block of the kind `console`, a command begins with "$ ", and the lines below it are its output.
 A command without such lines stays without them. A last line "…" stands for omitted lines, and as

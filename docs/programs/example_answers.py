@@ -1,4 +1,4 @@
-"""Keeps a real answer of each method in docs/answers.json, for the reference.
+"""Keeps a real answer of each method in docs/programs/answers.json, for the reference.
 
 Ids and times differ from run to run. So an example stays until it no longer fits its schema, and
 the pages are made from the file. To get a new one, delete its line and run `make reference`.

@@ -7,14 +7,14 @@ from pathlib import Path
 
 import msgspec
 from msgspec import inspect
-from page_parts import NOTE, code, table
 
 from daemon.job.state.messages import NOTES
+from docs.programs.page_parts import NOTE, code, table
 from overlay.enrolment.messages import ENROL
 from overlay.links.adoption import ADOPT, ADOPT_PATH
 from overlay.wire import messages
 
-FILE = Path(__file__).parent / "protocol.md"
+FILE = Path(__file__).parents[1] / "protocol.md"
 CODECS = {
     f"On `{messages.ENROL_PATH}`": ENROL,
     f"On `{messages.CONTROL_PATH}`": messages.CONTROL,

@@ -11,7 +11,7 @@ from typing import Any
 
 from daemon.api import methods
 
-FILE = Path(__file__).parents[1] / "gossipd" / "api" / "calls.py"
+FILE = Path(__file__).parents[2] / "gossipd" / "api" / "calls.py"
 TEXT = '''"""The result of each method, for type checkers.
 
 Written by `make reference` from the methods' declarations; change it there.

@@ -17,24 +17,15 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, get_type_hints
 
-ROOT = Path(__file__).parents[1]
-sys.path.insert(0, str(ROOT))
-
-import api_pages
-import example_answers
-import limits
-import message_tables
-import overloads
-import surface
-from answers import from_answers
-from page_parts import NOTE, code, table
-
 from cli import gossipctl, gossipd
 from daemon.api import methods
 from daemon.api.prometheus import FIGURES, JOB_LABEL, OF_JOB
 from daemon.config.settings import Config
 from daemon.control.openrpc import document
 from daemon.version import VERSION
+from docs.programs import api_pages, example_answers, limits, message_tables, overloads, surface
+from docs.programs.answers import from_answers
+from docs.programs.page_parts import NOTE, code, table
 from learner.job.algorithms import ALGORITHMS, TRAITS
 from learner.job.columns import Column
 from learner.job.combinations import FEATURES
@@ -42,6 +33,7 @@ from learner.job.reading import job_from_table
 from learner.job.settings import Job
 from learner.schema import SchemaError, default_of, settable, toml_value
 
+ROOT = Path(__file__).parents[2]
 DOCUMENT = document(methods.declared(), version=VERSION)
 
 
@@ -203,7 +195,7 @@ def _write() -> list[str]:
     surface.write(offered)
     example_answers.add(DOCUMENT, answers)
     if example_answers.missing(DOCUMENT):
-        from further_answers import further_answers  # imported here: it loads PyTorch
+        from docs.programs.further_answers import further_answers  # imported here: it loads PyTorch
 
         example_answers.add(DOCUMENT, further_answers().items())
     for path, text in _files().items():
@@ -216,8 +208,8 @@ def main() -> None:
     problems = _check() if "--check" in sys.argv else _write()
     if missing := ", ".join(example_answers.missing(DOCUMENT)):
         problems.append(
-            f"no example fits the result of {missing}: see that docs/answers.py or"
-            " docs/further_answers.py calls it, then make reference"
+            f"no example fits the result of {missing}: see that docs/programs/answers.py or"
+            " docs/programs/further_answers.py calls it, then make reference"
         )
     sys.exit("\n".join(problems) or 0)
 

@@ -16,11 +16,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from answers import JOB, START_S
-from home_answers import call_home
-
 import gossipd
 from cli.local.daemons import LocalPeer, end_process, local_peer, wait_until
+from docs.programs.answers import JOB, START_S
+from docs.programs.home_answers import call_home
 from gossipd.events import Websocket
 from gossipd.launch import module_command
 from gossipd_study.page.steps.uploads import Uploads

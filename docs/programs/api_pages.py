@@ -5,9 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from page_parts import NOTE, code, table
-
 from daemon.control.openrpc import COMMON_ERRORS
+from docs.programs.page_parts import NOTE, code, table
 from gossipd.api.node import OpenRpcDocument
 from gossipd.api.schema import Schema
 
