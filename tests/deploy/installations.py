@@ -17,6 +17,7 @@ SOURCES = (
     "daemon",
     "docs",
     "gossipd",
+    "gossipd_study",
     "learner",
     "overlay",
     "pyproject.toml",
