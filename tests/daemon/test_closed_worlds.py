@@ -1,19 +1,26 @@
 """Seeded worlds of closed studies with outsiders, late sites, crashes and withdrawals.
 
 Whatever a site has sent in a run, the approval that its owner gave for that run names the
-recipient. CLOSED_WORLDS=200 runs more of them.
+recipient.
 """
 
-import os
-import random
 from dataclasses import replace
 
 import pytest
 import trio
 
-from daemon.job.state.messages import JobOffer, JobRequest, JobState, Notice
+from daemon.job.state.messages import (
+    JobOffer,
+    JobRequest,
+    JobState,
+    Notice,
+    NoticeOffer,
+    NoticePage,
+    NoticeRequest,
+)
 from daemon.study.extension import study_run
 from learner.job.settings import Gossip, Partition, Privacy, Study
+from tests.daemon.worlds import World, seeds
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]
 
@@ -36,40 +43,50 @@ def drawn_job(small_job, draw):
     )
 
 
-class World:
-    def __init__(self, start, draw):
-        self._start = start
-        self.draw = draw
-        self.sites = {}
+def is_about_a_run(note):
+    """Whether an outsider must not get a message. Offers and requests have only ids of notices."""
+    match note:
+        case JobState() | JobRequest() | JobOffer() | NoticeOffer() | NoticeRequest():
+            return False
+        case NoticePage():
+            return any(is_about_a_run(notice) for notice in note.notices if notice is not None)
+        case Notice(topic="order" | "merge"):
+            return False
+    return bool(getattr(note, "run", True))
+
+
+class ClosedWorld(World):
+    """Its `peers` are the sites."""
+
+    def __init__(self, start, seed):
+        super().__init__(start, seed)
         self.outsiders = []
         self.approved = {}  # the sites that an owner has read, by its own site and the run
         self.leaks = []  # messages about a run that an outsider has received
 
-    async def start_site(self, name, job=None):
+    async def start_peer(self, name, job):
         site = None if job else name
         settings = {"learner": {"approve": "always"}, "share": {"metrics": True}}
-        self.sites[name] = await self._start(f"pc {name}", job=job, site=site, work_s=2, **settings)
+        return await self.start(f"pc {name}", job=job, site=site, work_s=2, **settings)
 
     async def start_outsider(self):
         def listen(peer):
             handle = peer.job.dispatcher.on_note
 
             def on_note(sender, note):
-                is_order = isinstance(note, Notice) and note.topic in ("order", "merge")
-                is_job = isinstance(note, JobState | JobRequest | JobOffer)
-                if not (is_order or is_job) and note.run:
+                if is_about_a_run(note):
                     self.leaks.append(note)
                 handle(sender, note)
 
             peer.job.dispatcher.on_note = on_note
 
-        self.outsiders.append(await self._start(f"other {len(self.outsiders)}", prepare=listen))
+        self.outsiders.append(await self.start(f"other {len(self.outsiders)}", prepare=listen))
 
     async def live_until(self, condition):
         """Let owners approve now and then, until the condition holds."""
         for _ in range(200):
             await trio.sleep(2)
-            for name, peer in self.sites.items():
+            for name, peer in self.peers.items():
                 shown = await peer.call("job.show")
                 if not shown["job"] or shown["withdrawal"]:
                     continue
@@ -81,12 +98,12 @@ class World:
                     self.approved[name, shown["run"]] = shown["job"]["study"]["sites"]
             if condition():
                 return
-        states = {name: peer.progress.to_json() for name, peer in self.sites.items()}
+        states = {name: peer.progress.to_json() for name, peer in self.peers.items()}
         pytest.fail(str({name: (s["state"], s["reason"]) for name, s in states.items()}))
 
     def has_ended(self):
-        posted = self.sites["North"].job.posted
-        peers = [self.sites[name] for name in posted.job.study.sites]
+        posted = self.peers["North"].job.posted
+        peers = [self.peers[name] for name in posted.job.study.sites]
         return all(
             (peer.job.run, peer.progress.state) == (posted.run, "finished")
             and study_run(peer.job).stage().state in ("done", "none")
@@ -99,20 +116,20 @@ async def sent_by(peer):
     return [row for row in (await peer.call("privacy.sent"))["sent"] if row["what"] != "job"]
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("CLOSED_WORLDS", "6"))))
+@pytest.mark.parametrize("seed", seeds(6))
 async def test_every_recipient_is_named_in_an_approval(peers, small_job, seed):
-    draw = random.Random(seed)
-    job = drawn_job(small_job, draw)
     async with peers(certified=True) as start:
-        world = World(start, draw)
-        await world.start_site("North", job)
-        founder = world.sites["North"]
+        world = ClosedWorld(start, seed)
+        draw = world.draw
+        job = drawn_job(small_job, draw)
+        await world.join("North", job)
+        founder = world.peers["North"]
         await founder.until(lambda: founder.credentials.site)
         # With more than seven members, some sites are linked only because of the study.
         arrivals = [*job.study.sites[1:], LATE, *[None] * draw.choice([1, 2, 9])]
         draw.shuffle(arrivals)
         for name in arrivals:
-            await (world.start_site(name) if name else world.start_outsider())
+            await (world.join(name) if name else world.start_outsider())
             await world.live_until(lambda: draw.random() < 0.5)
         await world.live_until(lambda: founder.progress.position.round)
 
@@ -120,29 +137,27 @@ async def test_every_recipient_is_named_in_an_approval(peers, small_job, seed):
         fate = draw.choice(["job.withdraw", "job.decline", "crash", "none"])
         withdraws = fate.startswith("job.")
         if withdraws:
-            await world.sites[partner].call(fate)
-            sent_before = await sent_by(world.sites[partner])
+            await world.peers[partner].call(fate)
+            sent_before = await sent_by(world.peers[partner])
         if fate == "crash" or (withdraws and draw.random() < 0.5):
-            world.sites[partner].vanish()
-            await trio.sleep(draw.uniform(1, 20))
-            await world.start_site(partner)
+            await world.befall(partner, "restart", draw.uniform(1, 20))
         await world.live_until(
             lambda: founder.progress.withdrawals if withdraws else world.has_ended()
         )
-        assert not world.sites[LATE].learners
+        assert not world.peers[LATE].learners
 
-        await founder.until(lambda: founder.overlay.members.is_live(world.sites[LATE].id))
+        await founder.until(lambda: founder.overlay.members.is_live(world.peers[LATE].id))
         repeat = await founder.call("job.repeat")
         assert (repeat["added"], repeat["dropped"]) == ([LATE], [partner] if withdraws else [])
         await world.live_until(world.has_ended)
 
-        for name, peer in world.sites.items():
+        for name, peer in world.peers.items():
             sent = await sent_by(peer)
             assert sent
             for row in sent:
                 assert row["name"] in world.approved[name, row["run"]], (name, row)
         if withdraws:
-            sent = await sent_by(world.sites[partner])
+            sent = await sent_by(world.peers[partner])
             assert {row["what"] for row in sent if row not in sent_before} <= {"statement"}
         assert not world.leaks
         assert not any(peer.learners for peer in world.outsiders)

@@ -1,18 +1,14 @@
 """Seeded worlds of whole nodes: most members crash or are cut off for days while they train. The
-survivors count exactly each other, and finish with one model.
+survivors count exactly each other, and finish with one model."""
 
-WORLD_SEEDS=20 python -m pytest -m long tests/daemon/test_survivors.py    # tries more of them
-"""
-
-import os
 import random
 
 import pytest
-import torch
 import trio
 
 from learner.job.merging import EQUAL
 from learner.job.reading import job_from_table
+from tests.daemon.worlds import seeds, spread
 
 ROUNDS, WORK_S = 60, 2.0
 
@@ -34,7 +30,7 @@ async def until_they_count_each_other(peers):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(int(os.environ.get("WORLD_SEEDS", "1"))))
+@pytest.mark.parametrize("seed", seeds(1))
 @pytest.mark.parametrize("failure", ["crash", "silence", "outage"])
 async def test_the_survivors_finish_with_one_model(peers, clock, failure, seed):
     draw = random.Random(f"{failure} {seed}")
@@ -66,6 +62,4 @@ async def test_the_survivors_finish_with_one_model(peers, clock, failure, seed):
         for peer in survivors:
             await peer.until(lambda peer=peer: peer.progress.state == "finished")
             assert peer.progress.results.figures["accuracy_after"] > 0.8
-        models = torch.stack([peer.model() for peer in survivors])
-        apart = (models - models.mean(0)).norm(dim=1).max() / models.mean(0).norm()
-        assert apart < 3 * EQUAL["fp32"]
+        assert spread(survivors) < 3 * EQUAL["fp32"]

@@ -1,22 +1,18 @@
 """Seeded worlds with unequal and unreliable peers. Each ends in bounded time with one model, and
-the claims of all headlines are checked against what the world knows.
-
-WORLD_SEEDS=200 python -m pytest -m long tests/daemon/test_unequal_worlds.py    # tries more of them
-"""
+the claims of all headlines are checked against what the world knows."""
 
 import math
-import os
 import random
 import re
 from collections import Counter
 
 import pytest
-import torch
 import trio
 
 from daemon.advice.headline import headline
 from learner.job.reading import job_from_table
 from tests.daemon.unreliable_peers import STEPS, Owner, begin
+from tests.daemon.worlds import World, have_one_model, seeds
 
 NAMES = "abcdef"
 ROUNDS = 30
@@ -25,7 +21,7 @@ NEWS_S = 2.0  # until all peers have heard of a change
 DEATH_S = 30.0  # and of a crash
 PATIENCE_S = 60.0  # in a learner's first turn, and at the end
 # The named ones have uneven rings, a stall in the first round, and a restart in a secure job.
-SEEDS = sorted({*range(int(os.environ.get("WORLD_SEEDS", "10"))), 33, 35, 57, 175})
+SEEDS = sorted({*seeds(10), 33, 35, 57, 175})
 LISTED = r"((?:[a-f], )*[a-f])\b"
 
 
@@ -45,12 +41,12 @@ def draw_job(draw, count):
     return job_from_table(table, source="world")
 
 
-class World:
-    """`a` never crashes, because the others join through it. At most one peer is lost for good."""
+class UnequalWorld(World):
+    """Events happen to all owners at the same time. At most one peer is lost for good."""
 
     def __init__(self, start, seed):
-        self._start = start
-        self._draw = draw = random.Random(seed)
+        super().__init__(start, seed)
+        draw = self.draw
         count = draw.randint(2, len(NAMES))
         self.job = draw_job(draw, count)
         ends_early = draw.choice([0, 0.5, 1])
@@ -58,10 +54,9 @@ class World:
         self.late = NAMES[count - 1] if count > 2 and draw.random() < 0.4 else None
         self.lost = "b" if count > self.job.peers_needed and draw.random() < 0.3 else None
         self.claims = Counter()
-        self._crashed_at = {}
 
     def _draw_owner(self, name, ends_early):
-        draw = self._draw
+        draw = self.draw
         work_s = draw.choice([0.3, 0.3, 0.6, 3.0]) * draw.uniform(0.8, 1.2)
         steps = draw.randint(1, STEPS * ROUNDS) if draw.random() < ends_early else math.inf
         owner = Owner(name, self.job, work_s=work_s, steps=steps)
@@ -74,18 +69,29 @@ class World:
     def running(self):
         return [owner for owner in self.owners.values() if owner.is_up]
 
+    async def start_peer(self, name, job):
+        await self.owners[name].start(self.start)
+        return self.owners[name].peer
+
+    def crash(self, name):
+        self.owners[name].is_up = False
+        super().crash(name)
+
     async def live(self):
         owners = self.owners.values()
         # All rounds at the slowest pace, once more for a peer that returns, and every wait.
         limit_s = 2 * ROUNDS * max(owner.work_s for owner in owners) + 3 * PATIENCE_S
         limit_s += sum(sum(owner.hangs.values()) for owner in owners)
-        await begin(self._start, [owner for owner in owners if owner.name != self.late])
+        await begin(self.start, [owner for owner in owners if owner.name != self.late])
+        self.peers = {owner.name: owner.peer for owner in self.running}
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch)
             with trio.move_on_after(limit_s) as scope:
                 async with trio.open_nursery() as events:
                     for owner in owners:
-                        events.start_soon(self._befall, owner, random.Random(self._draw.random()))
+                        events.start_soon(
+                            self._draw_event, owner, random.Random(self.draw.random())
+                        )
                 for _ in range(2):  # the last peer's model may make another one take it
                     await self.owners["a"].peer.until(self._is_over, 2 * limit_s)
                     await trio.sleep(2 * NEWS_S)
@@ -98,7 +104,7 @@ class World:
             for owner in self.running
         )
 
-    async def _befall(self, owner, draw):
+    async def _draw_event(self, owner, draw):
         await trio.sleep(draw.uniform(1, 30))
         lasts_s = draw.choice([0.1, 5, 25])
         event = draw.choice(["nothing", "nothing", "restart", "script crash"])
@@ -108,27 +114,20 @@ class World:
             event = draw.choice(["crash", "endless hang"])
         elif owner.name == "a" and event == "restart":
             return
-        print(f"{trio.current_time():.1f} s: {event} of {owner.name}, {lasts_s} s")
-        if event in ("crash", "restart"):
-            self._crashed_at[owner.name] = trio.current_time()
-            owner.crash()
-        if event in ("join", "restart"):
-            await trio.sleep(lasts_s)
-            await owner.start(self._start)
-            await self._approve_all()
-        elif event == "script crash":
-            owner.crash_script(lasts_s)
-        elif event == "endless hang":
-            owner.hangs[0] = math.inf
-
-    async def _approve_all(self):
-        """In a secure job, a member that joins later counts only after another approval."""
-        if self.job.privacy.secure_aggregation:
+        self.log(f"drawn for {owner.name}: {event}")
+        match event:
+            case "script crash":
+                owner.crash_script(lasts_s)
+            case "endless hang":
+                owner.hangs[0] = math.inf
+            case "join":
+                await trio.sleep(lasts_s)
+                await self.befall(owner.name, event, lasts_s)
+            case "crash" | "restart":
+                await self.befall(owner.name, event, lasts_s)
+        if event in ("join", "restart") and self.job.privacy.secure_aggregation:
             await trio.sleep(2 * NEWS_S)
-            for owner in self.running:
-                peer = owner.peer
-                members = [record.peer_id for record in peer.overlay.members.live()]
-                await peer.call("job.approve", run=peer.job.run, members=members)
+            await self.approve_members()
 
     # The claims.
 
@@ -142,7 +141,7 @@ class World:
                 if shown.get(owner.name) != (outline := re.sub(r"\d+", "", text)):
                     shown[owner.name] = outline
                     number = peer.progress.position.round
-                    print(f"{trio.current_time():.1f} s, {owner.name}, round {number}: {text}")
+                    self.log(f"{owner.name}, round {number}: {text}")
                 self._check(owner, text)
 
     def _check(self, owner, text):
@@ -168,17 +167,17 @@ class World:
                 check(owner, *named)
 
     def _has_just_crashed(self, name):
-        return trio.current_time() - self._crashed_at.get(name, -math.inf) < DEATH_S
+        return self.since_crash_s(name) < DEATH_S
 
     def _check_same(self, owner):
         for other in self.running:
             if other.peer.progress.is_ready:
-                assert torch.equal(owner.peer.model(), other.peer.model())
+                assert have_one_model([owner.peer, other.peer])
 
     def _check_different(self, owner, *named):
         for other in named:
             if other.is_up and other.is_finished:
-                assert not torch.equal(owner.peer.model(), other.peer.model())
+                assert not have_one_model([owner.peer, other.peer])
 
     def _check_well(self, owner):
         """It has completed a round lately, and no peer hangs for longer than noticing takes."""
@@ -225,11 +224,11 @@ class World:
 @pytest.mark.usefixtures("seldom_heartbeats")
 async def test_a_world_ends_with_one_model_and_no_headline_is_false(peers, seed):
     async with peers() as start:
-        world = World(start, seed)
+        world = UnequalWorld(start, seed)
         await world.live()
         finished = [owner for owner in world.running if owner.is_finished]
         for owner in finished:
-            assert torch.equal(owner.peer.model(), finished[0].peer.model())
+            assert have_one_model([owner.peer, finished[0].peer])
             compared = (await owner.peer.call("train.status"))["final_models"]
             assert {*compared["same"], owner.name} >= {other.name for other in finished}
         print("checked claims:", dict(world.claims))

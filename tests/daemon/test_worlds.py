@@ -1,19 +1,14 @@
 """Seeded worlds: peers in memory train while some join, crash, return, pause and are cut off. The
-same invariants hold after each event, whatever the job.
+same invariants hold after each event, whatever the job."""
 
-WORLD_SEEDS=100 python -m pytest -m long tests/daemon/test_worlds.py    # tries more of them
-"""
-
-import os
-import random
 from functools import partial
 
 import pytest
-import torch
 import trio
 
 from learner.job.merging import EQUAL, merging_job
 from learner.job.reading import job_from_table
+from tests.daemon.worlds import World, have_one_model, seeds, spread
 
 JOBS = {
     "sync": {},
@@ -56,53 +51,37 @@ def set_speed(learner, steps):
         algorithm.clock._worked_s = lambda: algorithm.trainer.steps_done * step_s
 
 
-class World:
-    """Peers by name. `a` never crashes, because the others join through it."""
+class HealingWorld(World):
+    """One event after the other, and training has to heal after each."""
 
     def __init__(self, start, seed):
-        self._start, self._random = start, random.Random(seed)
-        self.peers, self._accuracy = {}, 0.0
+        super().__init__(start, seed)
+        self._accuracy = 0.0
 
-    async def start(self, name, job=None):
-        work_s = WORK_S * self._random.uniform(0.8, 1.2)
+    async def start_peer(self, name, job):
         sets_speed = partial(set_speed, steps=STEPS[name])
-        self.peers[name] = await self._start(
+        return await self.start(
             name,
             job=job,
-            work_s=work_s,
+            work_s=WORK_S * self.draw.uniform(0.8, 1.2),
             prepare=lambda peer: setattr(peer, "on_configured", sets_speed),
         )
 
     async def happen(self):
         """One event, at any moment of a round."""
-        draw = self._random
+        draw = self.draw
         await trio.sleep(draw.uniform(0, WORK_S))
         names = sorted(self.peers)
         absent = sorted({*NAMES} - {*names})
         events = ["restart", "learner dies", "cut", "pause"]
-        events += ["join"] * bool(absent) + ["crash"] * (len(names) > 3)
-        event, name = draw.choice(events), draw.choice(names[1:])
+        if absent:
+            events.append("join")
+        if len(names) > 3:
+            events.append("crash")
+        event = draw.choice(events)
+        name = draw.choice(names[1:])
         lasts_s = draw.choice([0.05, 1.0, 5.0])
-        print(f"{trio.current_time():.2f} s: {event}, {name}, {lasts_s} s")
-        match event:
-            case "join":
-                await self.start(absent[0])
-            case "crash":
-                self.peers.pop(name).vanish()
-            case "restart":
-                self.peers.pop(name).vanish()
-                await trio.sleep(lasts_s)
-                await self.start(name)
-            case "learner dies":
-                self.peers[name].learner.die()
-            case "cut":
-                self._start.cut_off(name, draw.choice(names))
-                await trio.sleep(lasts_s)
-                self._start.cut_off()
-            case "pause":
-                self.peers[name].job.pause(True)
-                await trio.sleep(lasts_s)
-                self.peers[name].job.pause(False)
+        await self.befall(absent[0] if event == "join" else name, event, lasts_s)
 
     async def check(self):
         """Each peer mixes with all its partners again, blames none, and no training is lost."""
@@ -123,12 +102,6 @@ class World:
             assert not peer.saw("peer.refused")
         self.check_accuracy()
 
-    async def approve_all(self):
-        """In a secure job, members that join later count only after another approval."""
-        ids = [peer.id for peer in self.peers.values()]
-        for peer in self.peers.values():
-            await peer.call("job.approve", run=peer.job.run, members=ids)
-
     def check_accuracy(self):
         accuracy = self.peers["a"].progress.results.figures.get("accuracy_after") or 0.0
         assert accuracy > self._accuracy - LOST_ACCURACY
@@ -138,9 +111,9 @@ class World:
 async def live_through(peers, kind, seed):
     job = job_of(kind)
     async with peers() as start:
-        world = World(start, f"{kind} {seed}")
+        world = HealingWorld(start, f"{kind} {seed}")
         for name in NAMES[:3]:
-            await world.start(name, job if name == "a" else None)
+            await world.join(name, job if name == "a" else None)
         await world.check()
         while (
             max(peer.progress.position.round for peer in world.peers.values())
@@ -149,7 +122,7 @@ async def live_through(peers, kind, seed):
             await world.happen()
             await world.check()
             if job.privacy.secure_aggregation:
-                await world.approve_all()
+                await world.approve_members()
         for peer in world.peers.values():
             await peer.until(lambda peer=peer: peer.progress.state == "finished")
             assert peer.progress.results.figures["accuracy_after"] > 0.8
@@ -157,11 +130,10 @@ async def live_through(peers, kind, seed):
         if job.training.round_s:
             last = [peer.saw("train.round")[-1] for peer in world.peers.values()]
             assert len({row["effective_steps"] for row in last}) == 1
-        models = torch.stack([peer.model() for peer in world.peers.values()])
         if job.privacy.secure_aggregation:
-            assert (models == models[0]).all()
-        apart = float((models - models.mean(0)).norm(dim=1).max() / models.mean(0).norm())
-        assert apart < (3 * EQUAL[merging_job(job).gossip.wire] if job.merges else 0.2)
+            assert have_one_model(world.peers.values())
+        max_spread = 3 * EQUAL[merging_job(job).gossip.wire] if job.merges else 0.2
+        assert spread(world.peers.values()) < max_spread
 
 
 @pytest.mark.long
@@ -171,13 +143,13 @@ async def test_training_heals_after_each_event(peers, kind):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(1, 1 + int(os.environ.get("WORLD_SEEDS", "2"))))
+@pytest.mark.parametrize("seed", seeds(2, first=1))
 @pytest.mark.parametrize("kind", JOBS)
 async def test_every_kind_of_job_heals_after_each_event(peers, kind, seed):
     await live_through(peers, kind, seed)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(1, 1 + int(os.environ.get("WORLD_SEEDS", "1"))))
+@pytest.mark.parametrize("seed", seeds(1, first=1))
 async def test_a_secure_job_heals_after_each_event_and_ends_with_the_same_bits(peers, seed):
     await live_through(peers, "secure", seed)
