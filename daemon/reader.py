@@ -49,6 +49,7 @@ from daemon.control.listener import serve
 from daemon.control.transfers import Transfers
 from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
+from daemon.job.life import State, Status
 from daemon.job.local_job import LocalJob
 from daemon.migration import KEPT, VERSION, DirectoryTooNew, open_store
 from daemon.node import Node
@@ -79,7 +80,7 @@ NO_DAEMON = "no daemon runs"
 NO_ADDRESS = "ws://127.0.0.1:0"  # for the status, which needs one
 # A report has this as the reason why it lacks intervals and plots.
 NEEDS_DAEMON = "no daemon runs, and gossipctl compare was not run on the last model."
-ENDS = {"train.finished": "finished", "train.finished_alone": "finished alone"}
+ENDS = {"train.finished": State.FINISHED, "train.finished_alone": State.FINISHED_ALONE}
 # What makes a directory unreadable.
 FAILURES = (DirectoryTooNew, KeyUnusable, SchemaError, StoreFailed, OSError, sqlite3.Error)
 
@@ -268,32 +269,39 @@ def _idle_node(
 
 async def _restore_progress(job: LocalJob) -> None:
     """Set how far a job's run has come, which otherwise its learner tells."""
+    if job.posted is not None and job.posted.job.trains:
+        await _restore_position(job, job.posted.job.training.rounds)
+    job.local.status.never_runs(Status(_stored_state(job), Message(NO_DAEMON)))
+
+
+async def _restore_position(job: LocalJob, rounds: int) -> None:
     progress = job.local.progress
-    progress.state = "stopped"
-    progress.reason = Message(NO_DAEMON)
-    if job.posted is None:
-        return
-    if not job.posted.job.trains:
-        progress.state = "finished" if job.extension.is_complete else "stopped"
-        return
-    progress.position.rounds = job.posted.job.training.rounds
+    progress.position.rounds = rounds
     for saved in await StoredRuns(job).all():
         if saved.run == job.run and (facts := saved.facts) is not None:
             progress.position.round = progress.checkpoint.round = facts.round
             progress.position.earlier = facts.trained - facts.round
+
+
+def _stored_state(job: LocalJob) -> State:
+    """Return the state in which the daemon has left a job: finished, or else stopped."""
+    if job.posted is None:
+        return State.STOPPED
+    if not job.posted.job.trains:
+        return State.FINISHED if job.extension.is_complete else State.STOPPED
+    position = job.local.progress.position
     record = read_record(job.local.store, job.run)
     # A peer that has finished alone goes on when the others return.
     ends = [
         event
         for event in record["events"]
-        if event["kind"] in ENDS and event["data"].get("round", 0) == progress.position.round
+        if event["kind"] in ENDS and event["data"].get("round", 0) == position.round
     ]
     if ends:
-        progress.state = ENDS[max(ends, key=lambda event: event["last_at"])["kind"]]
-    elif (
-        not record["versions"] and progress.position.round >= progress.position.rounds
-    ):  # an earlier version's run
-        progress.state = "finished"
+        return ENDS[max(ends, key=lambda event: event["last_at"])["kind"]]
+    if not record["versions"] and position.round >= position.rounds:  # an earlier version's run
+        return State.FINISHED
+    return State.STOPPED
 
 
 async def _answer(data_dir: Path, folder: Path) -> None:

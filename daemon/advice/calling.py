@@ -62,7 +62,7 @@ def occasions(node: Node) -> Iterator[tuple[Occasion, Finding]]:
 def _of_job(job: LocalJob) -> Iterator[tuple[str, Finding]]:
     progress = job.local.progress
     if (found := training(job)).state == "problem":
-        is_asked = progress.told == APPROVAL or found == unapproved_members(job)
+        is_asked = progress.status.reason_code == APPROVAL or found == unapproved_members(job)
         yield APPROVE if is_asked else LEFT_OUT, found
     if collapse := next(collapsed(job), None):
         yield WORSE, collapse

@@ -27,7 +27,7 @@ def hold_up(job: LocalJob) -> Finding | None:
     progress = local.progress
     if progress.health.stall is not None:
         return Finding("progress", "problem", _own_stall(job, progress.health.stall.since))
-    if progress.state not in ("training", "waiting"):
+    if not progress.state.is_active:
         return None
     if local.stalled:
         text = f"training makes no progress at {local.names_of(local.stalled)}"

@@ -128,7 +128,7 @@ def _problem(node: Node, job: LocalJob) -> Message | None:
     if progress.checkpoint.error:
         error = progress.checkpoint.error.prefixed("The model cannot be saved: ")
         return Message(str(error), "Training goes on; free some space.", page=error.page)
-    if progress.state in ("waiting", "training") and (lost := lost_relays(node)):
+    if progress.state.is_active and (lost := lost_relays(node)):
         return lost
     # A member with an old version may stay for the whole run, and must hide nothing else.
     if serious and not (progress.state == "training" and _of_job(job).tone == "attention"):
@@ -156,7 +156,7 @@ def _of_job(job: LocalJob) -> Headline:
         return Headline("attention", awaited)
     if answer := study_headline(job):
         return answer
-    if progress.told == NO_BASE:
+    if progress.status.reason_code == NO_BASE:
         return Headline("attention", as_sentences(training(job).message))
     delay = hold_up(job)
     if delay is not None and delay.state == "problem" and progress.state != "paused":
@@ -198,7 +198,7 @@ def _needs_other_sites(job: LocalJob) -> bool:
     if stage in ("done", "failed"):
         return False
     state = job.local.progress.state
-    return state in ("waiting", "training") or (state.startswith("finished") and stage != "none")
+    return state.is_active or (state.startswith("finished") and stage != "none")
 
 
 def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
@@ -210,7 +210,7 @@ def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
         return None
     if not progress.start.has_begun:
         return withdrawn if progress.state in ("waiting", "off") else None
-    if progress.state not in ("waiting", "training", "finished", "finished alone"):
+    if not (progress.state.is_active or progress.state.is_finished):
         return None
     if study.stage().state not in ("none", "done"):
         effect = "The study's totals wait, because they need every site."
@@ -283,7 +283,7 @@ def _interrupted(job: LocalJob) -> Headline:
         )
     if progress.state == "paused":  # it was resumed, and the learner has yet to notice
         return Headline("quiet", Message(f"{_work(job)} is about to go on."))
-    if progress.told == TURN:
+    if progress.status.reason_code == TURN:
         return Headline("quiet", IN_TURN)
     stopped = f"{_work(job)} is stopped at this"
     return Headline("quiet", Message(f"{stopped} peer.", START, page=f"{stopped} site."))

@@ -27,7 +27,6 @@ from learner.job.proposal import unconfirmed
 from learner.job.reasons import NO_BASE, UNMASKED
 from learner.metadata.in_short import regression_failure, study_message
 
-AT_REST = ("off", "idle", "stopped", "finished", "finished alone")  # no learner has work
 UPGRADE = "ask its owner to upgrade gossipd at {}"
 CHANGE_JOB = Remedy(
     "you have submitted the job, and can change it: gossipctl job submit FILE",
@@ -87,7 +86,7 @@ def examine_partners(node: Node, job: LocalJob) -> Iterator[Finding]:
 
 def failing_learner(progress: Progress) -> Finding | None:
     """Whether a job's learner ends again and again, also while the next one runs."""
-    if not progress.health.failing or progress.state in AT_REST:
+    if not progress.health.failing or progress.state.is_at_rest:
         return None
     return Finding("training", "problem", progress.health.failing)
 
@@ -148,7 +147,7 @@ def training(job: LocalJob) -> Finding:
         return failing
     if (lack := unapproved_members(job)) is not None:
         return lack
-    if progress.state in ("failed", "no script") or progress.told == NO_BASE:
+    if progress.state.needs_repair or progress.status.reason_code == NO_BASE:
         return Finding("training", "problem", progress.reason)
     state: State = "note" if progress.state in ("idle", "stopped", "paused", "waiting") else "ok"
     reason = f": {progress.reason}" if progress.reason else ""
@@ -157,7 +156,7 @@ def training(job: LocalJob) -> Finding:
 
 def unapproved_members(job: LocalJob) -> Finding | None:
     """Whether training waits until the owner has approved members that came later."""
-    if job.local.progress.state not in ("training", "waiting", "starting", "bootstrapping"):
+    if not job.local.progress.state.is_under_way:
         return None
     for is_needed, message in secure_sums.obstacles(job):
         if is_needed:

@@ -15,8 +15,8 @@ SAVE = Remedy("To save this model: gossipctl model export FILE.", page="")
 def left_out_of_model(job: LocalJob) -> Message | None:
     """A sentence and the next step, if a site is left out of a model that is finished."""
     progress = job.local.progress
-    has_model = progress.state.startswith("finished")
-    if not has_model and progress.state not in ("stopped", "failed", "off"):
+    has_model = progress.state.is_finished
+    if not has_model and not progress.state.is_halted:
         return None
     record = job.record.current() if has_model else job.record.of_others()
     if not record.model_sha256:

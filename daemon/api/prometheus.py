@@ -29,8 +29,7 @@ from overlay.links.link import Link
 PREFIX = "gossipd_"
 MAX_REPORTED = 42  # metrics, and figures of a training script
 JOB_LABEL = "job_name"  # Prometheus itself sets `job`
-# With these states, rounds should follow each other.
-BUSY = ("starting", "bootstrapping", "waiting", "training", "failed", "no script")
+
 
 Value = float | None
 Subject = TypeVar("Subject", Node, LocalJob)
@@ -147,7 +146,7 @@ LAST_ROUND: Figure[LocalJob] = Figure(
 OF_JOB: tuple[Figure[LocalJob], ...] = (
     Figure("training_expected",
            "1 if rounds should follow each other: there is a job, and the owner lets it run",
-           lambda job: int(job.local.progress.state in BUSY)),
+           lambda job: int(job.local.progress.state.expects_rounds)),
     Figure("training", "1 while training",
            lambda job: int(job.local.progress.state == "training")),
     Figure("round", "Completed rounds of the job", lambda job: job.local.progress.position.round),
@@ -200,11 +199,13 @@ def _hide_resting(jobs: Iterable[LocalJob]) -> Figure[LocalJob]:
     The alert GossipdNoRound of release 0396abb knows no `job_name`. It fires if any job expects
     rounds and any last round is old, and takes the start of the process for a first job without
     one. NaN keeps a resting job's series, and is never old."""
-    if not any(job.local.progress.state in BUSY for job in jobs):
+    if not any(job.local.progress.state.expects_rounds for job in jobs):
         return LAST_ROUND
     return replace(
         LAST_ROUND,
-        read=lambda job: LAST_ROUND.read(job) if job.local.progress.state in BUSY else math.nan,
+        read=lambda job: (
+            LAST_ROUND.read(job) if job.local.progress.state.expects_rounds else math.nan
+        ),
     )
 
 

@@ -15,6 +15,7 @@ from daemon.job.bases.directory import BaseDirectory
 from daemon.job.bases.job_base import JobBase
 from daemon.job.dispatcher import Dispatcher
 from daemon.job.exchange.mixing_graph import topology_of
+from daemon.job.life import State, Status
 from daemon.job.monitors.absences import watch_absences
 from daemon.job.monitors.early_end import EarlyEnd
 from daemon.job.posting.attachments import STREAM as COLUMNS
@@ -131,7 +132,7 @@ class LocalJob:
         local.least_records = config.share.least_records
         self._supervises_script = bool(config.learner.script)
         if not self._has_learner:
-            local.progress.state = "off"
+            local.status.never_runs(Status(State.OFF))
 
     @property
     def posted(self) -> PostedJob | None:
@@ -368,6 +369,7 @@ class LocalJob:
             author = posted.brief()["author"]
             name = local.name_of(author) if author and author != local.overlay.my_id else ""
             local.progress.begin_run(posted.run, name)
+            local.status.begin_run()
             local.ready = frozenset()
             self.approval_keeper.load()
             self.notices.begin_run(posted.run)

@@ -11,6 +11,7 @@ from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import TrainState
 from daemon.job.state.neighbours import View
+from daemon.job.state.status_keeper import Scope
 from daemon.job.training.bootstrap import (
     STATES_S,
     TOO_FEW_DONORS_S,
@@ -56,7 +57,8 @@ class Local(LocalPeer):
         self.offers, self.asked = offers, []
         self.delays = {}  # seconds by peer
         self.silent = ()  # those from which nothing comes before the end
-        self.refused, self.published, self.reported, self.bootstraps = [], [], [], []
+        self.refused, self.reported, self.bootstraps = [], [], []
+        self.stage = Scope(None, lambda: None)
         self.name_of = short
         self.trust.refuse = lambda *told: self.refused.append(told[:2])
 
@@ -70,9 +72,6 @@ class Local(LocalPeer):
             raise FetchFailed("not today")
         check(self.offers[peer])
         return self.offers[peer], bytearray(self.offers[peer].size_bytes)
-
-    def enter(self, name, reason=""):
-        self.published.append((name, reason))
 
     def report(self, kind, data):
         self.reported.append((kind, data))
@@ -106,6 +105,7 @@ def made():
             ready=ready,
             tensors=b"[]",
             goes_first=lambda peer: peer < local.overlay.my_id,
+            stage=local.stage,
         ), local
 
     return make
@@ -160,8 +160,8 @@ async def test_twice_as_many_donors_as_byzantine_ones_are_not_enough(made, clock
         nursery.start_soon(start)
         await trio.sleep(TOO_FEW_DONORS_S - 5)
         assert (started, local.asked, local.bootstraps) == ([], [], [])
-        name, reason = local.published[-1]
-        assert name == "bootstrapping"
+        assert local.stage.activity.state == "bootstrapping"
+        reason = local.stage.activity.reason
         assert reason == f"{donors} neighbours have a model, and {liars} may lie: waiting for more"
         for peer in PEERS[: 2 * liars + 1]:
             local.view.on_state(peer, state(9))
@@ -286,7 +286,7 @@ async def test_a_silent_donor_is_skipped(made, clock):
 async def test_without_donors_a_peer_starts_with_its_own_model(made, clock):
     bootstrapper, local = made(1, {peer: state(0) for peer in PEERS})
     assert await bootstrapper.start(MINE) is None
-    assert local.published == []
+    assert local.stage.activity is None
 
 
 @pytest.mark.parametrize(

@@ -53,7 +53,7 @@ async def test_all_advice_about_an_added_job_names_it(peers, caplog):
         await b.until(lambda: len(b.catalogue.shown()) == 2)
         await b.call("job.join", name="second")
         second = b.catalogue.jobs()[1]
-        await b.until(lambda: second.local.progress.told)
+        await b.until(lambda: second.local.progress.status.reason_code)
         assert approve in caplog.text
         assert approve in str(await b.call("node.doctor", about=second))
         assert approve in shown_job(await b.call("job.show", about=second), "second")

@@ -8,6 +8,7 @@ import torch
 import trio
 import trio.testing
 
+from daemon.job.life import BOOTSTRAPPING
 from daemon.job.local_job import NotTraining
 from daemon.job.posting.spreading import read_offer
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
@@ -628,8 +629,7 @@ async def test_a_joining_peer_refuses_an_import_until_it_has_its_first_model(
         one = await start("a", job=training(small_job, rounds=8))
         await one.until_state("finished")
         run = one.job.running()
-        one.local.enter("bootstrapping")
-        with pytest.raises(LearnerFailed, match="once it trains"):
+        with one.local.doing(BOOTSTRAPPING), pytest.raises(LearnerFailed, match="once it trains"):
             await run.import_model(str(tmp_path / "model.safetensors"))
 
 

@@ -57,7 +57,6 @@ from learner.sandbox.confinement import not_prevented
 from overlay.identity.ids import short
 
 LEARNER_START_S = 20.0  # less than a client waits for an answer
-WITHOUT_LEARNER = ("stopped", "failed", "off")
 NEXT_ROUND_S = 60.0  # of this peer, for a picture of the loss around its way
 
 
@@ -145,7 +144,7 @@ async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
     if (saved := await _without_learner(job, run)) is not None:
         with _file_errors():
             return await StoredRuns(job).export(saved, target)
-    if job.local.contribution.tally is None and job.local.progress.state in WITHOUT_LEARNER:
+    if job.local.contribution.tally is None and job.local.progress.state.is_halted:
         others = [one.run for one in await StoredRuns(job).all() if one.newest is not None]
         if others:
             remedy = Remedy(

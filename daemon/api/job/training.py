@@ -178,7 +178,10 @@ async def prepare(
         raise refused(f"{named}; to change that, submit it with another one")
     await job.local.store.in_thread(preparation.remember, job.local.store, run, version)
     # The current run may wait for the answer about the one that it goes on with.
-    if run == job.local.progress.run or job.local.progress.told == reasons.PREPARATION:
+    if (
+        run == job.local.progress.run
+        or job.local.progress.status.reason_code == reasons.PREPARATION
+    ):
         await job.load_again()
     return {"run": run, "preparation": version}
 

@@ -76,7 +76,7 @@ def consequences(job: LocalJob, amended: Job) -> list[str]:
     study = study_run(job)
     assert study is not None
     stage = study.stage()
-    has_ended = stage.state == "none" and progress.state.startswith("finished")
+    has_ended = stage.state == "none" and progress.state.is_finished
     if stage.state == "done" and stage.waits_for:
         late = ", ".join(stage.waits_for)
         warnings.append(f"{late} may not have the current answer yet, and would then never get it.")

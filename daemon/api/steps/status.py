@@ -192,7 +192,7 @@ def _step(node: Node, job: LocalJob) -> str:
             return "approve"
     study = study_run(job)
     stage = study.stage().state if study else "none"
-    if stage == "done" or (stage == "none" and progress.state.startswith("finished")):
+    if stage == "done" or (stage == "none" and progress.state.is_finished):
         return "answer"
     has_begun = progress.start.has_begun or progress.position.round or progress.state == "training"
     return "train" if has_begun else "wait"

@@ -18,6 +18,7 @@ from daemon.config.settings import Config
 from daemon.job.bases.arrival import Arrival
 from daemon.job.bases.directory import BaseDirectory
 from daemon.job.bases.pieces import COMING, GATED, LACKS, read_piece
+from daemon.job.life import State, Status
 from daemon.job.posting.board import JobBoard
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.api.approval import BaseDescription
@@ -78,8 +79,8 @@ class JobBase:
 
     # Getting it.
 
-    def obstacle(self) -> tuple[str, Message | str, str] | None:
-        """The state, the reason and the reason for others while the base is not here."""
+    def obstacle(self) -> Status | None:
+        """The status while the base is not here."""
         if (base := self.base) is None:
             return None
         arrival = self._directory.arrival(base)
@@ -90,8 +91,9 @@ class JobBase:
             self._local.touch()
             arrival = self._directory.arrival(base)
         if arrival.problem:
-            return "failed" if arrival.needs_owner else "starting", arrival.problem, reasons.NO_BASE
-        return "starting", progress_of(arrival), ""
+            state = State.FAILED if arrival.needs_owner else State.STARTING
+            return Status(state, arrival.problem, reasons.NO_BASE)
+        return Status(State.STARTING, Message.of(progress_of(arrival)))
 
     async def keep(self, may_run: Callable[[], bool]) -> None:
         """Get the base of each job, until cancelled. `may_run` says whether nothing but the base

@@ -128,7 +128,7 @@ class AsyncExchange:
         if want.stream == MODEL_TO_AVERAGE:
             return self._older_pairs.provide()
         progress = self._local.progress
-        has_ended = progress.state.startswith("finished")
+        has_ended = progress.state.is_finished
         return await self._outbox.find(
             peer, want, completed=progress.position.round, has_ended=has_ended
         )

@@ -184,7 +184,7 @@ class RoundExchange:
         if want.stream.startswith(CHANGES) and self._copies is not None:
             return await self._copies.find(peer, want)
         progress = self._local.progress
-        has_ended = progress.state.startswith("finished")
+        has_ended = progress.state.is_finished
         return await self._outbox.find(
             peer, want, completed=progress.position.round, has_ended=has_ended
         )

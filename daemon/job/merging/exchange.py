@@ -23,7 +23,6 @@ from daemon.job.exchange.inbox import Unfit, check_fit
 from daemon.job.exchange.outbox import Outgoing
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import MERGES_SINCE, Fetched, MergeStep
-from daemon.job.state.neighbours import ACTIVE_STATES
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import MergeOffered
 from overlay.identity.ids import short
@@ -36,8 +35,6 @@ log = logging.getLogger("gossipd.train")
 STREAM = "merge"
 # How long a partner may have no link, and how often this is checked if nothing else happens.
 LINK_S, CHECK_S = 10.0, 1.0
-# States of a partner that will take part.
-EXPECTED = (*ACTIVE_STATES, "starting", "bootstrapping")
 
 
 @dataclass(slots=True)
@@ -229,7 +226,7 @@ class MergeExchange:
 
     def _takes_part(self, peer: str) -> bool:
         state = self._local.view.state(peer)
-        is_expected = state is not None and state.run == self._run and state.state in EXPECTED
+        is_expected = state is not None and state.run == self._run and state.life.is_under_way
         return is_expected and not self._partners[peer].is_absent and not self._has_merged(peer)
 
     def _is_at(self, peer: str, step: int) -> bool:

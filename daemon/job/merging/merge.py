@@ -10,13 +10,14 @@ model goes with a mass, and the result is the weighted average (`learner.job.siz
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+
 import trio
 
 from daemon.job.exchange.mixing_graph import mixing_row
 from daemon.job.exchange.outbox import Outgoing
 from daemon.job.merging.exchange import CHECK_S, LINK_S, MergeExchange, Step
 from daemon.job.merging.one_model import OneModel, StartFrom
-from daemon.job.monitors.last_model import evaluate_last
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.local_peer import LocalPeer
@@ -73,10 +74,17 @@ class MergeAtEnd:
             has_merged=lambda peer: peer in final_models.posted(),
         )
 
-    async def run(self, start_from: StartFrom, one_model: OneModel) -> RoundResult | None:
-        """Merge this peer's model with those of the others. `start_from` as in `Bootstrapper`.
-        Returns the metrics, None if no other peer took part. Raises LearnerFailed,
-        LearnerDied."""
+    async def run(
+        self,
+        start_from: StartFrom,
+        one_model: OneModel,
+        *,
+        before_step: Callable[[], Awaitable[None]],
+    ) -> RoundResult | None:
+        """Merge this peer's model with those of the others. `start_from` is
+        `Bootstrapper.take_final`. `before_step` waits while training is paused.
+
+        Returns the metrics, None if no other peer took part. Raises LearnerFailed, LearnerDied."""
         local = self._local
         began = trio.current_time()
         traffic = self._local.overlay.traffic()
@@ -91,7 +99,7 @@ class MergeAtEnd:
         merged: MergeState = {"models": 0, "equal": False}
         local.progress.results.merged = merged
         while not self._is_over(step - first, quiet if agrees or self.exchange.is_alone else 0):
-            await self._until_merging()
+            await before_step()
             step += 1
             done, digest = await self._step(step)
             if done.models and done.models.keys() == done.digests.keys():
@@ -160,15 +168,6 @@ class MergeAtEnd:
             while not self._graph.links(overlay.my_id) <= overlay.links.keys():
                 with trio.move_on_after(CHECK_S / 10):
                     await self._local.changed()
-
-    async def _until_merging(self) -> None:
-        """Wait while training is paused."""
-        if self._local.pause:
-            await evaluate_last(self._local, self._learner)
-        while pause := self._local.pause:
-            self._local.enter("paused", pause)
-            await self._local.changed()
-        self._local.enter("training")
 
     async def _step(self, step: int) -> tuple[Step, str]:
         """Exchange models with the partners of a step. Also returns the digest of this peer's."""
@@ -250,6 +249,5 @@ class MergeAtEnd:
         if self._is_exact and others:
             is_taken = await start_from(others) is not None
             local.progress.position.round = number
-            local.enter("training")
             return is_taken
         return self._is_exact and bool(equal)

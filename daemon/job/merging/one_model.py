@@ -33,7 +33,7 @@ class OneModel:
     def __init__(
         self, setup: Setup, exchange: Exchange, models: FinalModels, start_from: StartFrom
     ) -> None:
-        """`start_from` as in `Bootstrapper`."""
+        """`start_from` is `Bootstrapper.take_final`."""
         self.repeats = 0  # the rounds that this peer has trained alone before its end
         self.is_expected = not why_models_differ(setup.job, is_merged=True)
         self._local = setup.local
@@ -93,19 +93,13 @@ class OneModel:
 
     async def take(self) -> bool:
         """Take the model that prevails from one neighbour. Returns whether a model arrived."""
-        local = self._local
-        progress = local.progress
         if not (donors := self._donors()):
             return False
         donor = donors[self._tries % len(donors)]
-        before = progress.state, progress.reason, progress.told
         self._models.post_merging()
         has_arrived = await self._start_from([donor]) is not None
         if has_arrived:
             self._exchange.on_model_replaced()
-            local.enter("training")
-        else:
-            local.enter(*before)
         await self.post()
         self._tries += 1
         self._retry_at = trio.current_time() + self._retry_s

@@ -266,7 +266,7 @@ class ApprovalKeeper:
             return frozenset()
         progress = self._local.progress
         starts_fresh = posted.job.training.start == "fresh" and not progress.position.round
-        if starts_fresh or progress.state.startswith("finished"):
+        if starts_fresh or progress.state.is_finished:
             return frozenset()
         return self._local.approvals.summed
 
@@ -291,7 +291,7 @@ class ApprovalKeeper:
         """Return the unapproved members if training waits, and approving them would let it go
         on."""
         progress = self._local.progress
-        if progress.state.startswith("finished"):
+        if progress.state.is_finished:
             return frozenset()
         unapproved = self.uncounted()
         if not unapproved:

@@ -24,7 +24,6 @@ import msgspec
 from daemon.job.posting.notices import Notices
 from daemon.job.record.statements import Statement
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.neighbours import ACTIVE_STATES
 from daemon.job.state.topics import FINAL, STATEMENT
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.merging import why_models_differ
@@ -114,7 +113,7 @@ class FinalModels:
         run = local.progress.run
         peers = {peer for peer, stated in self._statements().items() if not stated.model_sha256}
         for peer, state in local.view.states().items():  # a neighbour's state is more recent
-            if state.run == run and state.state in (*ACTIVE_STATES, "bootstrapping"):
+            if state.run == run and state.life.takes_part:
                 peers.add(peer)
             elif state.state != "starting":
                 peers.discard(peer)

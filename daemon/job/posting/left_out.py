@@ -14,6 +14,7 @@ import json
 
 import trio
 
+from daemon.job.life import State
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
@@ -21,7 +22,7 @@ from daemon.job.state.topics import REASON, SLOW, STATEMENT
 from learner.job import reasons
 
 # The default reason for each training state, if no specific one is set.
-DEFAULT_REASONS = {"failed": reasons.FAILED, "no script": reasons.NO_SCRIPT}
+DEFAULT_REASONS = {State.FAILED: reasons.FAILED, State.NO_SCRIPT: reasons.NO_SCRIPT}
 # Reasons that often pass soon, so the end of a run waits a while for such a member.
 INTERRUPTIONS = (reasons.SKIPPED, reasons.NO_SCRIPT, reasons.PAUSED, reasons.FAILED)
 ENDED_KEY = "ended scripts"  # in the store: a run, and the members whose scripts have ended in it
@@ -146,8 +147,8 @@ class LeftOut:
             return reasons.PAUSED
         if (stall := progress.health.stall) is not None:
             return reasons.SKIPPED if stall.is_skipped else reasons.STALLED
-        if progress.told:  # the training tasks have set a specific reason
-            return progress.told
+        if progress.status.reason_code:  # the training tasks have set a specific reason
+            return progress.status.reason_code
         if progress.ending.has_script_ended and progress.state not in DEFAULT_REASONS:
             return reasons.ENDED
         # `features` is set while a pretrained model (the "base") computes the records' features.

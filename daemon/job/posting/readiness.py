@@ -31,7 +31,6 @@ from daemon.job.posting.board import JobBoard, PostedJob
 from daemon.job.posting.notices import MAX_PROGRAMS, Notices
 from daemon.job.record.statements import MAX_SIGNED_SITES
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.neighbours import READY_STATES
 from daemon.job.state.roster import Site, Standing, missing
 from daemon.job.state.topics import READY, REASON, STATEMENT
 from gossipd.messages import Message
@@ -134,11 +133,7 @@ class Readiness:
         local = self._local
         # Right after a new version of the job has arrived, `progress` is still that of the old run.
         is_ready_for_run = local.progress.run == run and local.progress.is_ready
-        if (
-            not is_ready_for_run
-            or local.progress.state not in READY_STATES
-            or self._board.unapproved
-        ):
+        if not is_ready_for_run or not local.progress.state.is_ready or self._board.unapproved:
             return []
         if job.privacy.secure_aggregation and local.approvals.named is not None:
             unapproved = local.sites.members_of_all(job.study.expected) - local.approvals.named

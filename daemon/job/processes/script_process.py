@@ -17,6 +17,7 @@ import subprocess
 import trio
 
 from daemon.config.settings import Config
+from daemon.job.life import Activity, State
 from daemon.job.posting.board import JobBoard
 from daemon.job.processes.process_log import bound_log, last_line
 from daemon.job.state.local_peer import LocalPeer
@@ -25,9 +26,6 @@ from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from gossipd.system import shell
 from gossipd.system.processes import Kind, ProcessTree, open_log, popen_arguments
 
-NO_SCRIPT = "no script"  # the state of training while the learner waits for a script
-# States in which the network has accepted a script's model.
-HAVE_SCRIPT = ("training", "waiting", "paused", "finished", "finished alone")
 FIRST_RESTART_S, MAX_RESTART_S, STABLE_S = 0.5, 60.0, 120.0
 # How long a script may take to save after it was told to finish, and to end after SIGTERM.
 SAVE_S, TERMINATE_S = 30.0, 5.0
@@ -45,23 +43,22 @@ class ScriptProcess:
         self._ended = trio.Event()  # set while none runs
         self._ended.set()
 
-    def needed(self, reason: str) -> None:
-        """The learner waits for a script, for this reason. Show the owner what to do."""
+    def while_missing(self, reason: str) -> Activity:
+        """Return the activity of a learner that waits for a script, with advice for the owner."""
         if self._problem:
-            self._local.enter("failed", self._problem)
-        elif self._config.learner.script:
-            self._local.enter(NO_SCRIPT, self._crash or "the training script is starting")
+            return Activity(State.FAILED, self._problem)
+        if self._config.learner.script:
+            return Activity(State.NO_SCRIPT, self._crash or "the training script is starting")
+        folder = str(self._config.data_dir)
+        if shell.IS_WINDOWS:  # cmd and PowerShell set variables in different ways
+            hint = f"gossipd run --data-dir {shell.quote(folder)} YOUR_SCRIPT.py"
         else:
-            folder = str(self._config.data_dir)
-            if shell.IS_WINDOWS:  # cmd and PowerShell set variables in different ways
-                hint = f"gossipd run --data-dir {shell.quote(folder)} YOUR_SCRIPT.py"
-            else:
-                hint = f"GOSSIPD_DATA_DIR={folder} python YOUR_SCRIPT.py"
-            advice = f"unless one is still loading, start yours: {hint} (gossipd manual scripts)"
-            self._local.enter(
-                NO_SCRIPT,
-                Message(reason, Remedy(advice, page="unless one is still loading, start yours")),
-            )
+            hint = f"GOSSIPD_DATA_DIR={folder} python YOUR_SCRIPT.py"
+        remedy = Remedy(
+            f"unless one is still loading, start yours: {hint} (gossipd manual scripts)",
+            page="unless one is still loading, start yours",
+        )
+        return Activity(State.NO_SCRIPT, Message(reason, remedy))
 
     def retry(self) -> None:
         """Run the script again even if it has ended by itself or has failed."""
@@ -73,7 +70,7 @@ class ScriptProcess:
         """Run the script whenever the learner waits for one, until cancelled."""
         wait_s = FIRST_RESTART_S
         while self._config.learner.script:
-            while self._local.progress.state != NO_SCRIPT or self._problem:
+            while self._local.progress.state is not State.NO_SCRIPT or self._problem:
                 await self._local.news()
             began, tries = trio.current_time(), self._tries
             code, last_turn = await self._run_once()
@@ -123,7 +120,7 @@ class ScriptProcess:
         async def watch() -> None:
             nonlocal last_turn
             while True:
-                if self._local.progress.state in HAVE_SCRIPT:
+                if self._local.progress.state.has_joined:
                     last_turn = self._tries
                 await self._local.news()
 

@@ -120,7 +120,7 @@ class WatchedLearner:
         local = self._local
         report_at = trio.current_time() + REPORT_S
         while True:
-            while local.progress.state.startswith("finished"):
+            while local.progress.state.is_finished:
                 await local.news()
             await trio.sleep(CHECK_S)
             self._judge()

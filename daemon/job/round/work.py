@@ -11,13 +11,13 @@ from typing import TypeVar
 
 import trio
 
+from daemon.job.life import Activity, State
 from daemon.job.monitors.last_model import evaluate_last
 from daemon.job.monitors.monitors import Monitors
 from daemon.job.processes.learner_process import Learner
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.messages import NO_MESSAGE, Message
-from learner.job.references import is_code_reference
 from learner.job.settings import Job
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import (
@@ -95,8 +95,6 @@ class Work:
         """Give an algorithm from outside its call after the last round, and save the result at
         once, so that a restart does not repeat it. Returns whether there was such a call. Raises
         LearnerFailed, LearnerDied."""
-        if not is_code_reference(self._job.algorithm.name):
-            return False
         done, _ = await self.call(Finish(), Finished)
         if done.was_called:
             await self._checkpoints.save()
@@ -113,9 +111,10 @@ class Work:
         if self._monitors.warn(kind, Message.of(reason)):
             await self._learner.call(TellScript("say", str(reason)), ScriptTold)
 
-    def enter_training(self) -> None:
-        """Enter the state `training`; if the training script has ended, that is the reason."""
-        self._local.enter("training", self.ended)
+    @property
+    def activity(self) -> Activity:
+        """That of a round. If the training script has ended, that is its reason."""
+        return Activity(State.TRAINING, self.ended)
 
     async def _between_batches(self, working: Working) -> None:
         local = self._local
@@ -123,7 +122,6 @@ class Work:
         local.progress.position.steps = working.steps
         if local.pause:
             await self._pause()
-        self.enter_training()
         if self._checkpoints.is_due():
             await self._checkpoints.save()
 
@@ -133,8 +131,7 @@ class Work:
             await self._learner.call(TellScript("pause"), ScriptTold)
         if self._local.progress.health.stall is None:  # a stalled script would not answer
             await evaluate_last(self._local, self._learner, is_mixed=False)
-        while pause := self._local.pause:
-            self._local.enter("paused", pause)
-            await self._local.changed()
-        if self._job.trains_script:
-            await self._learner.call(TellScript("resume"), ScriptTold)
+        with self._local.doing(None) as scope:
+            await self._local.wait_while_paused(scope)
+            if self._job.trains_script:
+                await self._learner.call(TellScript("resume"), ScriptTold)

@@ -11,6 +11,7 @@ from typing import Any
 import trio
 
 from daemon.events import EventLog
+from daemon.job.life import State, Status
 from daemon.job.state.approved_members import MemberApprovals, able_to_sum
 from daemon.job.state.closed_group import ClosedGroup
 from daemon.job.state.contribution import Contribution
@@ -28,10 +29,11 @@ from daemon.job.state.messages import (
     Shared,
     TrainState,
 )
-from daemon.job.state.neighbours import DONOR_STATES, View
+from daemon.job.state.neighbours import View
 from daemon.job.state.progress import Progress
 from daemon.job.state.site_sizes import SiteSizes
 from daemon.job.state.sites import Sites
+from daemon.job.state.status_keeper import Scope, StatusKeeper
 from daemon.job.state.topics import topic_named
 from daemon.job.state.trust import Trust
 from daemon.job_commands import text_with_job, with_job
@@ -39,13 +41,13 @@ from daemon.storage.job_store import JobStore
 from daemon.storage.rounds import RoundLog
 from daemon.storage.sent import SentLog
 from daemon.storage.store import PrivateSteps, StoreFailed
-from gossipd.messages import NO_MESSAGE, Message
+from gossipd.messages import NO_MESSAGE
 from gossipd.tasks.withholding import MIN_RECORDS, TRAINING_LOSS, why_withheld
 from learner.job.settings import Job
 from learner.job.sizes import about
 from learner.protocol.messages import Judged
 from overlay.transfer.data_link import Blob
-from overlay.wire.records import State
+from overlay.wire.records import State as MemberState
 
 log = logging.getLogger("gossipd.train")
 
@@ -87,6 +89,12 @@ class LocalPeer:
         self.trust = Trust(store, self.report)
         self.view = View(self.ignores, trio.current_time)
         self.progress = Progress()
+        self.status = StatusKeeper(
+            self.progress,
+            reword=lambda reason: with_job(reason, self.added_name),
+            on_change=self._on_status,
+        )
+        self.doing = self.status.doing
         self.gate = Gate(self.is_recipient)
         self.contribution = Contribution(store, self._sees_older_trainer)
         self.approvals = MemberApprovals(store, self.able_to_sum)
@@ -164,6 +172,12 @@ class LocalPeer:
         if self.network_size > MAX_PROMPT_MEMBERS:
             await trio.sleep(min(self.network_size * GATHER_PER_MEMBER_S, MAX_GATHER_S))
 
+    async def wait_while_paused(self, scope: Scope) -> None:
+        """Wait until training may go on. The state stays `paused` until `scope` changes or ends."""
+        while pause := self.pause:
+            scope.hold(pause)
+            await self.changed()
+
     def touch(self) -> None:
         """Wake all tasks that wait for a change."""
         self._changed.unpark_all()
@@ -231,7 +245,7 @@ class LocalPeer:
         return any(
             peer in overlay.links
             and overlay.version_of(peer) < STATEMENTS_SINCE
-            and (state.run == run and state.state in DONOR_STATES)
+            and (state.run == run and state.life.gives_model)
             for peer, state in self.view.states().items()
         )
 
@@ -251,7 +265,7 @@ class LocalPeer:
     def others(self) -> int:
         """How many other peers of the network train, or would if they were not away."""
         return sum(
-            member.record.learner and member.state not in (State.LEFT, State.REVOKED)
+            member.record.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
             for member in self.overlay.members.members()
             if member.record.peer_id != self.overlay.my_id
         )
@@ -331,24 +345,14 @@ class LocalPeer:
                 return
         self.sent.add(peer, progress.run, what, round=progress.position.round, size=size)
 
-    def enter(self, state: str, reason: Message | str = "", told: str = "") -> None:
-        """Enter a state of training, and tell the neighbours if it changed. `told`: the
-        reason for them (`learner.job.reasons`)."""
-        progress = self.progress
-        reason = with_job(Message.of(reason), self.added_name)
-        if (progress.state, progress.reason) == (state, reason):
-            return
-        has_changed = progress.state != state
-        is_told = progress.told == told
-        progress.state = state
-        progress.reason = reason
-        progress.told = told
-        if has_changed:
-            if state in ("paused", "no script"):
-                progress.position.has_dropped_out = True
-            self.report("train.state", {"state": state, "reason": str(reason)})
+    def _on_status(self, before: Status, status: Status) -> None:
+        """Tell the owner and the neighbours of a new state, and the tasks of a new reason code."""
+        if status.state is not before.state:
+            if status.state in (State.PAUSED, State.NO_SCRIPT):
+                self.progress.position.has_dropped_out = True
+            self.report("train.state", {"state": status.state.value, "reason": str(status.reason)})
             self.send_state()
-        elif not is_told:
+        elif status.reason_code != before.reason_code:
             self.touch()
 
     def send_state(self) -> None:
@@ -400,7 +404,7 @@ class LocalPeer:
         progress = self.progress
         if not progress.is_ready:
             run = progress.run
-            state = progress.state
+            state = progress.state.value
             freezing = progress.model.freezing
             return TrainState(
                 run, state, 0, "", "", 0, progress.position.earlier, freezing=freezing
@@ -411,7 +415,7 @@ class LocalPeer:
             company = min(company, 1.0)
         return TrainState(
             progress.run,
-            STALLED if stall is not None and stall.is_skipped else progress.state,
+            STALLED if stall is not None and stall.is_skipped else progress.state.value,
             progress.position.round,
             progress.model.layout,
             progress.model.layout_text,

@@ -13,6 +13,7 @@ from typing import Annotated
 
 import msgspec
 
+from daemon.job.life import State
 from daemon.job.state.average_notes import AverageNote
 from daemon.job.state.sum_notes import GroupTerms, SumState
 from gossipd.inputs.preparation import AS_SEEN, AS_STORED, BY_RECORD, SAME_INPUTS, WHOLE
@@ -32,13 +33,11 @@ PREPARATION_SINCE = FREEZING_SINCE = SIZES_SINCE = JOINT_SINCE = 18
 STATEMENTS_SINCE = LINES_SINCE = 19
 IDLE_SINCE = 20
 OFFERS_SINCE = 20
-STATES = (
-    "off", "idle", "starting", "bootstrapping", "waiting", "training", "paused", "stopped",
-    "finished", "finished alone", "failed", "no script",
-)  # fmt: skip
+STATES = tuple(state.value for state in State)
 # Only neighbours see this state: the sender makes no progress, and rounds go on without it.
 STALLED = "stalled"
 STALLS_SINCE = 20
+_STATE_BY_WORD = {state.value: state for state in State} | {STALLED: State.STOPPED}
 
 
 class JobState(Packed, frozen=True, tag="job"):
@@ -121,7 +120,7 @@ class TrainState(Packed, frozen=True, tag="train"):
     is_spent: Annotated[bool, since(JOINT_SINCE)] = False
 
     def __post_init__(self) -> None:
-        if self.state not in STATES and self.state != STALLED:
+        if self.state not in _STATE_BY_WORD:
             raise ValueError("unknown training state")
         if not all(
             0 <= n < 2**53 for n in (self.round, self.samples, self.trained, self.preparation)
@@ -135,6 +134,11 @@ class TrainState(Packed, frozen=True, tag="train"):
             raise ValueError("text too long")
         if len(self.meaning) > MAX_MEANING:
             raise ValueError("text too long")
+
+    @property
+    def life(self) -> State:
+        """The sender's `state` with its properties. One that is STALLED counts as stopped."""
+        return _STATE_BY_WORD[self.state]
 
     def fits(self, other: TrainState) -> bool:
         """Whether the models of two peers can be mixed."""

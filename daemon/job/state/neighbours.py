@@ -34,15 +34,6 @@ RETURN_S = 5.0
 # The maximum number of earlier rounds that a neighbour can claim. This peer adds its own to them
 # and sends the sum on.
 MAX_EARLIER = 2**52
-# States in which a peer can give its model.
-DONOR_STATES = ("training", "waiting", "paused", "finished", "finished alone", "no script")
-
-# States in which a peer will do its next round. A peer that waits for min_peers starts when the
-# last of them appears; peers that already know of it must not start without the others.
-ACTIVE_STATES = ("training", "waiting")
-
-# States in which a peer counts towards min_peers.
-READY_STATES = ("bootstrapping", "training", "waiting", "finished", "finished alone")
 
 
 class DuplicateAnnouncement(Exception):
@@ -227,7 +218,7 @@ class View:
     def is_ready(self, peer: str) -> bool:
         """Whether a neighbour trains, or would train if enough peers were present."""
         state = self.state(peer)
-        return state is not None and state.state in READY_STATES
+        return state is not None and state.life.is_ready
 
     def states(self) -> dict[str, TrainState]:
         """The last reported state of every neighbour."""
@@ -310,7 +301,8 @@ class View:
             peer
             for peer in sorted(linked)
             if (state := self.state(peer)) is not None
-            and (state.run, state.state) in ((mine.run, "finished"), (mine.run, "finished alone"))
+            and state.run == mine.run
+            and state.life.is_finished
             and mine.fits(state)
         )
 
@@ -328,7 +320,7 @@ class View:
         assert neighbour.state is not None
         if mine.round + 1 in neighbour.announced:
             return True
-        if neighbour.state.state not in ACTIVE_STATES or neighbour.merging is not None:
+        if not neighbour.state.life.is_active or neighbour.merging is not None:
             return False
         behind = mine.round - neighbour.progress(mine.run)
         last = neighbour.announced.get(max(neighbour.announced, default=0))
@@ -344,7 +336,7 @@ class View:
         if neighbour is None or number in neighbour.announced or number in neighbour.passed:
             return False
         state = neighbour.state
-        is_active = state is not None and state.run == run and state.state in ACTIVE_STATES
+        is_active = state is not None and state.run == run and state.life.is_active
         return is_active and neighbour.merging is None and neighbour.progress(run) < number
 
     def leaders(self, mine: TrainState, *, lead: float, rounds: int) -> dict[str, int]:
@@ -355,7 +347,7 @@ class View:
             state, round = neighbour.state, neighbour.progress(mine.run)
             if state is None or state.run != mine.run or not mine.fits(state):
                 continue
-            if state.state not in DONOR_STATES:
+            if not state.life.gives_model:
                 continue
             if neighbour.valid_until < math.inf or not round + neighbour.earlier:
                 continue  # its link was lost, or it has no model
@@ -378,7 +370,7 @@ class View:
             peer
             for peer, neighbour in sorted(self._neighbours.items())
             if neighbour.state is not None
-            and neighbour.state.state in DONOR_STATES
+            and neighbour.state.life.gives_model
             and mine.fits(neighbour.state)
             and (progress := neighbour.progress(mine.run)) >= at_least
             and progress + neighbour.earlier >= trained

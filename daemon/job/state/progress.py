@@ -6,6 +6,7 @@ import time
 from dataclasses import dataclass, field
 from typing import Any, Literal, cast
 
+from daemon.job.life import State, Status
 from daemon.job.state.falls import Fall
 from daemon.job.state.roster import Site
 from daemon.job.state.round_result import IN_STATUS, RoundResult
@@ -185,9 +186,7 @@ class Progress:
 
     run: str = ""  # the name of the job's run
     author: str = ""  # the name of the job's author, '' for this peer's owner
-    state: str = "idle"
-    reason: Message = NO_MESSAGE
-    told: str = ""  # the reason as other peers get it (`learner.job.reasons`)
+    status: Status = field(default_factory=lambda: Status(State.IDLE))  # see `daemon.job.life`
     round_at: float | None = None  # when this daemon's last round ended, in Unix time
     ahead_in: str = ""  # the run whose study has beaten the constant answer on all sites' records
     # The members that have declined or withdrawn, this peer included, with the kind of each.
@@ -211,6 +210,16 @@ class Progress:
     checkpoint: Checkpoint = field(default_factory=Checkpoint)
     sums: Sums | None = None  # None unless the run has masked sums
 
+    @property
+    def state(self) -> State:
+        """The state of training."""
+        return self.status.state
+
+    @property
+    def reason(self) -> Message:
+        """Why the job is in that state, for the owner."""
+        return self.status.reason
+
     def follow_study(self) -> None:
         """One site's held-out records must not advise against a model that the study finds good.
         Cross-validation judges other models, so signs of harm to this one stay."""
@@ -226,9 +235,6 @@ class Progress:
         """Forget the last run, because another one begins."""
         self.run = run
         self.author = author
-        if self.state != "off":
-            self.state = "idle"
-            self.reason = Message("a new job has arrived")
         self.start = Start()
         self.model = LoadedModel()
         self.data = LoadedData()
@@ -277,7 +283,7 @@ class Progress:
     @property
     def left_s(self) -> float | None:
         """The estimated time until the last round, None while this peer does not train."""
-        if self.state != "training" or not self.results.pace_s:
+        if self.state is not State.TRAINING or not self.results.pace_s:
             return None
         return (self.position.rounds - self.position.round) * self.results.pace_s
 
@@ -285,7 +291,7 @@ class Progress:
         """The figures as returned by the control API, where parts are numbered from 1."""
         figures = {name: self.results.figures.get(name) for name in IN_STATUS}
         return {
-            "state": self.state,
+            "state": self.state.value,
             "reason": str(self.reason),
             "round": self.position.round,
             "rounds": self.position.rounds,

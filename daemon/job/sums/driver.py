@@ -18,8 +18,8 @@ from collections.abc import Collection
 
 import trio
 
+from daemon.job.life import State
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.neighbours import ACTIVE_STATES
 from daemon.job.state.sum_notes import GroupTerms, Ready, SumState
 from daemon.job.state.trust import SIZE
 from daemon.job.state.waiting import SILENT_S
@@ -110,7 +110,7 @@ class Driver:
         state = self._local.progress.state
         linked = {peer for peer in local.overlay.links if not local.trust.blocks(peer)}
         before = self._listeners
-        self._listeners = set() if state == "starting" else linked
+        self._listeners = set() if state is State.STARTING else linked
         for peer in sorted(before - self._listeners):
             self.handle(events.Unlinked(peer))
         for peer in sorted(self._listeners - before):
@@ -119,7 +119,7 @@ class Driver:
         if (approved := local.approvals.current) != self._approved:
             self._approved = approved
             self.handle(events.Approved(approved))
-        is_active = state in (*ACTIVE_STATES, "bootstrapping") and not local.pause
+        is_active = state.takes_part and not local.pause
         takes_part = self.has_rounds and ((is_active and self._works()) or self._is_summing)
         if takes_part != self._takes_part:
             self._takes_part = takes_part
@@ -191,7 +191,7 @@ class Driver:
             if state.run != self._run or not mine.fits(state):
                 self._leave_out(peer)
                 continue
-            if state.state in ACTIVE_STATES:
+            if state.life.is_active:
                 expected.add(peer)
             if peer not in self._fitting and peer in self._terms:
                 self._fitting.add(peer)

@@ -9,10 +9,11 @@ from contextlib import contextmanager
 
 import trio
 
+from daemon.job.life import Activity, State
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.progress import Sums
+from daemon.job.state.status_keeper import Scope
 from daemon.job.sums.events import GiveUp, Mask, Waiting
-from gossipd.messages import Message
 
 STORED = "discarded"  # in the store: the run, how many of its rounds, and why the last one
 
@@ -26,7 +27,7 @@ class Facts:
         stored_run, *lost = json.loads(local.store.get(STORED, "[null]"))
         if stored_run == run:
             self.sums.discarded, self.sums.last_failure = lost
-        self._usual: tuple[str, Message, str] | None = None  # the state, while a wait replaces it
+        self._scope: Scope | None = None  # within `waiting`
         self._shown_at = 0.0
         self.idle_s = 0.0  # how long the last wait was without a group
 
@@ -49,34 +50,35 @@ class Facts:
 
     @contextmanager
     def waiting(self) -> Iterator[None]:
-        """After this block, the state is what it was before `show`."""
-        self.idle_s, self._shown_at = 0.0, trio.current_time()
+        """Open the block in which `show` may be called."""
+        self.idle_s = 0.0
+        self._shown_at = trio.current_time()
         try:
-            yield
+            with self._local.doing(None) as self._scope:
+                yield
         finally:
             self.sums.awaited = {}
-            usual, self._usual = self._usual, None
-        if usual is not None:  # after an error, the supervisor says what the state is
-            self._local.enter(*usual)
+            self._scope = None
 
     def show(self, waiting: Waiting) -> None:
         """Say for whom this peer waits, and why. Without a group, its state is `waiting`."""
-        local, progress = self._local, self._local.progress
-        self._usual = self._usual or (progress.state, progress.reason, progress.told)
-        self.sums.awaited = awaited = {peer: why.value for peer, why in waiting.awaited.items()}
-        before, self._shown_at = self._shown_at, trio.current_time()
+        assert self._scope is not None
+        awaited = {peer: why.value for peer, why in waiting.awaited.items()}
+        self.sums.awaited = awaited
+        now = trio.current_time()
+        activity = None
         if waiting.reason:
-            self.idle_s += self._shown_at - before
-            local.enter("waiting", self.reason_of(waiting), progress.told)
+            self.idle_s += now - self._shown_at
+            activity = Activity(State.WAITING, self.reason_of(waiting))
         elif awaited:
-            each = sorted(f"{local.name_of(peer)} {why}" for peer, why in awaited.items())
-            local.enter("training", f"the sum waits: {'; '.join(each)}", progress.told)
-        else:
-            local.enter(*self._usual)
+            each = sorted(f"{self._local.name_of(peer)} {why}" for peer, why in awaited.items())
+            activity = Activity(State.TRAINING, f"the sum waits: {'; '.join(each)}")
+        self._shown_at = now
+        self._scope.change(activity)
 
     def show_nothing(self) -> None:
         """The wait is over."""
-        if self._usual is not None:
+        if self._scope is not None and self._scope.activity is not None:
             self.show(Waiting({}))
 
     def reason_of(self, waiting: Waiting) -> str:

@@ -21,13 +21,15 @@ import trio
 
 from daemon.job.exchange.downloads import ModelDownloads
 from daemon.job.exchange.inbox import BYTES_PER_VALUE, NEWEST
+from daemon.job.life import BOOTSTRAPPING, TRAINING, Activity, State
 from daemon.job.monitors.last_model import evaluate_last
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.round.modes import exchange_of
 from daemon.job.state.group import Group
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import TrainState
-from daemon.job.state.neighbours import DONOR_STATES, View
+from daemon.job.state.neighbours import View
+from daemon.job.state.status_keeper import Scope
 from daemon.job.training import preparation
 from gossipd.messages import Message
 from learner.job import reasons
@@ -64,12 +66,14 @@ class Bootstrapper:
         ready: Configured,
         tensors: Payload,
         goes_first: Callable[[str], bool],
+        stage: Scope,
     ) -> None:
         """`ready` and `tensors`: the learner's reply to Configure. `goes_first`: see
         `FirstWeights`."""
         self.taken_from: Sequence[str] = ()
         """The donors of the last model that replaced this peer's."""
         self._goes_first = goes_first
+        self._stage = stage
         self._local = local
         self._learner = learner
         self._run = run
@@ -158,8 +162,8 @@ class Bootstrapper:
                 if trio.current_time() > until:
                     return None
                 reason = f"{len(donors)} neighbours have a model, and {self._liars} may lie"
-                self._local.enter("bootstrapping", f"{reason}: waiting for more")
-            elif (started := await self.start_from(donors)) is not None:
+                self._stage.change(Activity(State.BOOTSTRAPPING, f"{reason}: waiting for more"))
+            elif (started := await self.join(donors)) is not None:
                 return started
             elif self._liars and trio.current_time() > until:
                 return None  # too few models arrived
@@ -189,12 +193,32 @@ class Bootstrapper:
             progress.position.company = min(state.company, known)
         return progress.position.round
 
+    async def join(self, donors: Sequence[str]) -> int | None:
+        """As `start_from`, for a peer that has not begun: it is `bootstrapping` even if no model
+        arrives."""
+        self._stage.change(BOOTSTRAPPING)
+        return await self.start_from(donors)
+
     async def start_from(self, donors: Sequence[str]) -> int | None:
-        """Start from the average of the donors' models. Returns the round to continue at, None if
-        too few models arrived or they cannot be used."""
+        """Start from the average of the donors' models, and stay `bootstrapping` until the loop
+        goes on. Returns the round to continue at, None if too few models arrived or they cannot be
+        used."""
+        return await self._take(donors, then=BOOTSTRAPPING)
+
+    async def take_final(self, donors: Sequence[str]) -> int | None:
+        """As `start_from`, after the last round: the peer is `training` until it has concluded."""
+        return await self._take(donors, then=TRAINING)
+
+    async def _take(self, donors: Sequence[str], *, then: Activity) -> int | None:
         if len(donors) <= 2 * self._liars:
             return None
-        self._local.enter("bootstrapping")
+        with self._local.doing(BOOTSTRAPPING):
+            round = await self._replace_model(donors)
+            if round is not None:
+                self._stage.change(then)
+        return round
+
+    async def _replace_model(self, donors: Sequence[str]) -> int | None:
         for fragment in self._parts:
             replaced = await self._replace(donors, fragment)
             if replaced is None:
@@ -278,17 +302,13 @@ def of_other_layout(
     """A neighbour with another layout than this peer's, if more than `liars` neighbours of this run
     have models, and all of them have other layouts. A neighbour that does not go first counts only
     if it has begun before this peer."""
-    mine_has_begun = mine.state in DONOR_STATES
+    mine_has_begun = mine.life.gives_model
     states = {
         peer: state
         for peer, state in view.states().items()
         if state.run == mine.run
         and state.layout
-        and (
-            goes_first(peer)
-            or state.trained
-            or (state.state in DONOR_STATES and not mine_has_begun)
-        )
+        and (goes_first(peer) or state.trained or (state.life.gives_model and not mine_has_begun))
     }
     if len(states) <= liars or any(mine.fits(state) for state in states.values()):
         return None

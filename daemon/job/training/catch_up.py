@@ -18,7 +18,6 @@ import trio
 from daemon.job.exchange.interface import Exchange, Setup
 from daemon.job.round.counter import RoundCounter
 from daemon.job.state.messages import TrainState
-from daemon.job.state.neighbours import ACTIVE_STATES
 from daemon.job.training.bootstrap import Bootstrapper
 from daemon.job.training.first_weights import FirstWeights
 from learner.protocol.messages import ScriptTold, TellScript
@@ -70,7 +69,7 @@ class CatchUp:
         if round is not None and bootstrapper.taken_from:
             await self._first.on_joined(bootstrapper.taken_from, round)
         elif not mine.trained and self._job.trains_script:
-            await self._first.choose(bootstrapper.start_from)
+            await self._first.choose(bootstrapper.join)
         elif self._continues:
             await self._first.on_replaced(
                 f"this peer's model of run {self._continues}. To start anew, submit the job with"
@@ -100,7 +99,6 @@ class CatchUp:
         local.report("train.behind", {"round": local.progress.position.round})
         if (round := await self._bootstrapper.start_from(leaders)) is None:
             self._retry_at = trio.current_time() + RETRY_S
-            local.enter("training")
             return False
         self._counter.continue_at(round)
         if self._job.trains_script:
@@ -120,7 +118,7 @@ class CatchUp:
         return (
             self._job.exchanges_over_rounds
             and position.was_joint
-            and any(state is not None and state.state in ACTIVE_STATES for state in states)
+            and any(state is not None and state.life.is_active for state in states)
         )
 
     def _rejoin(self, leaders: tuple[str, ...]) -> None:

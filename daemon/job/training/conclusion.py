@@ -9,6 +9,7 @@ from __future__ import annotations
 import trio
 
 from daemon.job.exchange.interface import Exchange, Setup
+from daemon.job.life import Activity, State
 from daemon.job.merging.one_model import OneModel
 from daemon.job.monitors.best_model import BestModel
 from daemon.job.monitors.last_model import evaluate_last
@@ -17,6 +18,7 @@ from daemon.job.posting.final_models import FinalModels
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.round.counter import RoundCounter
 from daemon.job.state.falls import described
+from daemon.job.state.status_keeper import Scope
 from daemon.job.training.ending import Ending
 from gossipd.messages import Message
 from learner.protocol.messages import (
@@ -43,6 +45,7 @@ class Conclusion:
         final_models: FinalModels,
         one_model: OneModel,
         round_lock: trio.Lock,
+        stage: Scope,
     ) -> None:
         self._local = setup.local
         self._learner = setup.learner
@@ -57,6 +60,7 @@ class Conclusion:
         self._final_models = final_models
         self._one_model = one_model
         self._round_lock = round_lock
+        self._stage = stage
 
     async def conclude(self, reason: str, *, is_new_model: bool) -> None:
         """Evaluate, save and report the final model. `is_new_model`: no recorded round made it."""
@@ -103,11 +107,11 @@ class Conclusion:
                 "the other peers were away at the end", page="the other sites were away at the end"
             )
             local.progress.ending.may_resume = self.may_resume
-            local.enter("finished alone", why)
+            self._stage.change(Activity(State.FINISHED_ALONE, why))
             data = {"round": number, "rounds_alone": monitors.alone_rounds, "reason": str(why)}
             local.report("train.finished_alone", data)
         else:
-            local.enter("finished", reason)
+            self._stage.change(Activity(State.FINISHED, reason))
             local.report("train.finished", {"round": number, "reason": reason})
 
     @property

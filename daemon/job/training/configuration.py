@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -22,6 +23,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import LENIENT
 from daemon.job.state.network_splits import TOGETHER
 from daemon.job.state.round_result import RoundResult
+from daemon.job.state.status_keeper import Scope
 from daemon.job.training import freezing
 from daemon.job.training.checkpoint_folders import (
     GAVE_WAY,
@@ -88,14 +90,19 @@ class Configuration:
         on_private = await self._remember_private_data(posted)
         return [run for run in runs if self._may_go_on(posted, run, on_private)]
 
-    async def command(self, posted: PostedJob, runs: list[SavedRun], preparation: int) -> Configure:
-        """The command that loads a job, which may continue one of `runs`. Raises LearnerFailed,
-        PartImpossible."""
+    async def command(
+        self,
+        posted: PostedJob,
+        runs: list[SavedRun],
+        preparation: int,
+        *,
+        on_delay: Callable[[str], None],
+    ) -> Configure:
+        """The command that loads a job, which may continue one of `runs`. `on_delay` gets the
+        reason while the job's attachments do not arrive. Raises LearnerFailed, PartImpossible."""
         config = self._config
         try:
-            job = await self._attachments.whole(
-                posted.job, lambda reason: self._local.enter("starting", reason)
-            )
+            job = await self._attachments.whole(posted.job, on_delay)
         except SchemaError as error:
             raise LearnerFailed("job", str(error)) from None
         self._local.progress.model.freezing = await freezing.choose(self._local, posted, runs)
@@ -206,21 +213,17 @@ class Configuration:
         ready: Configured,
         tensors: Payload,
         *,
-        choice: Choice,
+        stage: Scope,
         await_script: Between,
     ) -> Start:
         """Take over the learner's reply (`ready`, `tensors`), and read what is stored about the
-        run. Raises LearnerFailed."""
+        run. `ready` comes from `prepared`."""
         local = self._local
         progress = self._local.progress
-        ready = await self._prepared(ready, choice)
         if ready.device and not ready.device_warning:
             local.remember({"device": ready.device})
-        local.enter("starting")  # leave the state "no script"
-        progress.data.facts, progress.model.frozen = (
-            await self._facts(posted.run, ready),
-            ready.frozen,
-        )
+        progress.data.facts = await self._facts(posted.run, ready)
+        progress.model.frozen = ready.frozen
         progress.data.meaning = ready.meaning
         if ready.notes and ready.notes != progress.data.notes:
             local.report("data.notes", {"run": posted.run, "notes": list(ready.notes)})
@@ -241,10 +244,11 @@ class Configuration:
             was_joint=await self._was_joint(ready.continues or posted.run, history),
             lies=bool(self._config.lie.attack),
             owner=self._config.privacy,
+            stage=stage,
             await_script=await_script,
         )
 
-    async def _prepared(self, ready: Configured, choice: Choice) -> Configured:
+    async def prepared(self, ready: Configured, choice: Choice) -> Configured:
         """The learner's reply, once its data are prepared as the run needs. Raises
         LearnerFailed."""
         notes = await self._store.in_thread(choice.confirm, ready)

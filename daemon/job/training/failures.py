@@ -13,6 +13,7 @@ from pathlib import Path
 
 import trio
 
+from daemon.job.life import State
 from daemon.job.processes.learner_process import LearnerDied
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.messages import NO_MESSAGE, Message, Remedy
@@ -20,7 +21,7 @@ from gossipd.messages import NO_MESSAGE, Message, Remedy
 REPEATS = 3
 LOOK_S = 2.0
 LONGEST_PROOF_S = 3600.0  # a learner that makes progress has recovered after this time at most
-WORKING = ("starting", "bootstrapping", "training")
+WORKING = (State.STARTING, State.BOOTSTRAPPING, State.TRAINING)
 MEMORY = Remedy(
     "the system kills a process when memory is used up: give gossipd more (the limit of its"
     " container or service), or ask for a job with a smaller model or training.batch_size",

@@ -21,6 +21,7 @@ from collections.abc import Callable
 import trio
 
 from daemon.config.settings import Config
+from daemon.job.life import STARTING, Activity, State
 from daemon.job.processes.reach import features_folder
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.progress import Features
@@ -35,19 +36,16 @@ TIDY_S = 600.0  # also the time in which all jobs of a starting daemon claim the
 NAMED = 3  # members in a sentence
 
 
-async def follow(local: LocalPeer, working: Working) -> None:
-    """Show how far the learner is with the features, and wait while training is paused."""
+def follow(local: LocalPeer, working: Working) -> Activity:
+    """Record how far the learner is with the features, and return that as its activity."""
     features = Features(working.done, working.steps, working.left_s)
     is_first = local.progress.start.features is None
     local.progress.start.features = features if working.done < working.steps else None
     if is_first:
         local.touch()  # another job may have its turn by now
-    while pause := local.pause:
-        local.enter("paused", pause)
-        await local.changed()
-    local.enter(
-        "starting", f"computing features: {features}" if local.progress.start.features else ""
-    )
+    if local.progress.start.features is None:
+        return STARTING
+    return Activity(State.STARTING, f"computing features: {features}")
 
 
 async def tidy(config: Config, current: Callable[[], Job | None]) -> None:

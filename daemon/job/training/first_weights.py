@@ -23,12 +23,13 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 
+from daemon.job.life import Activity, State
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import TrainState
 from learner.job.settings import Job
 from learner.protocol.messages import ScriptTold, TellScript
-from overlay.wire.records import State
+from overlay.wire.records import State as MemberState
 
 FOUNDER_SINCE = 18  # the protocol version
 # A guess at how long a script loads a pretrained model and its data. The founder may have none.
@@ -39,7 +40,7 @@ RETRY_S = 1.0
 NAMED = 3  # members in a sentence
 STORED = "first_weights"
 # States of a founder whose script may still attach.
-EXPECTED = ("idle", "starting", "no script", "failed")
+EXPECTED = (State.IDLE, State.STARTING, State.NO_SCRIPT, State.FAILED)
 
 StartFrom = Callable[[Sequence[str]], Awaitable[int | None]]
 
@@ -85,9 +86,9 @@ class FirstWeights:
                 awaited = self._why_not_given_out(donors) or awaited
             if awaited is None:
                 break
-            if local.progress.state == "starting":
-                local.enter("starting", awaited)
-            with trio.move_on_after(RETRY_S):
+            is_starting = local.progress.state is State.STARTING
+            activity = Activity(State.STARTING, awaited) if is_starting else None
+            with local.doing(activity), trio.move_on_after(RETRY_S):
                 await local.changed()
         self._show("those of this peer's script")
 
@@ -159,7 +160,7 @@ class FirstWeights:
         trains = {
             member.record.peer_id
             for member in overlay.members.members()
-            if member.record.learner and member.state not in (State.LEFT, State.REVOKED)
+            if member.record.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
         }
         if founder is None or founder not in trains or local.trust.blocks(founder):
             return ""

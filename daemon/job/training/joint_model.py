@@ -91,12 +91,8 @@ class JointModel:
 
     async def _take(self, donors: Sequence[str]) -> int | None:
         """Take the model of the only donor. Returns its round, None if this peer keeps its own."""
-        local = self._local
-        progress = self._local.progress
-        before = progress.state, progress.reason, progress.told
-        if (round := await self._start_from(donors)) is None:
-            local.enter(*before)  # the others would wait for a peer that is bootstrapping
-        else:
+        round = await self._start_from(donors)
+        if round is not None:
             self._counter.continue_at(round)
         return round
 

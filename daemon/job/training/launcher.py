@@ -8,17 +8,20 @@ from __future__ import annotations
 import contextlib
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from typing import cast
 
 import trio
 
 from daemon.config.settings import Config
+from daemon.job.life import LAUNCHING, STARTING, Activity, State
 from daemon.job.posting.board import PostedJob
 from daemon.job.posting.notices import Notices
 from daemon.job.processes.learner_process import Learner
 from daemon.job.processes.reach import reach_of
 from daemon.job.processes.script_process import ScriptProcess
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.status_keeper import Scope
 from daemon.job.training import features
 from daemon.job.training.checkpoint_folders import (
     GAVE_WAY,
@@ -42,7 +45,7 @@ from learner.protocol.messages import (
 from learner.sandbox.confinement import Reach
 
 StartLearner = Callable[[str, Reach | None], AbstractAsyncContextManager[Learner]]
-FOR_TOTALS = "the job has no model, and its totals are not complete"
+FOR_TOTALS = Activity(State.WAITING, "the job has no model, and its totals are not complete")
 
 
 class Launcher:
@@ -62,7 +65,6 @@ class Launcher:
     ) -> None:
         self.current: Run | None = None
         self.is_configured = False  # whether the last learner could load the job
-        self.failing_run = ""  # a run whose failure stays in the status while it is tried again
         self._local = local
         self._store = local.store
         self._config = config
@@ -77,12 +79,13 @@ class Launcher:
         """Run one learner until cancelled; returns only if the run has to begin anew.
 
         Raises LearnerDied, LearnerFailed or PartImpossible, also in an exception group."""
-        if posted.job.trains:
-            await self._run_with_model(posted)
-        else:
-            await self._run_without_model(posted)
+        with self._local.doing(None) as stage:
+            if posted.job.trains:
+                await self._run_with_model(posted, stage)
+            else:
+                await self._run_without_model(posted, stage)
 
-    async def _run_with_model(self, posted: PostedJob) -> None:
+    async def _run_with_model(self, posted: PostedJob, stage: Scope) -> None:
         """Load the job into a new learner, and train."""
         local = self._local
         progress = self._local.progress
@@ -94,8 +97,7 @@ class Launcher:
             posted.job, continuable, run=posted.run, gave_way=gave_way
         )
         choice = await self._store.in_thread(Choice, self._store, posted, continuable)
-        if self.failing_run != posted.run:  # else the reason stays until the job can be loaded
-            local.enter("starting")  # the neighbours wait for a peer that loads a trained model
+        stage.change(LAUNCHING)  # only now: neighbours wait for a peer that loads a trained model
         try:
             reach = reach_of(self._config, posted.job, configuration.folder(posted))
             async with (
@@ -107,14 +109,22 @@ class Launcher:
                 progress.learner_pid = learner.pid
                 try:
                     self.is_configured = False
-                    command = await configuration.command(posted, continuable, choice.version)
+                    command = await configuration.command(
+                        posted, continuable, choice.version, on_delay=partial(_show_delay, stage)
+                    )
                     ready, tensors = await learner.call(
-                        command, Configured, between=self._while_loading
+                        command, Configured, between=partial(self._while_loading, stage)
                     )
                     await self._extension.check_records(learner)
                     self.is_configured = True
+                    ready = await configuration.prepared(ready, choice)
+                    stage.change(STARTING)
                     start = await configuration.start(
-                        posted, ready, tensors, choice=choice, await_script=self._await_script
+                        posted,
+                        ready,
+                        tensors,
+                        stage=stage,
+                        await_script=partial(self._await_script, stage),
                     )
                     self.current = Run(local, learner, nursery, start, self._notices)
                     local.report("learner.started", {"pid": learner.pid, "run": posted.run})
@@ -134,33 +144,34 @@ class Launcher:
         finally:
             progress.learner_pid = progress.start.features = None
 
-    async def _run_without_model(self, posted: PostedJob) -> None:
+    async def _run_without_model(self, posted: PostedJob, stage: Scope) -> None:
         """Compute the totals of a job that has no model. Those of a script need no learner."""
         local = self._local
         progress = local.progress
         try:
             if posted.job.has_statistics and not self._extension.is_complete:
-                if self.failing_run != posted.run:
-                    local.enter("starting")
+                stage.change(LAUNCHING)
                 version = posted.job.data.preparation or UNNAMED
-                told = await self._configuration.command(posted, [], version)
+                command = await self._configuration.command(
+                    posted, [], version, on_delay=partial(_show_delay, stage)
+                )
                 async with self._start_learner(posted.run, None) as learner:
                     progress.learner_pid = learner.pid
                     self.is_configured = False
-                    await learner.call(ReadRows(told.job, told.source, told.own), RowsRead)
+                    await learner.call(ReadRows(command.job, command.source, command.own), RowsRead)
                     await self._extension.check_records(learner)
                     progress.is_ready = self.is_configured = True
-                    local.enter("waiting", FOR_TOTALS)
+                    stage.change(FOR_TOTALS)
                     await self._extension.compute(learner)
             self._failures.forget()
             progress.learner_pid = None
             progress.is_ready = True
             while not self._extension.is_complete:
-                local.enter("waiting", FOR_TOTALS)
+                stage.change(FOR_TOTALS)
                 await local.news()
             with contextlib.suppress(OSError):  # only so that `gossipctl model list` names the run
                 await trio.Path(self._configuration.folder(posted)).mkdir(parents=True)
-            local.enter("finished")
+            stage.change(Activity(State.FINISHED))
             await trio.sleep_forever()
         finally:
             progress.learner_pid = None
@@ -174,16 +185,22 @@ class Launcher:
             await learner.call(command, RowsRead)
             yield learner
 
-    async def _while_loading(self, working: Working) -> None:
-        """The learner pauses before it is ready."""
-        if working.steps:
-            await features.follow(self._local, working)
-        else:
-            await self._await_script(working)
+    async def _while_loading(self, stage: Scope, working: Working) -> None:
+        """The learner pauses before it is ready: it computes features, or waits for a script."""
+        if not working.steps:
+            await self._await_script(stage, working)
+            return
+        activity = features.follow(self._local, working)
+        await self._local.wait_while_paused(stage)
+        stage.change(activity)
 
-    async def _await_script(self, working: Working) -> None:
+    async def _await_script(self, stage: Scope, working: Working) -> None:
         """The learner waits for a training script."""
-        self._script.needed(working.no_script)
+        stage.change(self._script.while_missing(working.no_script))
+
+
+def _show_delay(stage: Scope, reason: str) -> None:
+    stage.change(Activity(State.STARTING, reason))
 
 
 async def _watch(learner: Learner) -> None:

@@ -20,6 +20,7 @@ import trio
 
 from daemon.config.settings import PrivacySettings
 from daemon.job.exchange.interface import Exchange, NeedsGroup, Setup
+from daemon.job.life import TRAINING, Activity, State
 from daemon.job.merging.merge import MergeAtEnd
 from daemon.job.merging.one_model import OneModel
 from daemon.job.monitors.best_model import BestModel
@@ -38,6 +39,7 @@ from daemon.job.round.paces import Paces
 from daemon.job.round.rounds import Rounds
 from daemon.job.round.work import Work
 from daemon.job.state.round_result import RoundResult
+from daemon.job.state.status_keeper import Scope
 from daemon.job.training import preparation
 from daemon.job.training.bootstrap import (
     Bootstrapper,
@@ -50,6 +52,7 @@ from daemon.job.training.features import FirstRound
 from daemon.job.training.first_weights import FirstWeights
 from daemon.job.training.joint_model import JointModel
 from gossipd.messages import Message
+from learner.job.references import is_code_reference
 from learner.protocol.messages import (
     AwaitScript,
     Configured,
@@ -84,7 +87,18 @@ class Start:
     was_joint: bool  # whether this peer has trained the model with others
     lies: bool  # this peer attacks its neighbours, for tests of robustness
     owner: PrivacySettings  # the owner's limits over all jobs
+    stage: Scope  # the learner's outermost activity
     await_script: Between  # called regularly while the learner waits for a training script
+
+
+@dataclass(frozen=True, slots=True)
+class _Wait:
+    """Why the loop cannot go on. It looks again after each change, and at the Trio time `until`."""
+
+    reason: Message | str
+    state: State = State.WAITING
+    until: float = math.inf
+    peers: Collection[str] = ()  # the time counts as a wait for their training
 
 
 class Loop:
@@ -118,6 +132,7 @@ class Loop:
         self._checkpoints = checkpoints
         self._ledger = ledger
         self._round_lock = round_lock
+        self._stage = start.stage
         self._await_script = start.await_script
         self._links_until = trio.current_time() + FIRST_LINK_S if start.was_joint else -math.inf
         history = start.history
@@ -146,6 +161,7 @@ class Loop:
             ready=ready,
             tensors=start.tensors,
             goes_first=first.goes_first,
+            stage=start.stage,
         )
         self._catch_up: CatchUp | JointModel = (
             JointModel(setup, exchange, counter, self._bootstrapper.start_from, first)
@@ -153,7 +169,7 @@ class Loop:
             else CatchUp(setup, exchange, counter, self._bootstrapper, first)
         )
         self._final_models = final_models
-        self._one_model = OneModel(setup, exchange, final_models, self._bootstrapper.start_from)
+        self._one_model = OneModel(setup, exchange, final_models, self._bootstrapper.take_final)
         self._conclusion = Conclusion(
             setup,
             exchange,
@@ -165,6 +181,7 @@ class Loop:
             final_models=self._final_models,
             one_model=self._one_model,
             round_lock=self._round_lock,
+            stage=start.stage,
         )
         self._needs_group = exchange if isinstance(exchange, NeedsGroup) else None
         self._first_round = FirstRound(local, setup.run, job)
@@ -220,78 +237,76 @@ class Loop:
     # A round.
 
     async def _wait_until_ready(self) -> None:
-        """Wait while training is paused, members prepare for the first round, fewer than
-        `min_peers` peers are present, an external topology has no graph for them, or this peer is
-        in no group; then enter the state `training`."""
+        """Wait until the next round may begin, or none follows."""
         local = self._local
+        position = local.progress.position
         wanted = self._job.peers_needed
-        graph = self._local.overlay.graph
-        is_evaluated = (
-            not local.progress.position.round + local.progress.position.earlier
-        )  # not a model before training
+        is_evaluated = not position.round + position.earlier  # an untrained model needs no figures
         while True:
             unsure = await self._ledger.unsure()  # first, because changes meanwhile would be missed
-            present = local.trainers()
-            problem = graph.topology.problem
             ready = local.ready_trainers() if wanted > 1 else 1
-            sites = self._first_round.sites()
-            if not is_evaluated and (local.pause or sites or ready < wanted):
+            if not is_evaluated and (local.pause or self._first_round.sites() or ready < wanted):
                 await evaluate_last(local, self._learner)
                 is_evaluated = True
-                continue
-            if pause := local.pause:
-                local.enter("paused", pause)
+            elif local.pause:
+                await local.wait_while_paused(self._stage)
             elif self._has_no_next_round:
                 return
             elif unsure:
-                local.enter("failed", unsure)
-            elif problem:
+                await self._wait(_Wait(unsure, State.FAILED))
+            elif problem := local.overlay.graph.topology.problem:  # of an external topology
                 if local.progress.reason != Message(problem):
                     local.report("train.failed", {"kind": "job", "reason": problem})
-                local.enter("failed", problem)
-            elif sites:
-                local.enter("waiting", sites)
-            elif present == 1 and (conflict := local.version_conflict()):
-                # A model that it trained alone would replace theirs after the upgrade.
-                local.enter("waiting", conflict)
-            elif awaited := self._first_round.waits():
-                local.enter("waiting", awaited)
-                with trio.move_on_at(self._first_round.until):
-                    await local.changed()
-                continue
-            elif training := self._ending.awaited_by_idle_peer():
-                await self._wait_briefly("the script has ended here, but not at", training)
-                continue
-            elif self._needs_group and (why := self._needs_group.why_wait()):
-                local.enter("waiting", why)
-            elif ready < wanted:
-                local.enter("waiting", f"{ready} of at least {wanted} peers are here")
-            elif self._expects_links(present):
-                local.enter("waiting", "the links to the other peers are not up yet")
-                with trio.move_on_at(self._links_until):
-                    await local.changed()
-                continue
+                await self._wait(_Wait(problem, State.FAILED))
+            elif (wait := self._wait_for_others(ready)) is not None:
+                await self._wait(wait)
             else:
-                break
+                self._stage.change(self._work.activity)
+                return
+
+    def _wait_for_others(self, ready: int) -> _Wait | None:
+        """Return why the next round waits for other members, if it does. `ready` peers count for
+        `min_peers`."""
+        local = self._local
+        present = local.trainers()
+        if sites := self._first_round.sites():
+            return _Wait(sites)
+        if present == 1 and (conflict := local.version_conflict()):
+            # A model that it trained alone would replace theirs after the upgrade.
+            return _Wait(conflict)
+        if awaited := self._first_round.waits():
+            return _Wait(awaited, until=self._first_round.until)
+        if training := self._ending.awaited_by_idle_peer():
+            return self._wait_for_training("the script has ended here, but not at", training)
+        if self._needs_group and (why := self._needs_group.why_wait()):
+            return _Wait(why)
+        if ready < self._job.peers_needed:
+            return _Wait(f"{ready} of at least {self._job.peers_needed} peers are here")
+        if self._expects_links(present):
+            return _Wait("the links to the other peers are not up yet", until=self._links_until)
+        return None
+
+    def _wait_for_training(self, text: str, peers: Collection[str]) -> _Wait:
+        """Return a wait for `peers`, whose reason is `text` and their names."""
+        reason = f"{text} {self._local.names_of(peers)}"
+        return _Wait(reason, until=trio.current_time() + CHECK_S, peers=peers)
+
+    async def _wait(self, wait: _Wait) -> None:
+        """Show why the loop waits, and wait for a change."""
+        local = self._local
+        if local.pause:
+            self._stage.hold(local.pause)
+        else:
+            self._stage.change(Activity(wait.state, wait.reason))
+        local.progress.waits.wait_for(wait.peers, trio.current_time())
+        with trio.move_on_at(wait.until):
             await local.changed()
-        self._work.enter_training()
+        local.progress.waits.wait_for((), trio.current_time())
 
     @property
     def _has_no_next_round(self) -> bool:
         """Whether the run is over, or this peer's joint model is outdated: it need not wait."""
         return self._ending.is_due() or (self._exchange.is_joint and bool(self._catch_up.leaders()))
-
-    async def _wait_briefly(self, text: str, peers: Collection[str]) -> None:
-        """Enter the state `waiting` with a text that ends in the `peers`, and wait for a change."""
-        local = self._local
-        if local.pause:
-            local.enter("paused", local.pause)
-        else:
-            local.enter("waiting", f"{text} {local.names_of(peers)}")
-        local.progress.waits.wait_for(peers, trio.current_time())
-        with trio.move_on_after(CHECK_S):
-            await local.changed()
-        local.progress.waits.wait_for((), trio.current_time())
 
     def _expects_links(self, present: int) -> bool:
         """Whether this peer has just started, and none of the others has reported its state."""
@@ -409,8 +424,11 @@ class Loop:
         if await self._rounds.finish():
             self._local.contribution.on_round(0.0, has_mixed=True)
             self._monitors.forget_rounds_alone()
+        has_finished = False
         async with self._round_lock:
-            has_finished = await self._work.finish()
+            if is_code_reference(self._job.algorithm.name):
+                self._stage.change(self._work.activity)
+                has_finished = await self._work.finish()
         if not is_joint and self._local.ends_with_merge(self._job):
             await self._merge()
         await self._conclusion.conclude(reason, is_new_model=is_joint or has_finished)
@@ -423,18 +441,28 @@ class Loop:
                 await self._local.changed()
                 continue
             await self._catch_up.follow(leaders)
-            if self._local.progress.state == "bootstrapping":  # the model has arrived
+            if self._local.progress.state is State.BOOTSTRAPPING:  # the model has arrived
                 await self._end(reason)
 
     async def _merge(self) -> None:
         """Merge the peers' models, and record the last round again with the new metrics."""
         self._final_models.post_merging()
         while training := self._ending.awaited_by_merge():
-            await self._wait_briefly("the rounds are done here, but not at", training)
+            await self._wait(
+                self._wait_for_training("the rounds are done here, but not at", training)
+            )
         async with self._round_lock:
-            merged = await self._merging.run(self._bootstrapper.start_from, self._one_model)
+            merged = await self._merging.run(
+                self._bootstrapper.take_final, self._one_model, before_step=self._before_merge_step
+            )
         if merged is not None:
             self._counter.repeats = 0
             self._monitors.on_merged()
             self._record(merged.after(self._last))
             await self._best.see(merged)
+
+    async def _before_merge_step(self) -> None:
+        if self._local.pause:
+            await evaluate_last(self._local, self._learner)
+        await self._local.wait_while_paused(self._stage)
+        self._stage.change(TRAINING)

@@ -68,8 +68,6 @@ from overlay.wire.messages import Want
 R = TypeVar("R", bound=Reply)
 Exchanges = tuple[Exchange | MergeExchange, ...]
 
-# States in which this peer has no model or message of this run to give.
-NOT_SERVING = ("starting", "bootstrapping", "failed")
 NO_IMPORT = (
     "with secure aggregation all members have the joint model, so an imported one would go to the"
     " others unmasked, or be replaced at once. To begin with a trained model, let the job's code or"
@@ -161,7 +159,7 @@ class Run:
             local.report("train.resumed", {"round": ready.round})
 
     async def train(self) -> None:
-        """Train all rounds, then enter the state `finished`. Returns if the run has to begin anew
+        """Train all rounds, then stay in the state `finished`. Returns if the run has to begin anew
         from its checkpoint: the others are at an earlier round, or return to a job that was
         finished without them."""
         self._nursery.start_soon(self._watched.watch)
@@ -242,7 +240,7 @@ class Run:
         return blob
 
     def _check_serving(self) -> None:
-        if self._local.progress.state in NOT_SERVING:
+        if self._local.progress.state.lacks_model:
             raise FetchFailed(f"this peer is {self._local.progress.state}")
 
     async def _provide_ahead(self, peer: str, want: Want) -> Blob:
@@ -272,7 +270,7 @@ class Run:
         local = self._local
         progress = self._local.progress
         async with self._round_lock:
-            if progress.state in NOT_SERVING:
+            if progress.state.lacks_model:
                 reason = f"this peer is {progress.state}; import a model once it trains"
                 raise LearnerFailed("job", reason)
             imported, _ = await self._learner.call(Import(str(file)), Imported)

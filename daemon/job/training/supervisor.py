@@ -18,6 +18,7 @@ import trio
 
 from daemon.config.settings import Config
 from daemon.job.bases.job_base import JobBase
+from daemon.job.life import Failure, State, Status
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.board import JobBoard, PostedJob
 from daemon.job.posting.notices import Notices
@@ -47,8 +48,11 @@ MAX_RESTART_S = 60.0
 STABLE_S = 120.0
 # Errors that a restart does not solve: a user must change the job or this peer's configuration.
 PERMANENT = ("job", "layout", "checkpoint")
-FINISHED = ("finished", "finished alone")
-IN_TURN = "another job of this peer has its turn (learner.jobs_at_once)"
+IN_TURN = Status(
+    State.STOPPED,
+    Message("another job of this peer has its turn (learner.jobs_at_once)"),
+    reasons.TURN,
+)
 APPROVE = Remedy(
     "look at it and approve it with: gossipctl job approve", page="look at it and approve it"
 )
@@ -80,7 +84,8 @@ class Supervisor:
         self._configuration = Configuration(local, board, config, attachments)
         self._places = places
         self._base = base
-        self._rests = ""  # a finished run whose learner was ended to make room for another job
+        # A finished run whose learner was ended to make room for another job, with its status.
+        self._resting: dict[str, Status] = {}
         self.script = ScriptProcess(local, board, config)
         self._stopped = False
         self._extension = extension
@@ -117,7 +122,7 @@ class Supervisor:
                 await self.save(evaluates=True)
                 await self.finish_script("this peer's owner has stopped training")
             elif self._extension.try_again():
-                self._rests = ""
+                self._resting = {}
             self._stopped = stopped
             self.restart()
         if stopped and self._learner_ended is not None:
@@ -139,14 +144,14 @@ class Supervisor:
         local = self._local
         was_stopped = ""
         while True:
-            is_done = local.progress.state in FINISHED and not self._extension.needs_learner
+            is_done = local.progress.state.is_finished and not self._extension.needs_learner
             if is_done:
                 self._places.want(self._config.job, None)
             if local.progress.start.features is not None and not self._places.has(self._config.job):
                 local.progress.start.features = None  # it goes on with them in its next turn
                 self.restart()
             if self.current is not None and not self._places.has(self._config.job):
-                self._rests = self.current.run if is_done else ""
+                self._resting = {self.current.run: local.progress.status} if is_done else {}
                 await self.save(evaluates=True)
                 await self.finish_script("another job has its turn")
                 self.restart()
@@ -173,7 +178,7 @@ class Supervisor:
         `evaluates`, the checkpoint gets its model's figures, which the status then shows."""
         run = self.current
         progress = self._local.progress
-        if run is None or progress.state in ("starting", "bootstrapping"):
+        if run is None or progress.state in (State.STARTING, State.BOOTSTRAPPING):
             return
         # If a signal to the process group ended the learner too, it has already saved.
         with trio.move_on_after(SAVE_TIMEOUT_S) as scope:
@@ -219,47 +224,46 @@ class Supervisor:
                 else:
                     self._failures.add(posted.run, error, lived_s=lived_s)
                     is_failing = is_failing or bool(self._local.progress.health.failing)
-                self._launcher.failing_run = posted.run if is_failing else ""
-                self._report_retry(error, wait_s)
+                status = self._report_retry(error, wait_s)
+                self._local.status.on_failure(Failure(status, may_recur=is_failing))
                 await trio.sleep(wait_s)
                 wait_s = min(2 * wait_s, MAX_RESTART_S)
 
-    def _report_retry(self, error: BaseException, wait_s: float) -> None:
-        """Report why the learner failed, and when it is restarted."""
+    def _report_retry(self, error: BaseException, wait_s: float) -> Status:
+        """Report why the learner failed and when it is restarted; return the status until then."""
         local = self._local
+        retry = {"reason": str(error), "restart_in_s": wait_s}
         if isinstance(error, LearnerDied):
-            local.report("learner.died", {"reason": str(error), "restart_in_s": wait_s})
-            if local.progress.health.failing:
-                local.enter("failed", local.progress.health.failing, reasons.FAILED)
-            else:
-                local.enter("starting", f"the learner died: {error}", reasons.FAILED)
-            return
-        kind, told = (
-            (error.kind, _told(error)) if isinstance(error, LearnerFailed) else ("data", "")
-        )
-        local.report("train.retry", {"kind": kind, "reason": str(error), "restart_in_s": wait_s})
-        local.enter(
-            "failed", Message.of(error).with_remedies(f"it is tried again after {wait_s:g} s"), told
-        )
+            local.report("learner.died", retry)
+            if failing := local.progress.health.failing:
+                return Status(State.FAILED, failing, reasons.FAILED)
+            return Status(State.STARTING, Message(f"the learner died: {error}"), reasons.FAILED)
+        kind = "data"
+        reason_code = ""
+        if isinstance(error, LearnerFailed):
+            kind = error.kind
+            reason_code = _reason_code(error)
+        local.report("train.retry", {"kind": kind, **retry})
+        reason = Message.of(error).with_remedies(f"it is tried again after {wait_s:g} s")
+        return Status(State.FAILED, reason, reason_code)
 
     async def _next_job(self) -> PostedJob:
-        """Wait for a job that may run here."""
-        local = self._local
+        """Wait for a job that may run here, and for its turn."""
         places = self._places
         job = self._config.job
         while True:
             posted = self._board.posted
             obstacle = self._obstacle(posted) or self._base.obstacle()
-            rests = posted is not None and posted.run == self._rests and not places.has(job)
-            places.want(job, None if obstacle or rests else self._config.priority)
-            if obstacle is None and not rests and not places.has(job):
-                obstacle = "stopped", IN_TURN, reasons.TURN
-            if obstacle is not None:
-                local.enter(*obstacle)
-            elif posted is not None and not rests:
-                self._rests = ""
+            if obstacle is None and posted is not None and not places.has(job):
+                obstacle = self._resting.get(posted.run)
+            places.want(job, self._config.priority if obstacle is None else None)
+            if obstacle is None and not places.has(job):
+                obstacle = IN_TURN
+            self._local.status.on_obstacle(obstacle)
+            if obstacle is None and posted is not None:
+                self._resting = {}
                 return posted
-            await local.news()
+            await self._local.news()
 
     def may_run(self) -> bool:
         """Whether the current job may run here, once it has its base and its turn."""
@@ -267,25 +271,25 @@ class Supervisor:
 
     def why_not_run(self) -> str:
         """The reason if it may not, or ''."""
-        found = self._obstacle(self._board.posted)
-        return "" if found is None else f"{found[0]}: {found[1]}"
+        obstacle = self._obstacle(self._board.posted)
+        return "" if obstacle is None else f"{obstacle.state}: {obstacle.reason}"
 
-    def _obstacle(self, posted: PostedJob | None) -> tuple[str, Message | str, str] | None:
-        """The state, the reason and the reason for others if the job may not run here."""
+    def _obstacle(self, posted: PostedJob | None) -> Status | None:
+        """Return the status if the job may not run here."""
         if posted is not None and self._board.withdrawal:
-            return "stopped", self._board.unapproved, reasons.STOPPED
+            return Status(State.STOPPED, Message(self._board.unapproved), reasons.STOPPED)
         if self._stopped:
-            return "stopped", "by this peer's owner", reasons.STOPPED
+            return Status(State.STOPPED, Message("by this peer's owner"), reasons.STOPPED)
         if posted is None:
-            return "idle", "there is no job yet", ""
+            return Status(State.IDLE, Message("there is no job yet"))
         if self._local.is_outside:
-            return "idle", OUTSIDE, ""
+            return Status(State.IDLE, Message.of(OUTSIDE))
         if self._local.stopped_for_all:
-            return "stopped", self._local.stopped_for_all, ""
+            return Status(State.STOPPED, Message(self._local.stopped_for_all))
         if posted.refused:
-            return "failed", posted.refused, self._board.refusal_code
+            return Status(State.FAILED, posted.refused, self._board.refusal_code)
         if reason := self._board.unapproved:
-            return "stopped", Message(reason, APPROVE), reasons.APPROVAL
+            return Status(State.STOPPED, Message(reason, APPROVE), reasons.APPROVAL)
         return None
 
     async def _run_until_failure(self, posted: PostedJob) -> BaseException | None:
@@ -320,17 +324,17 @@ class Supervisor:
     async def _wait_for_user(self, error: BaseException) -> None:
         """Report that the job cannot run here, and wait until it is stopped or replaced."""
         kind = "data"
-        told = reasons.NO_PART
+        reason_code = reasons.NO_PART
         if isinstance(error, LearnerFailed):
             kind = error.kind
-            told = _told(error)
-        self._local.enter("failed", Message.of(error), told)
+            reason_code = _reason_code(error)
+        self._local.status.on_failure(Failure(Status(State.FAILED, Message.of(error), reason_code)))
         self._local.report("train.failed", {"kind": kind, "reason": str(error)})
         self._places.want(self._config.job, None)
         await trio.sleep_forever()
 
 
-def _told(error: LearnerFailed) -> str:
+def _reason_code(error: LearnerFailed) -> str:
     """The reason for the other peers."""
     return error.told or {"data": reasons.UNREADABLE, "layout": reasons.MODEL}.get(error.kind, "")
 

@@ -9,11 +9,12 @@ from daemon.advice import older_members
 from daemon.advice.doctor import examine
 from daemon.advice.headline import headline
 from daemon.catalogue import Terms
+from daemon.job.life import State, Status
 from daemon.job.posting import member_versions
 from daemon.job.posting.member_versions import MemberVersions
 from daemon.job.posting.spreading import JobSpreader
 from daemon.job.state.messages import JobOffer, Proof
-from gossipd.messages import NO_MESSAGE, Message
+from gossipd.messages import Message
 from learner.job.settings import Privacy
 from tests.daemon.test_session import linked, training
 
@@ -83,9 +84,9 @@ async def test_it_hides_no_other_trouble(peers, job, join_old):
         await a.until_state("waiting")
         await join_old(start, a, 17)
         progress = a.job.local.progress
-        progress.state, progress.reason = "training", NO_MESSAGE
+        progress.status = Status(State.TRAINING)
         assert "bob does not train" in headline(a.node, a.job).sentence
-        progress.reason = Message("the loss is not finite")
+        progress.status = Status(State.TRAINING, Message("the loss is not finite"))
         assert headline(a.node, a.job).sentence == "The loss is not finite."
         progress.checkpoint.error = Message("no space")
         assert "cannot be saved" in headline(a.node, a.job).sentence
@@ -113,7 +114,9 @@ async def test_it_is_named_for_an_added_job(
         assert needs in headline(a.node, added).sentence
         assert f"in 'second', {needs}" in headline(a.node, a.job).sentence
         assert needs in members(await a.call("overlay.members", about=added))
-        added.local.progress.state = "training"  # its owner may not want this job at all
+        added.local.progress.status = Status(
+            State.TRAINING
+        )  # its owner may not want this job at all
         assert findings(a, added) == [("note", f"{needs} later")]
 
 

@@ -8,6 +8,7 @@ import pytest
 
 from daemon.api.prometheus import FIGURES, MAX_REPORTED, render
 from daemon.events import EventLog
+from daemon.job.life import State, Status
 from daemon.job.state.local_peer import LocalPeer
 from overlay.transfer.data_link import Speeds
 from overlay.transport.traffic import Traffic
@@ -41,7 +42,8 @@ def node(tmp_path):
 @pytest.fixture
 def busy(node):
     """A node that knows every figure."""
-    node.local.progress.state, node.local.progress.position.round = "training", 7
+    node.local.progress.status = Status(State.TRAINING)
+    node.local.progress.position.round = 7
     node.local.progress.round_at = 2e9
     node.local.progress.results.figures = {
         "loss": 0.5, "accuracy_before": 0.8, "accuracy_after": 0.9, "consensus_distance": 1e-9,
@@ -133,7 +135,8 @@ def with_two_jobs(node, *jobs):
     added = LocalPeer(node.overlay, None, EventLog(), None, None)
     node.catalogue.trained = lambda: [SimpleNamespace(id="2", name="second", local=added)]
     for local, (state, round_at) in zip((node.local, added), jobs, strict=True):
-        local.progress.state, local.progress.round_at = state, round_at
+        local.progress.status = Status(State(state))
+        local.progress.round_at = round_at
     return dict(line.rsplit(" ", 1) for line in render(node).splitlines() if line[0] != "#")
 
 

@@ -171,7 +171,7 @@ async def test_an_added_job_that_waits_for_its_approval_is_noticed(peers):
         await a.catalogue.add(dataclasses.replace(PLAIN, name="St. Mary"), Terms())
         await b.until(lambda: len(b.catalogue.shown()) == 2)
         await b.call("job.join", name="St. Mary")
-        await b.until(lambda: b.catalogue.jobs()[1].local.progress.told)
+        await b.until(lambda: b.catalogue.jobs()[1].local.progress.status.reason_code)
         (found,) = [f for f in (await b.call("node.doctor"))["findings"] if "approv" in f["found"]]
         assert found["remedy"] == f"look at it: gossipctl --job {quote('St. Mary')} job approve"
         assert [occasion for occasion, _ in calling.occasions(b.node)] == [("approve", "St. Mary")]

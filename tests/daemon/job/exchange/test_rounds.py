@@ -13,6 +13,7 @@ from daemon.job.exchange.interface import Averaged, Setup, Trained
 from daemon.job.exchange.outbox import Outgoing
 from daemon.job.exchange.rounds import RoundExchange
 from daemon.job.exchange.slow_lines import RETRY_ROUNDS
+from daemon.job.life import State, Status
 from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import MIX, NOTES, SLOW, Announce, Passed, TrainState
 from daemon.job.state.waiting import FIRST_GAP_S, MIN_WAIT_S, STALL_GAPS, STALL_S
@@ -52,7 +53,8 @@ class Local(LocalPeer):
         self.delays, self.still, self.told = {}, {}, []
         self.trust.refuse = lambda *told: pytest.fail(f"refused: {told}")
         self.progress.run, self.progress.is_ready = RUN, True
-        self.progress.state, self.progress.model.layout = "training", LAYOUT
+        self.progress.status = Status(State.TRAINING)
+        self.progress.model.layout = LAYOUT
 
     async def fetch(self, peer, scope, stream, version, *, check, progress, ahead=False):
         """Send chunk by chunk; stop after the number of chunks in `still`."""

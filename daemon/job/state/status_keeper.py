@@ -1,0 +1,130 @@
+"""Holds the inputs of a job's status (`daemon.job.life`), and publishes each change.
+
+The supervisor gives the obstacle and the failure. The training opens scopes:
+
+    with local.doing(BOOTSTRAPPING):      # its end restores the outer activity
+        await fetch_models()
+
+    with local.doing(LAUNCHING) as stage:
+        ...
+        stage.change(TRAINING)            # one activity after another, with nothing between them
+
+The outermost scope lasts as long as a learner, and is called its *stage*.
+
+Rules kept here:
+- the innermost scope that has an activity counts;
+- a scope that ends by an error or a cancellation publishes nothing. The learner is about to end,
+  and clients must not see the outer activities pass by;
+- a failure is forgotten once another status has replaced it;
+- a new run forgets all inputs, so the tasks of the old run cannot show their activities any more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+
+from daemon.job.life import Activity, Failure, State, Status, status_of
+from daemon.job.state.progress import Progress
+from gossipd.messages import Message
+
+NEW_JOB = Status(State.IDLE, Message("a new job has arrived"))
+
+
+class Scope:
+    """The activity of one block of code; None lets that of the outer scope show."""
+
+    def __init__(self, activity: Activity | None, on_change: Callable[[], None]) -> None:
+        self.activity = activity
+        self.pause = ""
+        self._on_change = on_change
+
+    def change(self, activity: Activity | None) -> None:
+        """Go on with another activity, also after a pause."""
+        if self.pause or activity != self.activity:
+            self.activity = activity
+            self.pause = ""
+            self._on_change()
+
+    def hold(self, pause: str) -> None:
+        """Stand still for a pause ("by …"), until the next `change` or the end of the scope."""
+        self.pause = pause
+        self._on_change()
+
+
+class StatusKeeper:
+    """The only writer of `Progress.status`."""
+
+    def __init__(
+        self,
+        progress: Progress,
+        *,
+        reword: Callable[[Message], Message],
+        on_change: Callable[[Status, Status], None],
+    ) -> None:
+        """`reword` adapts a reason to this job. `on_change` gets the old and the new status."""
+        self._progress = progress
+        self._reword = reword
+        self._on_change = on_change
+        self._obstacle: Status | None = None
+        self._failure: Failure | None = None
+        self._scopes: list[Scope] = []  # the outermost first
+        self._is_final = False
+
+    def never_runs(self, status: Status) -> None:
+        """This process starts no learner, so `status` holds for all runs. That is no event."""
+        self._is_final = True
+        self._obstacle = status
+        self._progress.status = status
+
+    def begin_run(self) -> None:
+        """Another run begins. That is no event, but the run's first state is one."""
+        if not self._is_final:
+            self._obstacle = None
+            self._failure = None
+            self._scopes.clear()
+            self._progress.status = NEW_JOB
+
+    def on_obstacle(self, obstacle: Status | None) -> None:
+        """Take the reason why no learner is started; None when one is."""
+        self._obstacle = obstacle
+        self._update()
+
+    def on_failure(self, failure: Failure) -> None:
+        """A learner has ended with an error."""
+        self._failure = failure
+        self._update()
+
+    @contextmanager
+    def doing(self, activity: Activity | None) -> Iterator[Scope]:
+        """Open a scope."""
+        scope = Scope(activity, self._update)
+        self._scopes.append(scope)
+        try:
+            self._update()
+            yield scope
+        finally:
+            if scope in self._scopes:  # else a new run has begun
+                self._scopes.remove(scope)
+        self._update()
+
+    def _update(self) -> None:
+        pause, activity = self._innermost()
+        status = status_of(self._obstacle, self._failure, pause, activity)
+        if status is None:
+            return
+        if self._failure is not None and status is not self._failure.status:
+            self._failure = None
+        status = replace(status, reason=self._reword(status.reason))
+        before = self._progress.status
+        if status != before:
+            self._progress.status = status
+            self._on_change(before, status)
+
+    def _innermost(self) -> tuple[str, Activity | None]:
+        """Return the pause and the activity that count."""
+        for scope in reversed(self._scopes):
+            if scope.pause or scope.activity is not None:
+                return scope.pause, scope.activity
+        return "", None
