@@ -51,6 +51,8 @@ from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
 from daemon.job.life import State, Status
 from daemon.job.local_job import LocalJob
+from daemon.job.round.checkpoints import Checkpoints
+from daemon.job.round.counter import RoundCounter
 from daemon.migration import KEPT, VERSION, DirectoryTooNew, open_store
 from daemon.node import Node
 from daemon.page.sessions import Sessions
@@ -276,11 +278,13 @@ async def _restore_progress(job: LocalJob) -> None:
 
 async def _restore_position(job: LocalJob, rounds: int) -> None:
     progress = job.local.progress
-    progress.position.rounds = rounds
+    RoundCounter.restore(progress.position, round=0, trained=0, rounds=rounds)
     for saved in await StoredRuns(job).all():
         if saved.run == job.run and (facts := saved.facts) is not None:
-            progress.position.round = progress.checkpoint.round = facts.round
-            progress.position.earlier = facts.trained - facts.round
+            RoundCounter.restore(
+                progress.position, round=facts.round, trained=facts.trained, rounds=rounds
+            )
+            Checkpoints.restore(progress, facts.round)
 
 
 def _stored_state(job: LocalJob) -> State:

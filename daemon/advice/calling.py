@@ -66,7 +66,7 @@ def _of_job(job: LocalJob) -> Iterator[tuple[str, Finding]]:
         yield APPROVE if is_asked else LEFT_OUT, found
     if collapse := next(collapsed(job), None):
         yield WORSE, collapse
-    elif progress.health.standing == "behind":
+    elif progress.standing == "behind":
         yield WORSE, next(no_better(job))
     elif progress.health.worse:
         yield WORSE, Finding("training", "problem", Message(str(progress.health.worse)))

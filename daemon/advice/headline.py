@@ -216,7 +216,7 @@ def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
         effect = "The study's totals wait, because they need every site."
     elif progress.state == "waiting":
         effect = "Training waits."
-    elif progress.state == "training" and not progress.health.warnings:
+    elif progress.state == "training" and not progress.warnings:
         effect = "Training goes on, and the model keeps what it has learnt so far."
     else:
         return None
@@ -244,15 +244,15 @@ def _before_training(job: LocalJob) -> Headline:
 
 def _while_training(job: LocalJob) -> Headline:
     progress = job.local.progress
-    if progress.reason or progress.health.warnings:
-        return Headline("attention", as_sentences(progress.reason or progress.health.warnings[0]))
-    if progress.health.shortfall:
+    if progress.reason or progress.warnings:
+        return Headline("attention", as_sentences(progress.reason or progress.warnings[0]))
+    if progress.shortfall:
         return Headline(
-            "quiet", as_sentences(progress.health.shortfall.prefixed("Training goes on, but "))
+            "quiet", as_sentences(progress.shortfall.prefixed("Training goes on, but "))
         )
     if slower := slower_peers(job):
         return Headline("quiet", as_sentences(slower.message))
-    if progress.health.standing == "not yet":
+    if progress.standing == "not yet":
         return Headline("quiet", Message("Training goes on.", NOT_YET))
     if progress.results.merged is not None:
         return Headline("good", MERGING)

@@ -218,9 +218,9 @@ def collapsed(job: LocalJob) -> Iterator[Finding]:
 def no_better(job: LocalJob) -> Iterator[Finding]:
     """Whether the model fails to beat the constant answer."""
     progress = job.local.progress
-    if progress.health.shortfall:
-        state: State = "problem" if progress.health.standing == "behind" else "note"
-        yield Finding("model", state, progress.health.shortfall)
+    if progress.shortfall:
+        state: State = "problem" if progress.standing == "behind" else "note"
+        yield Finding("model", state, progress.shortfall)
 
 
 def left_out(job: LocalJob) -> list[Finding]:

@@ -59,8 +59,8 @@ def concern(job: LocalJob) -> Headline | None:
         return Headline("attention", absent) if absent else None
     absent = absent or _left_out(job)
     # A member may be absent for the whole run, and must not hide this peer's own warning.
-    if absent and progress.health.warnings and not progress.health.alone_rounds:
-        absent = absent.with_remedies(as_sentence(progress.health.warnings[0]))
+    if absent and progress.warnings and not progress.health.alone_rounds:
+        absent = absent.with_remedies(as_sentence(progress.warnings[0]))
     message = _many_away(job) or _other_meaning(job) or _harmful(job) or absent
     return Headline("attention", message) if message else None
 

@@ -53,7 +53,7 @@ def finished(job: LocalJob) -> Headline:
     usual = _with_other_models(job, _of_model(progress))
     if usual.tone != "good" or not (job.posted and job.posted.job.study.sites):
         return usual
-    own_figure = of_one_site(progress.results.last or {}, progress.health.standing).sentences[:2]
+    own_figure = of_one_site(progress.results.last or {}, progress.standing).sentences[:2]
     sentences = " ".join([usual.sentence, *own_figure])
     return Headline(usual.tone, Message(sentences, *usual.message.remedies))
 
@@ -89,11 +89,11 @@ def _with_other_models(job: LocalJob, usual: Headline) -> Headline:
 def _of_model(progress: Progress) -> Headline:
     has_best = progress.results.best is not None and not progress.results.not_chosen
     # As one text, so that the figures of now and of before stand in the same sentence.
-    if flaw := progress.health.shortfall or Message(str(progress.health.worse)):
+    if flaw := progress.shortfall or Message(str(progress.health.worse)):
         message = as_sentences(flaw.prefixed("Training is finished, but "))
         if progress.health.worse and has_best:
             message = message.with_remedies(BEST_IS_KEPT)
-        is_unclear = progress.health.shortfall and progress.health.standing != "behind"
+        is_unclear = progress.shortfall and progress.standing != "behind"
         return Headline("quiet" if is_unclear else "attention", message)
     if progress.ending.last_round and progress.results.best is not None and has_best:
         best = Remedy(f"{BEST} It is of round {progress.results.best['round']}.", page="")
@@ -107,7 +107,7 @@ def _of_model(progress: Progress) -> Headline:
 def _missed_events(progress: Progress) -> Remedy | None:
     """Point to the threshold: a good model seldom gives a rare event more than 50 %."""
     sensitivity = (progress.results.figures.get("reported") or {}).get("sensitivity")
-    if sensitivity is None or sensitivity >= FEW_FOUND or progress.health.standing != "ahead":
+    if sensitivity is None or sensitivity >= FEW_FOUND or progress.standing != "ahead":
         return None
     finds = f"At the threshold of 50 % it finds only {100 * sensitivity:.0f} % of the events"
     return Remedy(

@@ -168,7 +168,7 @@ OF_JOB: tuple[Figure[LocalJob], ...] = (
     Figure("refused_vectors", "Models of neighbours that were refused before averaging", _refused,
            ("cause",), True),
     Figure("warnings", "Warnings in `gossipctl status`",
-           lambda job: len(job.local.progress.health.warnings)),
+           lambda job: len(job.local.progress.warnings)),
     # The names of the first release.
     Figure("train_loss", "The same as gossipd_training_loss", _of_round("loss")),
     Figure("accuracy_before_mixing", 'The same as gossipd_accuracy_ratio{averaging="before"}',

@@ -128,8 +128,9 @@ class LocalJob:
             local, self.spreader, self.notices, self.orders, self._supervisor
         )
         self._has_learner = config.learner.enabled
-        local.shares_metrics = config.share.metrics
-        local.least_records = config.share.least_records
+        local.limit_sharing(
+            shares_metrics=config.share.metrics, least_records=config.share.least_records
+        )
         self._supervises_script = bool(config.learner.script)
         if not self._has_learner:
             local.status.never_runs(Status(State.OFF))
@@ -295,9 +296,9 @@ class LocalJob:
         self.board.only_masked = config.privacy.secure_aggregation
         self.board.max_base_gb = config.bases.max_gb
         self.base.reconfigure(config)
-        self.local.shares_metrics = config.share.metrics
-        self.local.least_records = config.share.least_records
-        self.local.progress.results.not_shared.clear()  # the next round decides again
+        self.local.limit_sharing(
+            shares_metrics=config.share.metrics, least_records=config.share.least_records
+        )
         self.local.touch()
         self.spreader.allow(config.learner.allow, config.learner.jobs_from)
         self.orders.obey()

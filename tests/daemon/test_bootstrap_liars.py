@@ -8,6 +8,7 @@ import trio
 from daemon.events import EventLog
 from daemon.job.exchange.downloads import SILENT_DONOR_S, STRAGGLER_S, ModelDownloads
 from daemon.job.processes.learner_process import LearnerFailed
+from daemon.job.round.counter import RoundCounter
 from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import TrainState
 from daemon.job.state.neighbours import View
@@ -94,9 +95,16 @@ def made():
             offers = {peer: offer(said.round) for peer, said in states.items()}
         local = Local(states, offers)
         ready = SimpleNamespace(
-            layout=LAYOUT, layout_text="mine", dimension=DIMENSION, keeps_sum=False
+            layout=LAYOUT,
+            layout_text="mine",
+            dimension=DIMENSION,
+            keeps_sum=False,
+            round=0,
+            trained=0,
         )
         job = Job(training=Training(rounds=ROUNDS), robust=Robust(liars=liars))
+        setup = SimpleNamespace(local=local, job=job, ready=ready)
+        exchange = SimpleNamespace(is_joint=False)
         return Bootstrapper(
             local,
             local,
@@ -106,6 +114,7 @@ def made():
             tensors=b"[]",
             goes_first=lambda peer: peer < local.overlay.my_id,
             stage=local.stage,
+            counter=RoundCounter(setup, exchange, history=[], was_joint=False),
         ), local
 
     return make
@@ -129,7 +138,7 @@ async def test_the_highest_rounds_that_may_be_false_are_ignored(
     assert await bootstrapper.start(MINE) == joined_at
     assert local.bootstraps[0].round == joined_at
     assert local.progress.position.round == joined_at
-    ((kind, told),) = local.reported
+    kind, told = local.reported[-1]
     assert (kind, told["round"]) == ("train.bootstrapped", joined_at)
 
 

@@ -165,7 +165,7 @@ async def test_who_trained_alone_until_the_merge_does_not_finish_alone(
     async def after_rounds_alone(loop):
         for _ in range(3):
             loop._monitors.add(RoundResult(3, neighbours=2, mixed=0))
-        warned.append(loop._monitors.is_alone and loop._local.progress.health.warnings != [])
+        warned.append(loop._monitors.is_alone and loop._local.progress.warnings != [])
         await merge(loop)
 
     monkeypatch.setattr(Loop, "_merge", after_rounds_alone)
@@ -173,7 +173,7 @@ async def test_who_trained_alone_until_the_merge_does_not_finish_alone(
         one, *rest = await started(start, merging_job)
         await finished([one, *rest])
         assert warned == [True] * len(NAMES)
-        assert one.progress.health.warnings == []
+        assert one.progress.warnings == []
 
 
 @pytest.mark.long

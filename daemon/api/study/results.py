@@ -83,7 +83,7 @@ async def _in_short(
     progress = job.local.progress
     is_finished = run == progress.run and progress.state == "finished" and study.job.trains
     if is_finished and not found.sentences and study.stage().state == "none":
-        found = of_one_site(progress.results.last or {}, progress.health.standing)
+        found = of_one_site(progress.results.last or {}, progress.standing)
         found = found if found.sentences else InShort([NO_FIGURE])
     try:
         asked = question(

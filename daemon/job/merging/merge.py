@@ -20,6 +20,7 @@ from daemon.job.merging.exchange import CHECK_S, LINK_S, MergeExchange, Step
 from daemon.job.merging.one_model import OneModel, StartFrom
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.processes.learner_process import Learner
+from daemon.job.round.counter import RoundCounter
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
 from daemon.job.state.trust import NOT_FINITE
@@ -53,17 +54,20 @@ class MergeAtEnd:
         job: Job,
         ready: Configured,
         final_models: FinalModels,
+        counter: RoundCounter,
         lies: bool,
     ) -> None:
         """`lies`: this peer attacks its neighbours, for tests of robustness."""
         self._local = local
         self._learner = learner
         self._job = job
+        self._counter = counter
         self._lies = lies
         self._is_exact = not job.robust.active
         self._left_out = frozenset[str]()
         self._fragments = job.gossip.fragments
         self._masses: list[float] = []  # by fragment, if records are weighted
+        local.progress.results.merged = None  # an earlier learner may have merged
         self.exchange = MergeExchange(
             local,
             run=run,
@@ -248,6 +252,6 @@ class MergeAtEnd:
         equal, others = self.exchange.compare(finished)
         if self._is_exact and others:
             is_taken = await start_from(others) is not None
-            local.progress.position.round = number
+            self._counter.jump_to(number)  # only the model is theirs
             return is_taken
         return self._is_exact and bool(equal)

@@ -151,10 +151,8 @@ class Monitors:
     def _show(self) -> None:
         progress = self._local.progress
         progress.health.worse = self._warnings.get(WORSE, NO_MESSAGE)
-        progress.health.standing, progress.health.shortfall = (
-            self._constant.standing,
-            self._constant.shortfall,
-        )
+        progress.health.own_standing = self._constant.standing
+        progress.health.own_shortfall = self._constant.shortfall
         if progress.health.falls != self._collapse.falls:
             progress.health.falls = self._collapse.falls
             self._local.remember({FALLS: encode_falls(self._collapse.falls, progress.run)})
@@ -169,9 +167,8 @@ class Monitors:
             for kind, text in self._warnings.items()
             if kind not in (COLLAPSED, NO_BETTER, WORSE)
         ]
-        progress.health.warnings = [*filter(None, [*first, *others])]
+        progress.health.own_warnings = [*filter(None, [*first, *others])]
         progress.health.is_harmed = self._constant.is_harmed
-        progress.follow_study()
         progress.health.alone_rounds = self.alone_rounds
         slow = joined([SLOW[kind] for kind in self._warnings if kind in SLOW])
         if progress.health.slow != slow:

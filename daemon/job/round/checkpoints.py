@@ -10,6 +10,7 @@ import trio
 
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.progress import Progress
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.settings import Job
 from learner.metadata.model_figures import Figures
@@ -31,6 +32,11 @@ class Checkpoints:
         self._is_postponed = False  # until the script has begun its next round
         # Of the model in the newest checkpoint, which an export writes when the learner has ended.
         self.figures: Figures | None = None
+
+    @staticmethod
+    def restore(progress: Progress, round: int) -> None:
+        """Show the round of a checkpoint that an earlier process has saved."""
+        progress.checkpoint.round = round
 
     def is_due(self, completed: int | None = None) -> bool:
         """Whether to save now, after `completed` rounds or (None) in the middle of a round."""

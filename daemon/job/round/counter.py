@@ -1,6 +1,8 @@
-"""Whether a round counts, or has to be repeated because this peer is cut off from its partners.
+"""Counts a run's rounds. No other module writes the round's number.
 
-`daemon.job.state.network_splits` has the rules.
+A round counts, or has to be repeated because this peer is cut off from its partners
+(`daemon.job.state.network_splits` has the rules). A peer that was away jumps to the round of the
+others. Each model also has *earlier* rounds, in which other runs have trained it.
 """
 
 from __future__ import annotations
@@ -8,10 +10,10 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from daemon.job.exchange.interface import Exchange
-from daemon.job.state.local_peer import LocalPeer
+from daemon.job.exchange.interface import Exchange, Setup
 from daemon.job.state.messages import STALLED
 from daemon.job.state.network_splits import TOGETHER, repeats, size_after
+from daemon.job.state.progress import Position
 from daemon.job.state.round_result import RoundResult
 
 KEPT_RUNS = 20  # under TOGETHER
@@ -21,15 +23,34 @@ class RoundCounter:
     """Counts the rounds of one run in `Progress.position.round`."""
 
     def __init__(
-        self, local: LocalPeer, exchange: Exchange, *, rounds: int, history: Sequence[RoundResult]
+        self, setup: Setup, exchange: Exchange, *, history: Sequence[RoundResult], was_joint: bool
     ) -> None:
-        """`rounds`: those of the job. `history`: the run's last stored rounds, oldest first."""
-        self._local = local
+        """Begin at the round of the model that the learner has loaded. `history`: the run's last
+        stored rounds, oldest first. `was_joint`: this peer has trained the model with others."""
+        self._local = setup.local
         self._exchange = exchange
-        self._rounds = rounds
+        self._rounds = setup.job.training.rounds
+        self._position = position = setup.local.progress.position
+        self.restore(
+            position, round=setup.ready.round, trained=setup.ready.trained, rounds=self._rounds
+        )
+        position.was_joint = was_joint
         # How often the current round has been repeated alone. The history of a joint model has a
         # round twice only after a return to a checkpoint.
         self.repeats = 0 if exchange.is_joint else repeats(history)
+
+    @staticmethod
+    def restore(position: Position, *, round: int, trained: int, rounds: int) -> None:
+        """Take the position of a saved model, which has `trained` rounds of all runs together, and
+        `round` of this run's `rounds`. That needs no learner."""
+        position.round = round
+        position.rounds = rounds
+        position.earlier = trained - round
+
+    @staticmethod
+    def expect_model(position: Position, *, trained: int) -> None:
+        """A learner is about to load a model of `trained` rounds, and neighbours wait for it."""
+        position.earlier = trained
 
     def partners(self) -> tuple[str, ...]:
         """The neighbours that train this run with this peer. In async mode, a peer that was cut off
@@ -54,7 +75,7 @@ class RoundCounter:
         instead."""
         mine = self._local.train_state()
         view = self._local.view
-        if partners or not self._local.progress.position.was_joint:
+        if partners or not self._position.was_joint:
             return True
         # A peer that hears a stalled neighbour is not cut off from it.
         skips_partner = any(
@@ -66,7 +87,7 @@ class RoundCounter:
     def end_round(self, number: int, *, counts: bool) -> None:
         """Round `number` is mixed."""
         if counts:
-            self._local.progress.position.round = number
+            self._position.round = number
             self.repeats = 0
         elif not self._exchange.is_joint:  # there it was discarded, and has trained nothing
             self.repeats += 1
@@ -76,12 +97,30 @@ class RoundCounter:
         self.end_round(number, counts=True)
         self._exchange.on_model_replaced()
 
+    def jump_to(self, number: int) -> None:
+        """Take `number` as the last complete round. The count of repeated rounds stays."""
+        self._position.round = number
+
+    def follow(self, leader: str, *, at_least: int = 0) -> int:
+        """Jump to the round of a neighbour, or to round `at_least` if that is later. Returns it."""
+        view = self._local.view
+        self.jump_to(max(at_least, view.round_of(leader)))
+        # It belongs to that group now. With its earlier size, it could jump to and fro for ever.
+        if (state := view.state(leader)) is not None and state.company:
+            known = len(self._local.overlay.members.members())  # also those that have gone
+            self._position.company = min(state.company, known)
+        return self._position.round
+
+    def on_model_replaced(self, *, earlier: int) -> None:
+        """The learner has another model, with so many rounds of earlier runs."""
+        self._position.earlier = earlier
+
     def remember_company(self, partners: Sequence[str], round_s: float) -> None:
         """Record with how many others this peer trains."""
         local = self._local
-        progress = self._local.progress
-        progress.position.company = size_after(progress.position.company, local.trainers(), round_s)
-        if partners and not progress.position.was_joint:
-            progress.position.was_joint = True
-            runs = [*local.store.get(TOGETHER).split(), progress.run][-KEPT_RUNS:]
+        position = self._position
+        position.company = size_after(position.company, local.trainers(), round_s)
+        if partners and not position.was_joint:
+            position.was_joint = True
+            runs = [*local.store.get(TOGETHER).split(), local.progress.run][-KEPT_RUNS:]
             local.remember({TOGETHER: " ".join(runs)})

@@ -73,6 +73,7 @@ class Rounds:
         self._sizes = KnownSizes(local, job)
         # The bytes sent and received before a discarded round. The next result includes its own.
         self._unreported: tuple[int, int] | None = None
+        local.progress.position.is_spent = False  # until this learner has done a round
 
     async def run(
         self, number: int, *, is_run_over: Callable[[], bool] = lambda: False

@@ -161,7 +161,7 @@ class WatchedLearner:
             local.report("train.stalled", {"round": position.round})
         if not health.stall.is_skipped and self._is_time_to_skip(overdue):
             health.stall.is_skipped = True
-            position.has_dropped_out = True
+            position.drop_out()
             local.send_state()
             local.touch()
 

@@ -12,15 +12,16 @@ from typing import TypeVar
 import trio
 
 from daemon.job.life import Activity, State
-from daemon.job.monitors.last_model import evaluate_last
+from daemon.job.monitors.figures import evaluate_last
 from daemon.job.monitors.monitors import Monitors
-from daemon.job.processes.learner_process import Learner
+from daemon.job.processes.learner_process import Between, Learner
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.settings import Job
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import (
+    AwaitScript,
     Command,
     Finish,
     Finished,
@@ -29,6 +30,7 @@ from learner.protocol.messages import (
     Reply,
     RunAhead,
     RunLocal,
+    ScriptAttached,
     ScriptTold,
     TellScript,
     Working,
@@ -49,13 +51,17 @@ class Work:
         monitors: Monitors,
         *,
         job: Job,
+        samples: int,
     ) -> None:
+        """`samples`: the number of records that the learner has loaded."""
         self._local = local
         self._learner = learner
         self._job = job
         self._checkpoints = checkpoints
         self._monitors = monitors
         self.ended = NO_MESSAGE  # in which round the training script has ended, if it has
+        local.progress.data.samples = samples
+        local.progress.ending.has_script_ended = False
 
     async def train(self, command: RunLocal) -> tuple[LocalDone, Buffer]:
         """Do a round's local training. Raises LearnerFailed, LearnerDied."""
@@ -78,6 +84,13 @@ class Work:
                 "its last model is mixed",
             )
         return done, vectors
+
+    async def await_script(self, between: Between) -> None:
+        """Wait until another training script is attached, and call `between` regularly meanwhile.
+        Raises LearnerFailed, LearnerDied."""
+        attached, _ = await self._learner.call(AwaitScript(), ScriptAttached, between=between)
+        self._local.progress.data.samples = attached.samples
+        self._local.touch()
 
     async def run_ahead(self, gathered: trio.Event) -> None:
         """Take the first steps of the next round during an exchange. A pause stops them at once.

@@ -349,7 +349,7 @@ class LocalPeer:
         """Tell the owner and the neighbours of a new state, and the tasks of a new reason code."""
         if status.state is not before.state:
             if status.state in (State.PAUSED, State.NO_SCRIPT):
-                self.progress.position.has_dropped_out = True
+                self.progress.position.drop_out()
             self.report("train.state", {"state": status.state.value, "reason": str(status.reason)})
             self.send_state()
         elif status.reason_code != before.reason_code:
@@ -359,6 +359,12 @@ class LocalPeer:
         """Send this peer's state of training to all neighbours."""
         for peer in self.overlay.links:
             self.send(peer, self.train_state())
+
+    def limit_sharing(self, *, shares_metrics: bool, least_records: int) -> None:
+        """Take the owner's settings. The next round decides again which figures are withheld."""
+        self.shares_metrics = shares_metrics
+        self.least_records = least_records
+        self.progress.results.not_shared.clear()
 
     def share_metrics(self, held_out: int, trained_on: int) -> None:
         """Tell the neighbours this peer's accuracy on `held_out` groups, and its loss on the

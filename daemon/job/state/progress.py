@@ -1,23 +1,23 @@
-"""This peer's progress in training, for the control API, the metrics and the neighbours."""
+"""This peer's progress in training, for the control API, the metrics and the neighbours.
+
+Each field has one writing module, which its class names. `Progress.begin_run` replaces the parts.
+"""
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass, field
 from typing import Any, Literal, cast
 
 from daemon.job.life import State, Status
 from daemon.job.state.falls import Fall
 from daemon.job.state.roster import Site
-from daemon.job.state.round_result import IN_STATUS, RoundResult
+from daemon.job.state.round_result import IN_STATUS
 from daemon.job.state.waits import Waits
 from gossipd.api.metrics import BestFigures, ModelFigures, RoundFigures
 from gossipd.api.training import FeatureProgress, MergeState, OwnProgress
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from gossipd.quantities import duration
-from learner.protocol.messages import Evaluated
 
-SMOOTHING = 0.05  # the share of the newest round
 # Of the model against the constant answer (`monitors.constant_answer`); '' if it is not compared.
 Standing = Literal["", "not yet", "ahead", "unclear", "behind"]
 
@@ -89,7 +89,7 @@ class LoadedModel:
 
 @dataclass(slots=True)
 class LoadedData:
-    """The data that the learner has loaded. Written by `configuration`."""
+    """The data that the learner has loaded. Written by `configuration`, and `samples` by `work`."""
 
     samples: int = 0  # a training script can change it in any round
     held_out: int = 0  # groups of held-out records, 0 if that is not known
@@ -107,7 +107,7 @@ class LoadedData:
 
 @dataclass(slots=True)
 class Position:
-    """How far the run is. Set when a model is loaded or taken over, and moved on by the rounds."""
+    """How far the run is. Written by `counter`; the steps by `work`, and `is_spent` by `rounds`."""
 
     round: int = 0
     rounds: int = 0
@@ -119,17 +119,26 @@ class Position:
     has_dropped_out: bool = False  # by a stall, a pause or a lost script, until it catches up
     is_spent: bool = False  # see messages.TrainState
 
+    def drop_out(self) -> None:
+        """The others go on, and this peer takes no steps."""
+        self.has_dropped_out = True
+
+    def rejoin(self) -> None:
+        """This peer has caught up with the others, or need not any more."""
+        self.has_dropped_out = False
+
 
 @dataclass(slots=True)
 class Results:
-    """The newest figures, written after rounds, evaluations and the merge. None: not known yet."""
+    """The newest figures; None: not known yet. Written by `figures`, `best_model` and `merge`, and
+    `not_shared` by `local_peer`."""
 
     figures: dict[str, Any] = field(default_factory=dict)  # newest values of RoundResult's metrics
     pace_s: float = 0.0  # duration of a round, smoothed
     counted: int = 0  # the newest accuracy, if it is a script's own, rests on at least so many
     not_shared: dict[str, Message] = field(default_factory=dict)  # why, by a figure's name
     best: BestFigures | None = None  # round and figures of the best model (`best_model`)
-    last: ModelFigures | None = None  # the same of the last model (`last_model`)
+    last: ModelFigures | None = None  # the same of the last model (`figures`)
     not_chosen: str = ""  # why no best model is chosen at this peer, '' if one is
     # From the end of the last round on: how many models this peer has exchanged to merge them, and
     # whether all peers had the same then. The status compares them anew.
@@ -146,24 +155,25 @@ class Stall:
 
 @dataclass(slots=True)
 class Health:
-    """What is wrong with the run. Written by `monitors`, `stalls` and `failures`."""
+    """What is wrong with the run. Written by `monitors`, `stalls`, `work` and `failures`."""
 
     stall: Stall | None = None
     outlier: Message = NO_MESSAGE  # about the last update that the guard has held back
-    warnings: list[Message] = field(default_factory=list)
     slow: str = ""  # why this peer is slow, as other peers get it (`learner.job.reasons`)
     alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one
     worse: Message = NO_MESSAGE  # how much the model has got worse
     falls: tuple[Fall, ...] | None = None  # that show a collapse; None before a model is loaded
-    standing: Standing = ""
-    shortfall: Message = NO_MESSAGE  # cause and remedy, if the standing is unclear or behind
-    is_harmed: bool = False  # whether dead units or mixing explain the `shortfall`
+    # By this site's own records. `Progress` has them without `own_`, after the study's verdict.
+    own_warnings: list[Message] = field(default_factory=list)
+    own_standing: Standing = ""
+    own_shortfall: Message = NO_MESSAGE
+    is_harmed: bool = False  # whether dead units or mixing explain the shortfall
     failing: Message = NO_MESSAGE  # while the learner fails repeatedly
 
 
 @dataclass(slots=True)
 class Ending:
-    """When the run ends. Written by `early_end` and the training loop."""
+    """When the run ends. Written by `early_end`, `work` and `conclusion`."""
 
     ends_at: int = 0  # the round in which this peer would end early
     last_round: int = 0  # the round in which all peers end early, once they have agreed
@@ -220,16 +230,32 @@ class Progress:
         """Why the job is in that state, for the owner."""
         return self.status.reason
 
-    def follow_study(self) -> None:
+    @property
+    def warnings(self) -> list[Message]:
+        """The warnings for the owner, the most important one first."""
+        health = self.health
+        if not self._is_overruled_by_study:
+            return health.own_warnings
+        return [warning for warning in health.own_warnings if warning != health.own_shortfall]
+
+    @property
+    def standing(self) -> Standing:
+        """Whether the model beats the constant answer."""
+        return "unclear" if self._is_overruled_by_study else self.health.own_standing
+
+    @property
+    def shortfall(self) -> Message:
+        """The cause and a remedy, if the `standing` is unclear or behind."""
+        return SEE_STUDY if self._is_overruled_by_study else self.health.own_shortfall
+
+    @property
+    def _is_overruled_by_study(self) -> bool:
         """One site's held-out records must not advise against a model that the study finds good.
         Cross-validation judges other models, so signs of harm to this one stay."""
-        is_harmed = self.health.is_harmed or self.health.worse or self.health.falls
-        if self.health.shortfall and self.ahead_in and self.ahead_in == self.run and not is_harmed:
-            self.health.warnings = [
-                text for text in self.health.warnings if text != self.health.shortfall
-            ]
-            self.health.standing = "unclear"
-            self.health.shortfall = SEE_STUDY
+        health = self.health
+        if not health.own_shortfall or self.ahead_in != self.run:
+            return False
+        return not (health.is_harmed or health.worse or health.falls)
 
     def begin_run(self, run: str, author: str = "") -> None:
         """Forget the last run, because another one begins."""
@@ -245,40 +271,6 @@ class Progress:
         self.ending = Ending()
         self.checkpoint = Checkpoint()
         self.sums = None
-
-    def add(self, result: RoundResult) -> None:
-        """A round has ended. The metrics of the last evaluation stay until the next one."""
-        newest = {key: value for key, value in result.to_json().items() if value is not None}
-        if result.reported:
-            newest["reported"] = {**self.results.figures.get("reported", {}), **result.reported}
-        self.results.figures |= newest
-        if result.accuracy_after is not None:
-            self.results.counted = result.seen.counted if result.seen is not None else 0
-        if result.seen is not None:
-            self.on_evaluated(result.seen, is_mixed=False)
-        self.round_at = time.time()
-        round_s = result.round_s or 0.0
-        if result.merged is None:
-            self.waits.end_round(round_s, result.wait_s or 0.0, is_whole=not result.missing)
-        self.results.pace_s += (round_s - self.results.pace_s) * (
-            SMOOTHING if self.results.pace_s else 1.0
-        )
-
-    def on_evaluated(self, seen: Evaluated, *, is_mixed: bool = True) -> None:
-        """The last model was evaluated. `is_mixed`: its figures also replace those after the last
-        round's mixing."""
-        self.results.last = cast("ModelFigures", seen.last) or None
-        if not seen.last:
-            return
-        self.results.not_chosen = seen.not_chosen
-        if is_mixed:
-            self.results.figures |= {"accuracy_after": seen.accuracy, "test_loss": seen.test_loss}
-            self.results.counted = seen.counted
-            if seen.figures:
-                self.results.figures["reported"] = {
-                    **self.results.figures.get("reported", {}),
-                    **seen.figures,
-                }
 
     @property
     def left_s(self) -> float | None:
@@ -306,9 +298,9 @@ class Progress:
             }
             if self.start.roster
             else None,
-            "warnings": [str(warning) for warning in self.health.warnings],
-            "standing": self.health.standing,
-            "shortfall": str(self.health.shortfall),
+            "warnings": [str(warning) for warning in self.warnings],
+            "standing": self.standing,
+            "shortfall": str(self.shortfall),
             "alone_rounds": self.health.alone_rounds,
             "earlier_rounds": self.position.earlier,
             "first_weights": self.start.first_weights,

@@ -22,8 +22,9 @@ import trio
 from daemon.job.exchange.downloads import ModelDownloads
 from daemon.job.exchange.inbox import BYTES_PER_VALUE, NEWEST
 from daemon.job.life import BOOTSTRAPPING, TRAINING, Activity, State
-from daemon.job.monitors.last_model import evaluate_last
+from daemon.job.monitors.figures import evaluate_last
 from daemon.job.processes.learner_process import Learner, LearnerFailed
+from daemon.job.round.counter import RoundCounter
 from daemon.job.round.modes import exchange_of
 from daemon.job.state.group import Group
 from daemon.job.state.local_peer import LocalPeer
@@ -67,6 +68,7 @@ class Bootstrapper:
         tensors: Payload,
         goes_first: Callable[[str], bool],
         stage: Scope,
+        counter: RoundCounter,
     ) -> None:
         """`ready` and `tensors`: the learner's reply to Configure. `goes_first`: see
         `FirstWeights`."""
@@ -74,6 +76,7 @@ class Bootstrapper:
         """The donors of the last model that replaced this peer's."""
         self._goes_first = goes_first
         self._stage = stage
+        self._counter = counter
         self._local = local
         self._learner = learner
         self._run = run
@@ -183,15 +186,8 @@ class Bootstrapper:
     def take_up_round(self, leaders: Sequence[str], *, at_least: int = 0) -> int:
         """Continue at the round of these neighbours, and return it. The models that they sent are
         of round `at_least`, and they may have continued since."""
-        view = self._local.view
-        progress = self._local.progress
-        leader = sorted(leaders, key=view.round_of, reverse=True)[self._liars]
-        progress.position.round = max(at_least, view.round_of(leader))
-        # It belongs to that group now. With its earlier size, it could jump to and fro for ever.
-        if (state := view.state(leader)) is not None and state.company:
-            known = len(self._local.overlay.members.members())  # also those that have gone
-            progress.position.company = min(state.company, known)
-        return progress.position.round
+        leader = sorted(leaders, key=self._local.view.round_of, reverse=True)[self._liars]
+        return self._counter.follow(leader, at_least=at_least)
 
     async def join(self, donors: Sequence[str]) -> int | None:
         """As `start_from`, for a peer that has not begun: it is `bootstrapping` even if no model
@@ -229,12 +225,12 @@ class Bootstrapper:
         if self._ready.keeps_sum:
             self._local.overlay.describe_me()
         if self._is_joint:
-            round = self._local.progress.position.round = command.round
+            round = command.round
+            self._counter.jump_to(round)
         else:
             round = self.take_up_round(donors, at_least=command.round)
         results = {"accuracy": reply.accuracy, "test_loss": reply.test_loss}
-        progress = self._local.progress
-        progress.position.earlier = command.earlier
+        self._counter.on_model_replaced(earlier=command.earlier)
         await evaluate_last(self._local, self._learner)
         data = {"round": round, **results, "neighbours": sorted(donors)}
         self._local.report("train.bootstrapped", data)

@@ -55,7 +55,10 @@ class CatchUp:
         bootstrapper = self._bootstrapper
         # A script's steps are lost while its daemon is down. After a start, no company is known.
         position = self._local.progress.position
-        position.has_dropped_out = self._job.trains_script and not position.company
+        if self._job.trains_script and not position.company:
+            position.drop_out()
+        else:
+            position.rejoin()
         if (round := bootstrapper.round_of_less_trained(mine)) is None:
             leaders = bootstrapper.leaders(mine, lead=1) if mine.round else ()
             if leaders and self._keeps_model(leaders):

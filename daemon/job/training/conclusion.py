@@ -12,7 +12,7 @@ from daemon.job.exchange.interface import Exchange, Setup
 from daemon.job.life import Activity, State
 from daemon.job.merging.one_model import OneModel
 from daemon.job.monitors.best_model import BestModel
-from daemon.job.monitors.last_model import evaluate_last
+from daemon.job.monitors.figures import evaluate_last
 from daemon.job.monitors.monitors import Monitors
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.round.checkpoints import Checkpoints

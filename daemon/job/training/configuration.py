@@ -14,6 +14,7 @@ from typing import Any
 import trio
 
 from daemon.config.settings import Config
+from daemon.job.monitors.figures import OF_HELD_OUT, forget_held_out
 from daemon.job.monitors.pace import REMEMBERED_ROUNDS
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.board import JobBoard, PostedJob
@@ -37,7 +38,6 @@ from daemon.job.training.loop import Start
 from daemon.job.training.preparation import Choice
 from daemon.member_names import NameRefused
 from daemon.storage.store import StoreFailed
-from gossipd.messages import NO_MESSAGE
 from learner.job.settings import Job
 from learner.protocol.messages import Configure, Configured, ReadRows
 from learner.protocol.shared_memory import Payload
@@ -47,7 +47,6 @@ log = logging.getLogger("gossipd")
 
 COMPARED = "compared_run"  # in the store: the run in which peers compare their models' inputs
 CHANGE = "data_change"  # in the store: the last change of the data that was reported
-OF_HELD_OUT = ("accuracy_before", "accuracy_after", "test_loss", "reported")
 
 
 class Configuration:
@@ -270,10 +269,7 @@ class Configuration:
         change = f"{run} {ready.data_since} {ready.fingerprint}"
         if not ready.data_changed or await self._store.in_thread(self._store.get, CHANGE) == change:
             return False
-        progress.results.figures = {
-            k: v for k, v in progress.results.figures.items() if k not in OF_HELD_OUT
-        }
-        progress.health.worse = NO_MESSAGE
+        forget_held_out(progress.results)
         about = {"run": run, "round": ready.data_since, "message": ready.data_changed}
         local.report("data.changed", about)
         local.remember({CHANGE: change})

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import trio
 
@@ -34,6 +34,15 @@ LAST_ONES_S = 600.0
 FIRST_WEIGHTS_S = 10.0  # a guess: a model that needs longer has long rounds, too
 TIDY_S = 600.0  # also the time in which all jobs of a starting daemon claim their features
 NAMED = 3  # members in a sentence
+
+
+@contextlib.contextmanager
+def following(local: LocalPeer) -> Iterator[None]:
+    """Open the block in which `follow` is called. After it, no features are being computed."""
+    try:
+        yield
+    finally:
+        local.progress.start.features = None
 
 
 def follow(local: LocalPeer, working: Working) -> Activity:

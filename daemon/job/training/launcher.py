@@ -9,17 +9,18 @@ import contextlib
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import cast
 
 import trio
 
 from daemon.config.settings import Config
 from daemon.job.life import LAUNCHING, STARTING, Activity, State
+from daemon.job.monitors.figures import show_checkpoint
 from daemon.job.posting.board import PostedJob
 from daemon.job.posting.notices import Notices
 from daemon.job.processes.learner_process import Learner
 from daemon.job.processes.reach import reach_of
 from daemon.job.processes.script_process import ScriptProcess
+from daemon.job.round.counter import RoundCounter
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.status_keeper import Scope
 from daemon.job.training import features
@@ -34,7 +35,6 @@ from daemon.job.training.extension import Extension
 from daemon.job.training.failures import Failures
 from daemon.job.training.preparation import Choice
 from daemon.job.training.run import Run
-from gossipd.api.metrics import ModelFigures
 from gossipd.inputs.preparation import UNNAMED
 from learner.protocol.messages import (
     Configured,
@@ -93,9 +93,8 @@ class Launcher:
         runs = await self._store.in_thread(saved_runs, self._config.data_dir)
         continuable = await configuration.continuable(posted, runs)
         gave_way = await self._store.in_thread(self._store.get, GAVE_WAY)
-        progress.position.earlier = trained_before(
-            posted.job, continuable, run=posted.run, gave_way=gave_way
-        )
+        trained = trained_before(posted.job, continuable, run=posted.run, gave_way=gave_way)
+        RoundCounter.expect_model(progress.position, trained=trained)
         choice = await self._store.in_thread(Choice, self._store, posted, continuable)
         stage.change(LAUNCHING)  # only now: neighbours wait for a peer that loads a trained model
         try:
@@ -112,9 +111,10 @@ class Launcher:
                     command = await configuration.command(
                         posted, continuable, choice.version, on_delay=partial(_show_delay, stage)
                     )
-                    ready, tensors = await learner.call(
-                        command, Configured, between=partial(self._while_loading, stage)
-                    )
+                    with features.following(local):
+                        ready, tensors = await learner.call(
+                            command, Configured, between=partial(self._while_loading, stage)
+                        )
                     await self._extension.check_records(learner)
                     self.is_configured = True
                     ready = await configuration.prepared(ready, choice)
@@ -127,6 +127,8 @@ class Launcher:
                         await_script=partial(self._await_script, stage),
                     )
                     self.current = Run(local, learner, nursery, start, self._notices)
+                    progress.is_ready = True
+                    show_checkpoint(progress.results, None)
                     local.report("learner.started", {"pid": learner.pid, "run": posted.run})
                     # Only now: if the newest checkpoint is damaged, the learner loads an older one.
                     await self._store.in_thread(drop_older_checkpoints, runs, posted.run)
@@ -136,13 +138,11 @@ class Launcher:
                 finally:
                     # Before the nursery closes, because the learner cannot answer after it.
                     if self.current is not None and progress.run == posted.run:
-                        progress.results.last = cast(
-                            "ModelFigures | None", self.current.checkpoints.figures
-                        )
+                        show_checkpoint(progress.results, self.current.checkpoints.figures)
                     self.current = None
                     progress.is_ready = False
         finally:
-            progress.learner_pid = progress.start.features = None
+            progress.learner_pid = None
 
     async def _run_without_model(self, posted: PostedJob, stage: Scope) -> None:
         """Compute the totals of a job that has no model. Those of a script need no learner."""

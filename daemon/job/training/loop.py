@@ -24,7 +24,7 @@ from daemon.job.life import TRAINING, Activity, State
 from daemon.job.merging.merge import MergeAtEnd
 from daemon.job.merging.one_model import OneModel
 from daemon.job.monitors.best_model import BestModel
-from daemon.job.monitors.last_model import evaluate_last
+from daemon.job.monitors.figures import add_round, evaluate_last
 from daemon.job.monitors.monitors import Monitors
 from daemon.job.posting.board import PostedJob
 from daemon.job.posting.final_models import FinalModels
@@ -54,9 +54,7 @@ from daemon.job.training.joint_model import JointModel
 from gossipd.messages import Message
 from learner.job.references import is_code_reference
 from learner.protocol.messages import (
-    AwaitScript,
     Configured,
-    ScriptAttached,
     ScriptTold,
     TellScript,
 )
@@ -110,6 +108,7 @@ class Loop:
         start: Start,
         *,
         exchange: Exchange,
+        counter: RoundCounter,
         merging: MergeAtEnd,
         checkpoints: Checkpoints,
         ledger: Ledger,
@@ -141,10 +140,10 @@ class Loop:
         self._monitors = Monitors(
             local, job=job, ready=ready, history=history, privacy_warning=lambda: ledger.warning
         )
-        self._work = work = Work(local, learner, checkpoints, self._monitors, job=job)
-        self._counter = counter = RoundCounter(
-            local, exchange, rounds=job.training.rounds, history=history
+        self._work = work = Work(
+            local, learner, checkpoints, self._monitors, job=job, samples=ready.samples
         )
+        self._counter = counter
         self._ending = Ending(
             setup, exchange, counter=counter, monitors=self._monitors, final_models=final_models
         )
@@ -161,6 +160,7 @@ class Loop:
             ready=ready,
             tensors=start.tensors,
             goes_first=first.goes_first,
+            counter=counter,
             stage=start.stage,
         )
         self._catch_up: CatchUp | JointModel = (
@@ -204,14 +204,14 @@ class Loop:
             if self._has_no_next_round:
                 continue
             if progress.position.has_dropped_out:
-                progress.position.has_dropped_out = False
+                progress.position.rejoin()
                 self._local.send_state()
             before = progress.position.round
             if (result := await self._round(before + 1)) is not None:
                 completed = progress.position.round if progress.position.round > before else None
                 await self._best.see(result)
                 await self._checkpoints.end_round(completed)
-        progress.position.has_dropped_out = False
+        progress.position.rejoin()
         self._ledger.release()
         await self._end(reason)
         if self._exchange.is_joint:
@@ -361,10 +361,7 @@ class Loop:
         except LearnerFailed as error:
             if error.kind != "script":
                 raise
-            wait = self._await_script
-            attached, _ = await self._learner.call(AwaitScript(), ScriptAttached, between=wait)
-            self._local.progress.data.samples = attached.samples
-            self._local.touch()
+            await self._work.await_script(self._await_script)
             self._ledger.replan()  # another script may be private in another way
             await self._exchange.take_up_model()
             return None
@@ -375,7 +372,7 @@ class Loop:
         local = self._local
         row = result.to_json()
         self._last = result
-        local.progress.add(result)
+        add_round(local.progress, result)
         has_mixed = bool(result.mixed or result.merged)
         local.contribution.on_round(result.round_s or 0.0, has_mixed=has_mixed)
         # A loss reveals something about the records. That of a time to an event rests on the few

@@ -26,7 +26,7 @@ from daemon.job.exchange.interface import Exchange, Setup
 from daemon.job.merging.exchange import STREAM as MERGE
 from daemon.job.merging.exchange import MergeExchange
 from daemon.job.merging.merge import MergeAtEnd
-from daemon.job.monitors.last_model import evaluate_last
+from daemon.job.monitors.figures import evaluate_last
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.notices import Notices
 from daemon.job.privacy.ledger import IMPORT, Ledger
@@ -38,6 +38,7 @@ from daemon.job.processes.learner_process import (
 )
 from daemon.job.processes.reach import readable, written_for
 from daemon.job.round.checkpoints import Checkpoints
+from daemon.job.round.counter import RoundCounter
 from daemon.job.round.modes import exchange_of
 from daemon.job.round.paces import Paces
 from daemon.job.round.stalls import WatchedLearner
@@ -105,6 +106,9 @@ class Run:
         learner = self._watched = WatchedLearner(local, learner, job)
         setup = Setup(local, learner, nursery, run, job, public, self._take_model)
         self.exchange = exchange_of(job)(setup)
+        self._counter = RoundCounter(
+            setup, self.exchange, history=start.history, was_joint=start.was_joint
+        )
         final_models = FinalModels(local, notices)
         merging = MergeAtEnd(
             local,
@@ -113,18 +117,19 @@ class Run:
             job=job,
             ready=ready,
             final_models=final_models,
+            counter=self._counter,
             lies=start.lies,
         )
         self.merging = merging.exchange
         self.exchanges: Exchanges = (self.exchange, self.merging)
         self.checkpoints = Checkpoints(local, learner, job=job)
-        local.progress.position.was_joint = start.was_joint
         self._report_start()
         self.ledger = Ledger(local, learner, run=run, job=job, owner=start.owner)
         self._loop = Loop(
             setup,
             start,
             exchange=self.exchange,
+            counter=self._counter,
             merging=merging,
             checkpoints=self.checkpoints,
             ledger=self.ledger,
@@ -138,17 +143,10 @@ class Run:
         local = self._local
         ready = self._ready
         progress = self._local.progress
-        progress.position.round, progress.position.rounds = ready.round, self._job.training.rounds
-        progress.data.samples, progress.is_private = ready.samples, self._job.privacy.active
+        progress.is_private = self._job.privacy.active
         progress.model.layout = ready.layout
         progress.model.layout_text = ready.layout_text
         progress.model.size_bytes = BYTES_PER_VALUE * ready.dimension
-        progress.position.earlier = ready.trained - ready.round
-        progress.is_ready = True
-        progress.results.last = None
-        progress.results.merged = None
-        progress.position.is_spent = False
-        progress.ending.has_script_ended = False
         local.touch()
         if ready.round:
             self._restart_sums()
@@ -283,7 +281,7 @@ class Run:
                 await self.ledger.note_uncounted(IMPORT)
             await evaluate_last(local, self._learner)
         results = {"accuracy": imported.accuracy, "test_loss": imported.test_loss}
-        progress.position.earlier = imported.trained - imported.round
+        self._counter.on_model_replaced(earlier=imported.trained - imported.round)
         local.report("model.imported", {"path": path, "round": imported.round, **results})
         await self.checkpoints.save()
         return imported

@@ -148,8 +148,7 @@ class Supervisor:
             if is_done:
                 self._places.want(self._config.job, None)
             if local.progress.start.features is not None and not self._places.has(self._config.job):
-                local.progress.start.features = None  # it goes on with them in its next turn
-                self.restart()
+                self.restart()  # it goes on with them in its next turn
             if self.current is not None and not self._places.has(self._config.job):
                 self._resting = {self.current.run: local.progress.status} if is_done else {}
                 await self.save(evaluates=True)

@@ -144,7 +144,6 @@ class StudyRun:
         self._fingerprint = fingerprint_of(answer)
         if answer.get("standing") == "ahead":
             self._local.progress.ahead_in = self.run
-            self._local.progress.follow_study()
 
     # In the background.
 

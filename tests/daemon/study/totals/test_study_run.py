@@ -188,12 +188,12 @@ async def test_a_good_answer_ends_the_advice_from_one_sites_records(peers, job):
     async with peers() as start:
         north, *_ = sites = await started(start, job)
         await results(sites)
-        north.progress.health.shortfall = advice = Message("it is no better", "submit it again")
-        north.progress.health.warnings = [advice, Message("another warning")]
-        for is_harmed in (True, False):
-            north.progress.health.is_harmed = is_harmed
-            assert advice in north.progress.health.warnings
-            await study_run(north.job).end({"standing": "ahead"})
+        north.progress.health.own_shortfall = advice = Message("it is no better", "submit it again")
+        north.progress.health.own_warnings = [advice, Message("another warning")]
+        north.progress.health.is_harmed = True
+        await study_run(north.job).end({"standing": "ahead"})
+        assert advice in north.progress.warnings
+        north.progress.health.is_harmed = False
         status = await north.call("train.status")
         assert status["warnings"] == ["another warning"]
         assert "gossipctl results" in status["shortfall"]
