@@ -124,6 +124,7 @@ class Catalogue:
             self.bases,
             StudyExtension,
             self._live_protocols,
+            lambda: self.versions.older,
         )
         self.notices = self.first.notices
         self.versions = MemberVersions(self._local, self.notices, self._touch)
@@ -215,6 +216,7 @@ class Catalogue:
             self.bases,
             StudyExtension,
             self._live_protocols,
+            lambda: self.versions.older,
             self._local,
         )
         return _Added(local_job, peer, terms)

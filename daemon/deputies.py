@@ -11,7 +11,6 @@ Rules kept here:
 from __future__ import annotations
 
 import base64
-import json
 import logging
 
 import trio
@@ -37,15 +36,13 @@ def appoint(node: Node, peer: str) -> None:
     network, notices = node.credentials.network, node.catalogue.notices
     receiver = read_chain(record.chain).public_key
     sealed = seal_for(receiver, key.private_bytes_raw(), purpose=PURPOSE + network)
-    last = notices.own(DEPUTIES)
-    given = json.loads(last.text) if last is not None else {}
-    text = json.dumps(given | {peer: base64.b64encode(sealed).decode()})
-    notices.post(DEPUTIES, text)
+    given = notices.read_own(DEPUTIES) or {}
+    notices.publish(DEPUTIES, given | {peer: base64.b64encode(sealed).decode()})
 
 
 def deputies(node: Node) -> set[str]:
     """The ids of the members that have the key."""
-    return {notice.peer for notice in node.catalogue.notices.about(DEPUTY, "")}
+    return set(node.catalogue.notices.read(DEPUTY))
 
 
 async def take_appointment(node: Node) -> None:
@@ -58,18 +55,18 @@ async def take_appointment(node: Node) -> None:
                 log.error("the key of a deputy cannot be stored; it is tried again: %s", error)
                 await trio.sleep(RETRY_S)
                 continue
-        if node.credentials.deputy_key is not None and node.catalogue.notices.own(DEPUTY) is None:
-            node.catalogue.notices.post(DEPUTY, "yes")
+        if node.credentials.deputy_key is not None:
+            node.catalogue.notices.publish(DEPUTY, True)
         await node.catalogue.news()
 
 
 def _take(node: Node) -> None:
     credentials, me = node.credentials, node.overlay.my_id
-    for notice in node.catalogue.notices.about(DEPUTIES, ""):
+    for notice, sealed_keys in node.catalogue.notices.read_signed(DEPUTIES):
         if read_chain(notice.proof.chain).role != "founder":
             continue
         try:
-            sealed = base64.b64decode(json.loads(notice.text)[me])
+            sealed = base64.b64decode(sealed_keys[me])
             secret = unseal(credentials.key, sealed, purpose=PURPOSE + credentials.network)
             key = Ed25519PrivateKey.from_private_bytes(secret)
         except (KeyError, ValueError, TypeError, NotForThisKey):

@@ -18,9 +18,7 @@ import difflib
 import json
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 
-import msgspec
 import trio
 
 from daemon.catalogue import Catalogue
@@ -255,24 +253,22 @@ class SiteTickets:
         notices, overlay = self._catalogue.notices, self._overlay
         if not self._credentials.may_enrol:
             return
-        told = tickets | dict.fromkeys(sorted(self._sites.held())[-MAX_TOLD:], JOINED)
-        text, last = json.dumps(told, sort_keys=True, ensure_ascii=False), notices.own(SITES)
-        is_new = text != (last.text if last is not None else "{}")
+        sites = tickets | dict.fromkeys(sorted(self._sites.held())[-MAX_TOLD:], JOINED)
+        is_new = sites != (notices.read_own(SITES) or {})
         if is_new and overlay.signer.knows(overlay.members.me):  # as in `member_versions`
-            notices.post(SITES, text)
+            notices.publish(SITES, sites)
 
     def _listen(self) -> None:
         invited: dict[str, int] = {}
         enrolled: set[str] = set()
-        for notice in self._catalogue.notices.about(SITES, ""):
+        for notice, sites in self._catalogue.notices.read_signed(SITES):
             if read_chain(notice.proof.chain).role == "member":
                 continue
-            with suppress(msgspec.DecodeError, RecursionError):  # a later release's format
-                for site, at in msgspec.json.decode(notice.text, type=dict[str, int]).items():
-                    if at == JOINED:
-                        enrolled.add(site)
-                    else:
-                        invited[site] = max(at, invited.get(site, 0))
+            for site, at in sites.items():
+                if at == JOINED:
+                    enrolled.add(site)
+                else:
+                    invited[site] = max(at, invited.get(site, 0))
         if invited != self._sites.invited or enrolled != self._sites.enrolled:
             self._sites.invited, self._sites.enrolled = invited, frozenset(enrolled)
             self._local.touch()

@@ -29,13 +29,13 @@ def hold_up(job: LocalJob) -> Finding | None:
         return Finding("progress", "problem", _own_stall(job, progress.health.stall.since))
     if not progress.state.is_active:
         return None
-    if local.stalled:
-        text = f"training makes no progress at {local.names_of(local.stalled)}"
+    if local.members.stalled:
+        text = f"training makes no progress at {local.names_of(local.members.stalled)}"
         if progress.state == "waiting":
             effect = f"training waits meanwhile: {progress.reason}"
         elif _is_needed(job):
             effect = "the others are too few to go on, and wait for it"
-        elif local.stalled <= local.left_out.difference(progress.waits.awaited):
+        elif local.members.stalled <= local.members.left_out.difference(progress.waits.awaited):
             effect = "the others go on meanwhile"
             return Finding("progress", "note", Message(text, effect, ASK_THERE))
         else:
@@ -57,7 +57,7 @@ def _is_needed(job: LocalJob) -> bool:
     local = job.local
     if job.posted is None or local.progress.results.merged is not None:
         return False
-    still_counted = local.stalled - local.left_out
+    still_counted = local.members.stalled - local.members.left_out
     return local.ready_trainers() - len(still_counted) < job.posted.job.peers_needed
 
 
@@ -120,6 +120,6 @@ def waiting_to_json(job: LocalJob) -> Waiting:
             for peer, share in progress.waits.shares_by_peer().items()
         ],
         "now": sorted(map(local.name_of, awaited)),
-        "stalled": sorted(map(local.name_of, local.stalled)),
+        "stalled": sorted(map(local.name_of, local.members.stalled)),
         "advice": slower.remedy if slower else "",
     }

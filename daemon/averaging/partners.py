@@ -39,19 +39,17 @@ class Partners:
 
     def users(self) -> set[str]:
         """Return the live members that have called lately, and this peer."""
-        authors = (notice.peer for notice in self._notices.newest(AVERAGES))
+        authors = self._notices.read_newest(AVERAGES)
         return {self.overlay.my_id, *filter(self.overlay.members.is_live, authors)}
 
     def follow(self, *, is_in_use: bool) -> None:
         """Renew this peer's notice, and the links that it wants."""
-        own = self._notices.own(AVERAGES)
-        if is_in_use != bool(own and own.text):
-            self._notices.post(AVERAGES, "yes" if is_in_use else "")
+        self._notices.publish(AVERAGES, is_in_use)
         wanted = frozenset(self.users() if is_in_use else ())
         if wanted != self._wanted_since.keys() and len(wanted) <= MAX_USERS:
             now = trio.current_time()
             self._wanted_since = {peer: self._wanted_since.get(peer, now) for peer in wanted}
-            self.overlay.set_job(AVERAGES, Choice("complete"), wanted)
+            self.overlay.set_job(AVERAGES.name, Choice("complete"), wanted)
 
     def admitted(self, peers: Iterable[str], named: frozenset[str] | None) -> set[str]:
         """Return those other members that are not blocked, and are `named` if any are."""

@@ -24,6 +24,7 @@ from daemon.job.posting.authors import Authors
 from daemon.job.posting.board import JobBoard, JobRejected, PostedJob
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.left_out import LeftOut
+from daemon.job.posting.member_watch import MemberWatch
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.orders import Orders
 from daemon.job.posting.readiness import Readiness
@@ -67,11 +68,12 @@ class LocalJob:
         bases: BaseDirectory,
         make_extension: MakeExtension,
         protocols: Callable[[], Mapping[str, int]],
+        older: Callable[[], frozenset[str]],
         first: LocalPeer | None = None,
     ) -> None:
         """`config` is that for this job, and has its id. `start_learner` as in Supervisor. `places`
-        and `bases` are shared with the other jobs of this peer. `protocols` as in Defaults. An
-        added job gets this peer in the network's `first` job."""
+        and `bases` are shared with the other jobs of this peer. `protocols` as in Defaults, and
+        `older` as in MemberWatch. An added job gets this peer in the network's `first` job."""
         self.local = local
         self.config = config
         self.id = config.job
@@ -110,6 +112,9 @@ class LocalJob:
         self.left_out = LeftOut(local, self.notices, self.board)
         self.record = RecordKeeper(local, self.notices, self.board)
         self.final_models = FinalModels(local, self.notices)
+        self._member_watch = MemberWatch(
+            local, self.notices, self.board, older=older, has_learner=config.learner.enabled
+        )
         self._readiness = Readiness(local, self.notices, self.board, first or local)
         self._early_end = EarlyEnd(local, self.notices)
         self.base = JobBase(local, self.board, config, bases)
@@ -180,6 +185,7 @@ class LocalJob:
             nursery.start_soon(self.notices.run)
             nursery.start_soon(self.approval_keeper.keep)
             nursery.start_soon(self.withdrawals.keep)
+            nursery.start_soon(self._member_watch.keep)
             nursery.start_soon(self._readiness.keep)
             nursery.start_soon(self.defaults.keep, self._supervisor.save, self._post)
             nursery.start_soon(self.dispatcher.follow_sites)
@@ -371,7 +377,7 @@ class LocalJob:
             name = local.name_of(author) if author and author != local.overlay.my_id else ""
             local.progress.begin_run(posted.run, name)
             local.status.begin_run()
-            local.ready = frozenset()
+            self._member_watch.begin_run()
             self.approval_keeper.load()
             self.notices.begin_run(posted.run)
             self.orders.obey()

@@ -193,7 +193,7 @@ def _split(job: LocalJob) -> str:
 
 def is_shown(job: LocalJob) -> bool:
     """Whether the other members see this site's figures of the current run."""
-    notice = job.notices.own(RESULTS)
+    notice = job.notices.own(RESULTS.name)
     return notice is not None and bool(notice.text) and notice.run == job.local.progress.run
 
 
@@ -208,10 +208,10 @@ def post(job: LocalJob, *, shown: bool) -> None:
         if kept.fingerprint and entry not in before:
             job.local.remember({SHOWN_BEFORE: json.dumps([*before, entry][-MAX_REMEMBERED:])})
     elif shown:
-        job.local.report("share.withheld", {"what": RESULTS, "reason": why_not_shown(job)})
-    last = job.notices.own(RESULTS)
+        job.local.report("share.withheld", {"what": RESULTS.name, "reason": why_not_shown(job)})
+    last = job.notices.own(RESULTS.name)
     if last is None or (last.run, last.text) != (job.run, text):
-        job.notices.post(RESULTS, text, run=job.run)
+        job.notices.post(RESULTS.name, text, run=job.run)
 
 
 def _for_others(kept: Kept, least: int) -> Result:

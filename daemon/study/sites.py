@@ -14,6 +14,7 @@ from typing import cast
 import msgspec
 
 from daemon.job.local_job import LocalJob
+from daemon.job.state.notice_values import json_codec
 from daemon.job.state.topics import RESULTS
 from daemon.study import comparisons
 from daemon.study.shown_figures import Main, Result
@@ -88,10 +89,4 @@ def _has_interval(estimate: Estimate | None) -> bool:
 
 def _shown(job: LocalJob) -> dict[str, Result]:
     """What members show of the current run, by their ids."""
-    found = {}
-    for notice in job.notices.about(RESULTS, job.local.progress.run):
-        try:
-            found[notice.peer] = msgspec.json.decode(notice.text, type=Result)
-        except (msgspec.DecodeError, ValueError):  # made up, or of a later version
-            continue
-    return found
+    return job.notices.read(RESULTS.with_codec(json_codec(Result)), job.local.progress.run)

@@ -115,7 +115,7 @@ async def test_a_pace_that_is_no_number_is_ignored(peers):
         notices = running[0].job.notices
         post = notices.post
         notices.post = lambda topic, text, **rest: post(
-            topic, "2 1e99 nan" if topic == PACE else text, **rest
+            topic, "2 1e99 nan" if topic == PACE.name else text, **rest
         )
 
     async with peers() as start:
@@ -129,7 +129,7 @@ async def test_a_job_with_fixed_steps_tells_no_pace(peers):
     job = dataclasses.replace(job, training=dataclasses.replace(job.training, rounds=2))
     async with peers() as start:
         peer, *_ = await train(start, job, varying)
-        assert not list(peer.job.notices.newest(PACE))
+        assert not list(peer.job.notices.newest(PACE.name))
         assert "steps" not in peer.saw("train.round")[0]
 
 

@@ -55,10 +55,12 @@ async def test_another_member_gets_nothing_even_if_it_asks(peers, job):
         for stream in ("model", "round", "tensors", "total"):
             with pytest.raises(FetchFailed, match="the study is closed"):
                 await other.overlay.fetch(south.id, south.job.run, stream, NEWEST, check=print)
-        claim = other.job.notices.signed(RECORDS, "999999", run=north.job.run)
+        claim = other.job.notices.signed(RECORDS.name, "999999", run=north.job.run)
         other.overlay.send_note(north.id, NOTES.encode(claim))
         await trio.sleep(2)
-        assert other.id not in {n.peer for n in north.job.notices.about(RECORDS, north.job.run)}
+        assert other.id not in {
+            n.peer for n in north.job.notices.about(RECORDS.name, north.job.run)
+        }
 
 
 async def test_a_further_site_needs_a_version_that_all_approve(peers, job):
@@ -95,10 +97,10 @@ async def test_a_notice_that_overtakes_its_job_is_not_passed_on(peers):
     async with peers() as start:
         a, b, c = [await start(name) for name in "abc"]
         await b.until(lambda: len(b.overlay.links) == 2)
-        early = a.job.notices.signed(RECORDS, "80", run="1-0123456789abcdef")
+        early = a.job.notices.signed(RECORDS.name, "80", run="1-0123456789abcdef")
         a.overlay.send_note(b.id, NOTES.encode(early))
         await trio.sleep(5)
-        assert heard_about_run(b.job) == {RECORDS}
+        assert heard_about_run(b.job) == {RECORDS.name}
         assert not heard_about_run(c.job)
 
 

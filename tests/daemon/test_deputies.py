@@ -54,11 +54,11 @@ async def test_a_full_disk_delays_an_appointment(tmp_path, monkeypatch):
 
     monkeypatch.setattr(member, "become_deputy", become_deputy)
     deputies.appoint(node(founder), member.peer_id)
-    assert DEPUTIES in posted
+    assert DEPUTIES.name in posted
     monkeypatch.setattr(deputies, "RETRY_S", 0)
     with scope, trio.fail_after(10):
         await deputies.take_appointment(node(member))
     assert failures == []
     assert reported == ["deputy.appointed"]
-    assert posted[DEPUTY].text == "yes"
+    assert posted[DEPUTY.name].text == "yes"
     assert Credentials(tmp_path / "member").deputy_key is not None

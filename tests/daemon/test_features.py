@@ -75,7 +75,7 @@ async def test_pause_and_stop_work_meanwhile_and_let_the_others_begin(peers, bas
         a, slow = await started(start, ["a", "slow"], job, tmp_path)
         await slow.call("train.pause")
         await a.until_state("finished")
-        assert a.local.left_out == {slow.id}
+        assert a.local.members.left_out == {slow.id}
         await trio.sleep(3 * STEP_S)
         assert (slow.progress.state, slow.progress.start.features.done) == ("paused", 1)
         await slow.call("train.resume")

@@ -11,7 +11,7 @@ from cli.printable import printable_answer
 from daemon.api import overlay as overlay_api
 from daemon.catalogue import Terms
 from daemon.control.errors import RpcError
-from daemon.job.posting import member_versions, readiness
+from daemon.job.posting import member_versions, notices
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.training.checkpoint_folders import saved_runs
 from learner.drafts.drafted_job import draft_job
@@ -394,7 +394,7 @@ async def test_a_member_without_a_link_counts_only_if_it_is_known_to_be_ready(
         a, b = await start("a", job=ring), await start("b")
         for peer in (a, b):
             await peer.until_state("waiting")
-        await a.until(lambda: b.id in a.local.ready)
+        await a.until(lambda: b.id in a.local.members.ready)
         far = record(id_of_key(b"far"))
         a.overlay.table.merge(far, trio.current_time())
         assert (a.local.trainers(), a.local.ready_trainers()) == (3, 2)
@@ -402,11 +402,11 @@ async def test_a_member_without_a_link_counts_only_if_it_is_known_to_be_ready(
         async def counted():
             a.local.touch()
             await trio.sleep(0.01)
-            return far.peer_id in a.local.ready
+            return far.peer_id in a.local.members.ready
 
         assert not await counted()
         with monkeypatch.context() as patch:  # too many members for a notice from each
-            patch.setattr(readiness, "MAX_PROGRAMS", 2)
+            patch.setattr(notices, "MAX_PROGRAMS", 2)
             assert await counted()
         assert not await counted()
         monkeypatch.setattr(member_versions, "SILENT_S", 0)  # a release that tells no version

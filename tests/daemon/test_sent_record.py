@@ -45,7 +45,7 @@ async def test_figures_in_messages_are_on_record_at_their_author_only(peers, sma
         b, c = await start("b"), await start("c")
         for peer in (a, b, c):
             await peer.until_state("finished")
-        topics = FIGURES, RESULTS
+        topics = FIGURES.name, RESULTS.name
         for topic in topics:
             a.job.notices.post(topic, "1", run=a.progress.run)
         await b.until(lambda: all(any(b.job.notices.newest(t)) for t in topics))

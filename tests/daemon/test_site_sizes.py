@@ -127,11 +127,11 @@ def claiming(monkeypatch, liar, text):
     post, own = liar.job.notices.post, liar.job.notices.own
 
     def lie(topic, true, **how):
-        post(topic, text if topic == RECORDS else true, **how)
+        post(topic, text if topic == RECORDS.name else true, **how)
 
     def as_if_true(topic):
         notice = own(topic)
-        if topic != RECORDS or notice is None:
+        if topic != RECORDS.name or notice is None:
             return notice
         true = sizes.told(liar.job.posted.job, liar.progress.data.samples)
         return type(notice)(notice.peer, topic, notice.run, str(true), notice.proof)
@@ -206,6 +206,6 @@ async def test_a_private_job_tells_nothing_of_the_number_of_records(peers):
         a, b = running = await linked(start, 2)
         await trained(running, job)
         assert told(a) == [(0, 0)]
-        assert not [*a.job.notices.newest(RECORDS)]
+        assert not [*a.job.notices.newest(RECORDS.name)]
         assert a.local.view.state(b.id).samples == 0
         assert (await a.job.running().fetch_models())[b.id].samples == 0

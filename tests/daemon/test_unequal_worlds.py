@@ -197,7 +197,7 @@ class UnequalWorld(World):
 
     def _check_goes_on(self, owner):
         assert owner.peer.progress.state == "training"
-        assert not owner.peer.local.stalled & set(owner.peer.progress.waits.awaited)
+        assert not owner.peer.local.members.stalled & set(owner.peer.progress.waits.awaited)
 
     def _check_behind(self, owner, *named):
         assert not owner.is_in_turn

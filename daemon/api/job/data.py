@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import json
-from contextlib import suppress
 from typing import Annotated
 
 import trio
@@ -74,7 +73,7 @@ async def share(
         read(text := json.dumps(figures))
         if len(text) > MAX_NOTICE:
             raise ValueError(f"{len(figures)} columns are too many for this message")
-        job.notices.post(FIGURES, text, run=run)
+        job.notices.publish(FIGURES, figures, run=run)
     except ValueError as error:
         raise job_invalid(str(error)) from None
     return {"run": run, "columns": len(figures)}
@@ -126,11 +125,7 @@ async def _whole(job: LocalJob, posted: PostedJob) -> Job:
 
 def _owners(job: LocalJob, run: str) -> dict[str, Figures]:
     """What the owners have sent, without what is malformed."""
-    found = {}
-    for notice in job.notices.about(FIGURES, run):
-        with suppress(ValueError):
-            found[notice.peer] = read(notice.text)
-    return found
+    return job.notices.read(FIGURES, run)
 
 
 def _agreeing(job: LocalJob) -> PostedJob:

@@ -57,7 +57,7 @@ from overlay.wire.messages import AT_ONCE_SINCE, CHUNK_BYTES, Want
 # are requested when their round begins.
 EARLY_BYTES = CHUNK_BYTES
 # The merge after the last round (`daemon.job.merging`), with its sketches and its order.
-MERGING = AllowedMessages(streams=("merge",), notes=(MergeStep, Fetched), topics=(MERGE,))
+MERGING = AllowedMessages(streams=("merge",), notes=(MergeStep, Fetched), topics=(MERGE.name,))
 
 
 class RoundExchange:

@@ -147,8 +147,10 @@ class MergeAtEnd:
         """The graph of the merge, without the members that say that they do not take part."""
         local = self._local
         overlay = self._local.overlay
-        if self._is_exact and (overlay.graph.exact is None or self._left_out != local.left_out):
-            self._left_out = local.left_out
+        if self._is_exact and (
+            overlay.graph.exact is None or self._left_out != local.members.left_out
+        ):
+            self._left_out = local.members.left_out
             overlay.average_exactly(self._left_out)
         return overlay.graph.exact or overlay.graph.topology
 

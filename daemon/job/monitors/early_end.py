@@ -21,6 +21,7 @@ from daemon.job.monitors.choice import Choice
 from daemon.job.monitors.monitor import Verdict
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.notice_values import ABSTAINS
 from daemon.job.state.round_result import RoundResult
 from daemon.job.state.topics import END
 from gossipd.tasks.withholding import why_withheld
@@ -28,7 +29,6 @@ from learner.job.settings import Training
 
 # A notice passes through the network in this time.
 TOLD_S, MIN_ROUNDS = 3.0, 2
-ABSTAINS = 1  # the proposal of a peer that leaves the decision to the others
 OFF = "off at this peer, because {}. The job ends early only if other peers' models get no better"
 
 
@@ -99,11 +99,8 @@ class EarlyEnd:
         local = self._local
         while True:
             progress = local.progress
-            last = self._notices.own(END)
-            text = str(progress.ending.ends_at or "")
-            known = last.text if last is not None and last.run == progress.run else ""
-            if progress.is_ready and text != known and not progress.ending.last_round:
-                self._notices.post(END, text, run=progress.run)
+            if progress.is_ready and not progress.ending.last_round:
+                self._notices.publish(END, progress.ending.ends_at or None, run=progress.run)
             if not progress.ending.last_round and (decided := self._decided()):
                 progress.ending.last_round = decided
                 local.touch()
@@ -113,10 +110,10 @@ class EarlyEnd:
         """The last round for all, 0 while any peer's model still improves."""
         local = self._local
         members = self._local.overlay.members
-        told = {notice.peer: notice.text for notice in self._notices.about(END, local.progress.run)}
+        proposals = self._notices.read(END, local.progress.run)
         trainers = {record.peer_id for record in members.live() if record.learner}
-        trainers -= local.left_out
-        if local.overlay.my_id not in told or not trainers <= told.keys():
+        trainers -= local.members.left_out
+        if local.overlay.my_id not in proposals or not trainers <= proposals.keys():
             return 0
-        latest = max(int(text) for text in told.values() if text.isdecimal())
+        latest = max(proposals.values())
         return 0 if latest == ABSTAINS else latest

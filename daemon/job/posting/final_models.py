@@ -14,33 +14,24 @@ Rules kept here:
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
-
-import msgspec
 
 from daemon.job.posting.notices import Notices
 from daemon.job.record.statements import Statement
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.notice_values import MERGING, FinalHashes
 from daemon.job.state.topics import FINAL, STATEMENT
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.merging import why_models_differ
 from learner.job.settings import Job
 from learner.protocol.messages import ModelHashed
 
-MERGING = "merging"
-HASHES_AND_ROUNDS = re.compile(r"([0-9a-f]{64}) ([0-9a-f]{64}) ([0-9]{1,10})")
-
 
 @dataclass(frozen=True, slots=True)
-class FinalModel:
-    """A member's notice of its final model."""
+class FinalModel(FinalHashes):
+    """A member's final model, and when it has posted it."""
 
-    shared_sha256: str
-    sha256: str  # of all tensors, as in an export
-    rounds: int  # in which the member took steps, also alone; 0 if it has imported the model
     at: int  # Unix time
 
 
@@ -74,38 +65,33 @@ class FinalModels:
         self._post(MERGING)
 
     def post_model(self, hashed: ModelHashed, rounds: int) -> None:
-        """Tell the others with which model this peer ends. `rounds` as in `FinalModel`."""
-        self._post(f"{hashed.shared_sha256} {hashed.sha256} {rounds}")
+        """Tell the others with which model this peer ends. `rounds` as in `FinalHashes`."""
+        self._post(FinalHashes(hashed.shared_sha256, hashed.sha256, rounds))
 
     def withdraw(self) -> None:
         """Tell the others that this peer's model may change again."""
-        self._post("")
+        self._post(None)
 
-    def _post(self, text: str) -> None:
-        run = self._local.progress.run
-        last = self._notices.own(FINAL)
-        last_text = last.text if last is not None and last.run == run else ""
-        if text != last_text:
-            # At once, because `gossipd run` stops its daemon after the end.
-            self._notices.send(self._notices.signed(FINAL, text, run=run), at_once=True)
+    def _post(self, end: FinalHashes | str | None) -> None:
+        # At once, because `gossipd run` stops its daemon after the end.
+        self._notices.publish(FINAL, end, run=self._local.progress.run, at_once=True)
 
     # The others.
 
     def posted(self) -> dict[str, FinalModel]:
         """Return the final models by member, including this peer's."""
-        models = {}
-        for notice in self._notices.about(FINAL, self._local.progress.run):
-            if match := HASHES_AND_ROUNDS.fullmatch(notice.text):
-                shared, whole, rounds = match.groups()
-                models[notice.peer] = FinalModel(shared, whole, int(rounds), notice.proof.at)
-        return models
+        return {
+            notice.peer: FinalModel(end.shared_sha256, end.sha256, end.rounds, notice.proof.at)
+            for notice, end in self._notices.read_signed(FINAL, self._local.progress.run)
+            if isinstance(end, FinalHashes)
+        }
 
     def merging(self) -> set[str]:
         """Return the other members that take part in the merge, and have no final model yet."""
         local = self._local
-        notices = self._notices.about(FINAL, local.progress.run)
-        peers = {notice.peer for notice in notices if notice.text == MERGING}
-        return (peers & local.other_learners()) - local.left_out
+        ends = self._notices.read(FINAL, local.progress.run)
+        peers = {peer for peer, end in ends.items() if end == MERGING}
+        return (peers & local.other_learners()) - local.members.left_out
 
     def training(self) -> set[str]:
         """Return the other members that are known to have rounds left, and to train them."""
@@ -117,11 +103,11 @@ class FinalModels:
                 peers.add(peer)
             elif state.state != "starting":
                 peers.discard(peer)
-        return (peers & local.other_learners()) - local.left_out - self.done()
+        return (peers & local.other_learners()) - local.members.left_out - self.done()
 
     def done(self) -> set[str]:
         """Return the members that have said that their rounds are done."""
-        return {notice.peer for notice in self._notices.about(FINAL, self._local.progress.run)}
+        return {notice.peer for notice in self._notices.about(FINAL.name, self._local.progress.run)}
 
     def prevailing(self) -> dict[str, int]:
         """Return the holders of the model that prevails, with the rounds that each has trained.
@@ -156,7 +142,12 @@ class FinalModels:
             return None
         older = self._of_older_members()
         live = local.other_learners()
-        members = {*models, *self._statements(), *local.interrupted, *(live - local.left_out)}
+        members = {
+            *models,
+            *self._statements(),
+            *local.members.interrupted,
+            *(live - local.members.left_out),
+        }
         comparison = Comparison()
         for peer in sorted(members - {local.overlay.my_id}):
             if peer in models and models[peer].shared_sha256 == mine.shared_sha256:
@@ -203,7 +194,9 @@ class FinalModels:
 
     def _of_older_members(self) -> dict[str, Statement]:
         """Return the final statements of the members that have posted nothing on FINAL."""
-        posting = {notice.peer for notice in self._notices.of_all(FINAL, self._local.progress.run)}
+        posting = {
+            notice.peer for notice in self._notices.of_all(FINAL.name, self._local.progress.run)
+        }
         return {
             peer: stated
             for peer, stated in self._statements().items()
@@ -212,8 +205,4 @@ class FinalModels:
 
     def _statements(self) -> dict[str, Statement]:
         """Return the statement of each member that has trained."""
-        statements = {}
-        for notice in self._notices.about(STATEMENT, self._local.progress.run):
-            with suppress(msgspec.DecodeError):
-                statements[notice.peer] = msgspec.json.decode(notice.text, type=Statement)
-        return statements
+        return self._notices.read(STATEMENT, self._local.progress.run)

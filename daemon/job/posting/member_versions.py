@@ -16,13 +16,13 @@ Rules kept here:
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Callable
 
 import trio
 
 from daemon.job.posting.notices import MAX_PROGRAMS, Notices
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.notice_values import Program
 from daemon.job.state.topics import PROGRAM
 from daemon.version import VERSION
 from learner.job.sections.study import STUDIES_SINCE
@@ -34,7 +34,6 @@ PROTOCOLS = {"0.2.0": 18, "0.3.0": 19, "0.4.0": 20, "0.5.0": 21}
 # A member that has not told its version for so long is taken to run an earlier release. A guess at
 # how long a notice travels through a busy network.
 SILENT_S = 30.0
-RELEASE_AND_INCARNATION = re.compile(r"([0-9][0-9A-Za-z.+!-]{0,31}) ([0-9]{1,16})")
 
 
 class MemberVersions:
@@ -47,6 +46,7 @@ class MemberVersions:
         self._local = local
         self._notices = notices
         self._touch = touch or local.touch
+        self.older = frozenset[str]()  # the members whose releases are too old for studies
         # By member id: the Trio time from which a silent member counts as an earlier release.
         self._silent_until: dict[str, float] = {}
         # By member id: (incarnation, protocol version) at the last link, if below TOLD_SINCE.
@@ -106,20 +106,14 @@ class MemberVersions:
     def _announced_releases(self) -> dict[str, str]:
         """Return the releases that members have announced in their current incarnations, by id."""
         releases = {}
-        for notice in self._notices.newest(PROGRAM):
-            match = RELEASE_AND_INCARNATION.fullmatch(notice.text)
-            record = self._local.overlay.members.get(notice.peer)
-            if match is None or record is None:
-                continue
-            release, incarnation = match.groups()
-            if int(incarnation) >= record.incarnation:
-                releases[notice.peer] = release
+        for peer, program in self._notices.read_newest(PROGRAM).items():
+            record = self._local.overlay.members.get(peer)
+            if record is not None and program.incarnation >= record.incarnation:
+                releases[peer] = program.release
         return releases
 
     def _update_older(self) -> float:
-        """Update `LocalPeer.older`, the members whose releases are too old for studies.
-
-        Returns the Trio time at which the next silent member will count as older."""
+        """Update `older`. Returns the Trio time at which the next silent member will join it."""
         now = trio.current_time()
         self._silent_until = {
             peer: self._silent_until.get(peer, now + SILENT_S) for peer in self.silent()
@@ -131,26 +125,25 @@ class MemberVersions:
                 older.add(peer)
             else:
                 next_deadline = min(next_deadline, deadline)
-        if older != self._local.older:
-            self._local.older = frozenset(older)
+        if older != self.older:
+            self.older = frozenset(older)
             self._touch()
         return next_deadline
 
     async def tell(self) -> None:
         """Tell the others this peer's version in each incarnation, until cancelled.
 
-        Also keeps `LocalPeer.older` up to date."""
+        Also keeps `older` up to date."""
         overlay = self._local.overlay
         while True:
             self._remember_links()
             me = overlay.members.me
-            last_notice = self._notices.own(PROGRAM)
-            text = f"{VERSION} {me.incarnation}"
-            has_changed = last_notice is None or last_notice.text != text
+            program = Program(VERSION, me.incarnation)
+            has_changed = not self._notices.is_published(PROGRAM, program)
             # Post only while this peer's certificate is valid by its own clock. With a wrong clock,
             # the notice would be dated outside that period, and neighbours would close the link.
             if has_changed and overlay.links and overlay.signer.knows(me):
-                self._notices.post(PROGRAM, text)
+                self._notices.publish(PROGRAM, program)
             next_deadline = self._update_older()
             with trio.move_on_at(next_deadline):
                 await self._local.news()

@@ -12,7 +12,10 @@ sent unasked, as whole `Notice` messages:
 - new notices on an URGENT topic, in a network of at most MAX_PROGRAMS members.
 
 A *revoked* member has been removed from the whole network. A *blocked* one is ignored only here, by
-choice of this peer's owner. Four methods list the notices on a topic:
+choice of this peer's owner.
+
+`publish` and the methods `read…` deal in a `Topic` and its values, and leave malformed notices out.
+The other methods deal in a topic's name and in signed notices. Four of them list these:
 
     method       runs   members                       withdrawn notices
     about        one    neither blocked nor revoked   left out
@@ -36,6 +39,7 @@ import math
 import time
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
+from typing import TypeVar
 
 import trio
 
@@ -45,7 +49,7 @@ from daemon.job.record.statements import NOTICE
 from daemon.job.state.gate import is_for_all_members
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Notice, NoticeOffer, NoticePage, NoticeRequest, Proof
-from daemon.job.state.topics import FINAL, MERGE, ORDER, PACE, PROGRAM, RESULTS
+from daemon.job.state.topics import FINAL, MERGE, ORDER, PACE, PROGRAM, RESULTS, Topic
 from daemon.storage.store import StoreFailed
 from overlay.identity.certificates import is_relay
 from overlay.membership.signatures import Forged
@@ -53,11 +57,13 @@ from overlay.wire.codec import WireError
 
 log = logging.getLogger("gossipd.train")
 
+T = TypeVar("T")
+
 FIRST_VERSION = 13  # the first protocol version with notices
 PASS_S = 0.5  # the pause between two forwarded notices of one member on one topic
 # Up to so many members, most are each other's neighbours, and offers would save a few kB a notice.
 MAX_FLOODED = 8
-URGENT = (PACE, ORDER, MERGE)  # the next round depends on them
+URGENT = (PACE.name, ORDER.name, MERGE.name)  # the next round depends on them
 # Every member has a notice on the topics PROGRAM and FINAL, and renews it several times. In a
 # network with more members than this, only a member's neighbours get these notices.
 MAX_PROGRAMS = 200
@@ -76,6 +82,52 @@ class Notices:
         self._paused_until = OrderedDict[Key, float]()  # the earliest first
         self._has_work = trio.Event()
         self._has_overflowed = False
+
+    @property
+    def is_large_network(self) -> bool:
+        """Whether the network is too large for a notice from each member."""
+        return self._local.overlay.members.live_count > MAX_PROGRAMS
+
+    # Values.
+
+    def publish(
+        self, topic: Topic[T], value: T | None, *, run: str = "", at_once: bool = False
+    ) -> None:
+        """Send a value to all members, unless they have it already; None withdraws the last one.
+        `at_once` as in `send`."""
+        if self.is_published(topic, value, run=run):
+            return
+        text = topic.text_of(value)
+        if at_once:
+            self.send(self.signed(topic.name, text, run=run), at_once=True)
+        else:
+            self.post(topic.name, text, run=run)
+
+    def is_published(self, topic: Topic[T], value: T | None, *, run: str = "") -> bool:
+        """Whether `value` is what this peer has last said about a run."""
+        last = self.own(topic.name)
+        last_text = last.text if last is not None and last.run == run else ""
+        return topic.text_of(value) == last_text
+
+    def read(self, topic: Topic[T], run: str = "") -> dict[str, T]:
+        """Return the values of the notices that `about` lists, by member."""
+        return {notice.peer: value for notice, value in self.read_signed(topic, run)}
+
+    def read_signed(self, topic: Topic[T], run: str = "") -> Iterator[tuple[Notice, T]]:
+        """As `read`, with each value's notice, which has its time and its author's certificates."""
+        return _with_values(topic, self.about(topic.name, run))
+
+    def read_newest(self, topic: Topic[T]) -> dict[str, T]:
+        """Return the values of the notices that `newest` lists, by member."""
+        notices = self.newest(topic.name)
+        return {notice.peer: value for notice, value in _with_values(topic, notices)}
+
+    def read_own(self, topic: Topic[T]) -> T | None:
+        """Return the value of this peer's newest notice, of whichever run."""
+        last = self.own(topic.name)
+        return None if last is None else topic.value_of(last.text)
+
+    # Signed notices.
 
     def version(self, topic: str) -> int:
         """Count the changes on a topic, so that callers can tell when to read it again."""
@@ -117,7 +169,7 @@ class Notices:
         """Send a notice to all members; an empty `text` withdraws the last one. Its timestamp is
         later than the Unix time `after`."""
         self.send(self.signed(topic, text, run=run, after=after))
-        if topic == PACE:
+        if topic == PACE.name:
             # This notice has the steps that this peer takes in a round of fixed duration. The next
             # round needs it, so it must go out before this round is announced.
             self._forward()
@@ -245,8 +297,8 @@ class Notices:
     def _may_send(self, peer: str, notice: Notice) -> bool:
         """Whether a neighbour gets a notice: by the gate, its protocol version and MAX_PROGRAMS."""
         overlay = self._local.overlay
-        is_optional = notice.topic in (PROGRAM, FINAL) and notice.peer != overlay.my_id
-        if is_optional and overlay.members.live_count > MAX_PROGRAMS:
+        is_optional = notice.topic in (PROGRAM.name, FINAL.name) and notice.peer != overlay.my_id
+        if is_optional and self.is_large_network:
             return False
         knows_notices = overlay.version_of(peer) >= FIRST_VERSION
         return knows_notices and self._local.gate.may_receive(peer, notice)
@@ -268,7 +320,7 @@ class Notices:
         self.table.add(notice)
         self._to_forward[notice.key] = sender
         self._has_work.set()
-        if notice.topic == RESULTS:
+        if notice.topic == RESULTS.name:
             self._local.report("site.results", {"peer": notice.peer})
         self._local.touch()  # wakes the tasks that wait for a change
 
@@ -279,6 +331,12 @@ class Notices:
             self.table.save(self._local.store)
         except StoreFailed as error:
             self._local.report(error.kind, {"reason": str(error)})
+
+
+def _with_values(topic: Topic[T], notices: Iterable[Notice]) -> Iterator[tuple[Notice, T]]:
+    for notice in notices:
+        if (value := topic.value_of(notice.text)) is not None:
+            yield notice, value
 
 
 def _rank(notice: Notice) -> tuple[int, str]:

@@ -16,7 +16,7 @@ from daemon.job.posting.authors import Authors, NotAnAuthor
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Notice
-from daemon.job.state.topics import MERGE, ORDER
+from daemon.job.state.topics import MERGE, ORDER, Topic
 
 PAUSE = "pause"
 STOP = "stop"
@@ -40,12 +40,12 @@ class Orders:
         last = self._newest_valid()
         # Date the order after the last one, so that it counts even if this clock is behind.
         after = last.proof.at if last is not None else 0
-        self._notices.post(ORDER, order, run=self._local.progress.run, after=after)
+        self._notices.post(ORDER.name, order, run=self._local.progress.run, after=after)
         self.obey()
 
     def merge(self) -> None:
         """Tell all peers that the current run ends with one model."""
-        self._notices.post(MERGE, "end", run=self._local.progress.run)
+        self._notices.publish(MERGE, "end", run=self._local.progress.run)
         self.obey()
 
     def obey(self) -> None:
@@ -75,15 +75,15 @@ class Orders:
         """Whether the newest order was to remove the job, and came from a member that is revoked
         now and could give orders before."""
         valid_order = self._newest_valid()
-        for notice in self._notices.of_revoked(ORDER):
+        for notice in self._notices.of_revoked(ORDER.name):
             is_removal = notice.run == self._local.progress.run and notice.text == REMOVE
             is_newest = valid_order is None or valid_order.proof.at < notice.proof.at
             if is_removal and is_newest and self._authors.has_role(notice.proof.chain):
                 return True
         return False
 
-    def _newest_valid(self, topic: str = ORDER) -> Notice | None:
+    def _newest_valid(self, topic: Topic[str] = ORDER) -> Notice | None:
         """Return the current run's newest notice on a topic from a member that may give orders."""
-        given = self._notices.about(topic, self._local.progress.run)
+        given = self._notices.about(topic.name, self._local.progress.run)
         allowed = [notice for notice in given if not self._authors.objection_to(notice.proof.chain)]
         return max(allowed, key=lambda notice: (notice.proof.at, notice.peer), default=None)

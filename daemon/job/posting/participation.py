@@ -17,7 +17,8 @@ from typing import Annotated
 import msgspec
 
 from daemon.job.posting.notices import Notices
-from daemon.job.state.topics import JOBS
+from daemon.job.state import topics
+from daemon.job.state.notice_values import Codec
 from overlay.membership.participants import Participants
 from overlay.membership.revocations import Revocations
 from overlay.wire.records import Member, Record
@@ -37,6 +38,19 @@ class Part:
 
 
 Parts = Mapping[str, Part]  # by peer id
+
+
+def _encode(jobs: dict[str, Part]) -> str:
+    return json.dumps({job: astuple(part) for job, part in sorted(jobs.items())})
+
+
+def _decode(text: str) -> dict[str, Part]:
+    entries = msgspec.json.decode(text, type=dict[str, tuple[Number, Number]])
+    return {job: Part(number, restarts) for job, (number, restarts) in entries.items()}
+
+
+# One member's entries by job, as the JSON {job: [number, restarts]}.
+JOBS = topics.JOBS.with_codec(Codec(_encode, _decode))
 
 
 class Participation:
@@ -63,40 +77,25 @@ class Participation:
 
     def _update(self) -> None:
         """Rebuild the caches if a notice or the member table has changed."""
-        versions = (self._notices.version(JOBS), self._members.version)
+        versions = (self._notices.version(JOBS.name), self._members.version)
         if versions == self._cached_versions:
             return
         self._cached_versions = versions
         self._announced = {}
         self._live_parts = {}
-        for notice in self._notices.newest(JOBS):
-            for job, part in _parse_notice(notice.text).items():
-                self._announced.setdefault(job, {})[notice.peer] = part
-                if self._members.is_live(notice.peer):
-                    self._live_parts.setdefault(job, {})[notice.peer] = part
+        for peer, jobs in self._notices.read_newest(JOBS).items():
+            for job, part in jobs.items():
+                self._announced.setdefault(job, {})[peer] = part
+                if self._members.is_live(peer):
+                    self._live_parts.setdefault(job, {})[peer] = part
 
     def tell(self, job: str, part: Part | None) -> None:
         """Announce that this peer trains a job or, if `part` is None, that it does not."""
-        last_notice = self._notices.own(JOBS)
-        own_jobs = {} if last_notice is None else _parse_notice(last_notice.text)
-        before = dict(own_jobs)
+        own_jobs = self._notices.read_own(JOBS) or {}
         own_jobs.pop(job, None)
         if part is not None:
             own_jobs[job] = part
-        if own_jobs != before:
-            entries = {name: astuple(entry) for name, entry in sorted(own_jobs.items())}
-            self._notices.post(JOBS, json.dumps(entries) if entries else "")
-
-
-def _parse_notice(text: str) -> dict[str, Part]:
-    """Parse a notice, the JSON {job: [number, restarts]}, into one member's entries by job.
-
-    The result is empty if the text is unreadable: another release may use another format."""
-    try:
-        entries = msgspec.json.decode(text or "{}", type=dict[str, tuple[Number, Number]])
-    except (msgspec.DecodeError, RecursionError):
-        return {}
-    return {job: Part(number, restarts) for job, (number, restarts) in entries.items()}
+        self._notices.publish(JOBS, own_jobs or None)
 
 
 class JobMembers:

@@ -1,18 +1,16 @@
-"""Tracks which members are ready to train the current run, and decides when a study begins.
+"""Tells whether this peer is ready to train the current run, and decides when a study begins.
 
 Some jobs wait before their first round: for a minimum number of peers or, in a study, for all
 expected sites. A site is an institution that one member stands for. The study's *roster* lists each
 site with its standing (ready, away, not approved, …), which owners see while they wait.
 
 Neighbours report their states over their links. For all other members, each peer of such a job
-sends a notice on the topic READY, whose text is a list of flags.
+sends a notice on the topic READY, from which `daemon.job.members` knows who is ready.
 
 A *run* is one submission of a job. A *ticket* invites a site to join. `overlay.graph.wanted` is the
 members that this peer should have links to.
 
 Rules kept here:
-- a member without a link and without that notice is not ready. `_presumed_ready` has the
-  exceptions;
 - a study begins when one of its sites finds all expected sites ready, and has its links to them.
   That site stores this and tells the others, so a restart or a replacement does not wait again;
 - with secure aggregation, a site is ready only when its owner has approved all the others.
@@ -24,23 +22,21 @@ from __future__ import annotations
 
 import math
 import time
+from dataclasses import replace
 
 import trio
 
 from daemon.job.posting.board import JobBoard, PostedJob
-from daemon.job.posting.notices import MAX_PROGRAMS, Notices
+from daemon.job.posting.notices import Notices
 from daemon.job.record.statements import MAX_SIGNED_SITES
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.notice_values import ReadyFlags
 from daemon.job.state.roster import Site, Standing, missing
 from daemon.job.state.topics import READY, REASON, STATEMENT
 from gossipd.messages import Message
 from learner.job import reasons
 from learner.job.settings import Job
 
-# The flags of a notice.
-IS_READY = "ready"
-LACKS_MEMBERS = "members"  # the sender's owner has yet to approve the members of some sites
-HAS_BEGUN = "begun"  # the study has begun
 BEGUN_RUN_KEY = "begun_run"  # in the store: the last run whose study has begun
 POLL_S = 5.0  # no event says that a member has a new certificate, or that a ticket has expired
 # The reason codes which say that a site's data do not fit the job.
@@ -56,16 +52,16 @@ MISFIT_CODES = {
     reasons.UNCLEAR,
 }
 
-FlagsByPeer = dict[str, list[str]]  # the flags of each member's notice, by peer id
+FlagsByPeer = dict[str, ReadyFlags]  # the flags of each member's notice, by peer id
 
 
 class Readiness:
-    """Updates one job's `LocalPeer.ready`, and `roster` and `has_begun` in `Progress.start`."""
+    """Updates one job's `roster`, `others` and `has_begun` in `Progress.start`."""
 
     def __init__(
         self, local: LocalPeer, notices: Notices, board: JobBoard, first: LocalPeer
     ) -> None:
-        """`first`: this peer in the network's first job, which knows the members' releases."""
+        """`first`: this peer in the network's first job."""
         self._local = local
         self._notices = notices
         self._board = board
@@ -85,101 +81,65 @@ class Readiness:
                 await local.news()
 
     def _update(self, posted: PostedJob) -> None:
-        """Rebuild the roster and the set of ready members, and announce this peer's own flags."""
+        """Announce this peer's own flags, and follow the sites of a study."""
+        own_flags = self._own_flags(posted.job, posted.run)
+        if posted.job.study.sites:
+            self._update_roster(posted, own_flags)
+        self._announce(posted, replace(own_flags, has_begun=self._begun_run == posted.run))
+
+    def _update_roster(self, posted: PostedJob, own_flags: ReadyFlags) -> None:
+        """Rebuild the roster, and begin the study if it may."""
         local = self._local
-        progress = local.progress
+        start = local.progress.start
         job = posted.job
         local.sites.listed.update(site.casefold() for site in job.study.sites)
-
-        own_flags = self._own_flags(job, posted.run)
-        flags = {
-            notice.peer: notice.text.split() for notice in self._notices.about(READY, posted.run)
-        }
+        flags = self._notices.read(READY, posted.run)
         flags[local.overlay.my_id] = own_flags
-        reason_codes = {
-            notice.peer: notice.text for notice in self._notices.about(REASON, posted.run)
-        }
+        reason_codes = self._notices.read(REASON, posted.run)
         roster = tuple(
             self._roster_entry(name, posted, flags, reason_codes) for name in job.study.sites
         )
-        if roster:
-            progress.start.others = self._outside_roster(posted, flags, reason_codes)
+        start.others = self._outside_roster(posted, flags, reason_codes)
 
-        if roster and self._begun_run != posted.run and self._may_begin(job, roster, flags):
+        if self._begun_run != posted.run and self._may_begin(job, roster, flags):
             self._begun_run = posted.run
             local.remember({BEGUN_RUN_KEY: posted.run})
             local.report("study.begun", {"run": posted.run, "sites": list(job.study.expected)})
         has_begun = self._begun_run == posted.run
-        if has_begun:
-            own_flags = [*own_flags, HAS_BEGUN]
-        self._announce(posted, " ".join(own_flags))
-
-        ready = frozenset(peer for peer in flags if IS_READY in flags[peer])
-        ready |= self._presumed_ready(job)
-        if (ready, roster, has_begun) != (
-            local.ready,
-            progress.start.roster,
-            progress.start.has_begun,
-        ):
-            local.ready = ready
-            progress.start.roster = roster
-            progress.start.has_begun = has_begun
+        if (roster, has_begun) != (start.roster, start.has_begun):
+            start.roster = roster
+            start.has_begun = has_begun
             local.touch()
 
     # This peer.
 
-    def _own_flags(self, job: Job, run: str) -> list[str]:
+    def _own_flags(self, job: Job, run: str) -> ReadyFlags:
         """Return the flags that say whether this peer is ready for a run."""
         local = self._local
         # Right after a new version of the job has arrived, `progress` is still that of the old run.
         is_ready_for_run = local.progress.run == run and local.progress.is_ready
         if not is_ready_for_run or not local.progress.state.is_ready or self._board.unapproved:
-            return []
+            return ReadyFlags()
         if job.privacy.secure_aggregation and local.approvals.named is not None:
             unapproved = local.sites.members_of_all(job.study.expected) - local.approvals.named
             if unapproved:
-                return [IS_READY, LACKS_MEMBERS]
-        return [IS_READY]
+                return ReadyFlags(is_ready=True, lacks_members=True)
+        return ReadyFlags(is_ready=True)
 
-    def _announce(self, posted: PostedJob, text: str) -> None:
+    def _announce(self, posted: PostedJob, flags: ReadyFlags) -> None:
         """Post this peer's flags if they have changed. In a large network, only sites do so."""
         overlay = self._local.overlay
-        last_notice = self._notices.own(READY)
-        last_text = (
-            last_notice.text if last_notice is not None and last_notice.run == posted.run else ""
-        )
-        if text == last_text:
+        if self._notices.is_published(READY, flags, run=posted.run):
             return
         is_site = posted.job.study.sites and self._local.sites.of(overlay.my_id)
-        if self._is_large_network and not is_site:
+        if self._notices.is_large_network and not is_site:
             return
         # Post only while this peer's certificate is valid by its own clock. With a wrong clock,
         # neighbours would take the notice for a forgery.
         if overlay.signer.knows(self._first_job.overlay.members.me):
-            self._notices.post(READY, text, run=posted.run)
+            self._notices.publish(READY, flags, run=posted.run)
 
     # The others.
-
-    @property
-    def _is_large_network(self) -> bool:
-        """Whether the network is too large for a notice from each member."""
-        return self._local.overlay.members.live_count > MAX_PROGRAMS
-
-    def _presumed_ready(self, job: Job) -> frozenset[str]:
-        """Return the members that count as ready because no notice can be expected from them.
-
-        These are all members of a large network, or else those of older releases. Members that have
-        sent a reason for not training do not count, nor do those that should be neighbours."""
-        local = self._local
-        if self._is_large_network:
-            silent = frozenset(record.peer_id for record in local.overlay.members.live())
-        elif job.study.sites:
-            silent = frozenset()  # older releases cannot read a job with a roster
-        else:
-            silent = self._first_job.older
-        if not silent:
-            return frozenset()
-        return silent - local.left_out - local.overlay.graph.wanted
 
     def _may_begin(self, job: Job, roster: tuple[Site, ...], flags: FlagsByPeer) -> bool:
         """Whether this site finds all sites ready, or enough sites say that the study has begun."""
@@ -187,7 +147,7 @@ class Readiness:
         if self._local.overlay.my_id in members and not missing(roster):
             return True
         max_byzantine = job.robust.liars if job.robust.active else 0
-        begun_count = sum(HAS_BEGUN in flags.get(peer, ()) for peer in members)
+        begun_count = sum(flags[peer].has_begun for peer in members & flags.keys())
         return begun_count > max_byzantine
 
     def _roster_entry(
@@ -217,7 +177,7 @@ class Readiness:
         A closed study lets none of them train, and lists only those that were invited as sites."""
         local = self._local
         study = posted.job.study
-        trained = {notice.peer for notice in self._notices.of_all(STATEMENT, posted.run)}
+        trained = {notice.peer for notice in self._notices.of_all(STATEMENT.name, posted.run)}
         live = local.closed_group.whole.members.live()
         peers = {record.peer_id for record in live if record.learner}
         peers |= trained | local.progress.withdrawals.keys()
@@ -260,13 +220,13 @@ class Readiness:
         `reason` is the code with which the member has said why it does not train, or ''."""
         local = self._local
         overlay = self._local.overlay
-        member_flags = flags.get(peer, [])
+        member_flags = flags.get(peer, ReadyFlags())
         record = overlay.members.get(peer)
         if kind := local.progress.withdrawals.get(peer):
             return Standing.DECLINED if kind == reasons.DECLINED else Standing.WITHDRAWN, ""
         if record is None or not overlay.members.is_live(peer):
             return Standing.AWAY, ""
-        if peer in self._first_job.older and peer not in flags and not reason:
+        if peer in local.members.older and peer not in flags and not reason:
             return Standing.TOO_OLD, Message(
                 "its gossipd cannot read a job with a roster",
                 page="its gossipd cannot read a study",
@@ -289,13 +249,13 @@ class Readiness:
             return Standing.NOT_READY, Message(
                 "this peer's owner has blocked it", page="your site has blocked it"
             )
-        # LACKS_MEMBERS counts only when every expected site has a member, because the owner of
+        # That flag counts only when every expected site has a member, because the owner of
         # `peer` is not asked before that (`ApprovalKeeper.needed`).
-        if LACKS_MEMBERS in member_flags and all(
+        if member_flags.lacks_members and all(
             map(local.sites.members_of, posted.job.study.expected)
         ):
             return Standing.NOT_APPROVED, "its owner has yet to approve sites that joined later"
-        if IS_READY in member_flags:
+        if member_flags.is_ready:
             # A round that begins before its links are up goes on without these partners.
             needs_link = overlay.members.me.learner and peer in overlay.graph.wanted
             if needs_link and self._begun_run != posted.run and not local.reports_ready(peer):

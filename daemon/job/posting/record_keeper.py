@@ -127,7 +127,7 @@ class RecordKeeper:
         if len(self._record.signed) >= MAX_SIGNED_SITES and local.others() >= MAX_SIGNED_SITES:
             local.contribution.add_gaps(MANY)
 
-        versions = (self._notices.version(STATEMENT), local.overlay.members.version)
+        versions = (self._notices.version(STATEMENT.name), local.overlay.members.version)
         inputs = (versions, tally.has_received, tally.is_taken, tally.model_sha256)
         if inputs != self._last_inputs:
             self._last_inputs = inputs
@@ -194,7 +194,7 @@ class RecordKeeper:
             return False
         for signed in record.signed:
             is_live = self._local.overlay.members.is_live(signed.peer)
-            takes_part = is_live and signed.peer not in self._local.left_out
+            takes_part = is_live and signed.peer not in self._local.members.left_out
             if takes_part and not _is_final(signed.read()):
                 return True
         return False
@@ -207,7 +207,7 @@ class RecordKeeper:
             return []
         starts_fresh = self._posted.job.training.start == "fresh"
         received = []
-        for notice in self._notices.of_all(STATEMENT, self._posted.run):
+        for notice in self._notices.of_all(STATEMENT.name, self._posted.run):
             if notice.peer == self._local.overlay.my_id:
                 continue
             signed = _as_signed(notice)
@@ -298,10 +298,10 @@ class RecordKeeper:
         if not is_due:
             return
 
-        text = msgspec.json.encode(statement).decode()
-        notice = self._notices.signed(STATEMENT, text, run=posted.run)
+        text = STATEMENT.text_of(statement)
+        notice = self._notices.signed(STATEMENT.name, text, run=posted.run)
         self._record.signed[my_id] = _as_signed(notice)
-        has_sent_before = self._notices.own(STATEMENT) is not None
+        has_sent_before = self._notices.own(STATEMENT.name) is not None
         has_room = has_sent_before or len(self._received_statements()) < MAX_SIGNED_SITES
         if has_room and (statement.is_shared or _is_final(statement)):
             self._notices.send(notice, at_once=True)

@@ -30,7 +30,7 @@ async def share_sizes(local: LocalPeer, notices: Notices, board: JobBoard) -> No
         posted = board.posted
         if posted is not None and sizes.are_told(posted.job):
             _announce_own_size(local, notices, posted)
-            claims = _valid_claims(notices, posted.run)
+            claims = notices.read(RECORDS, posted.run)
             site_sizes = SiteSizes(local.overlay.my_id, claims, sizes.counted(posted.job, claims))
         if site_sizes != local.sizes:
             local.sizes = site_sizes
@@ -48,19 +48,4 @@ def _announce_own_size(local: LocalPeer, notices: Notices, posted: PostedJob) ->
     if tally is not None and tally.model_sha256 and tally.records:
         # The run has ended. Keep the number that it trained on, even if the data change.
         records = tally.records
-    text = str(sizes.told(posted.job, records))
-    last = notices.own(RECORDS)
-    if last is None or last.run != posted.run or last.text != text:
-        notices.post(RECORDS, text, run=posted.run)
-
-
-def _valid_claims(notices: Notices, run: str) -> dict[str, int]:
-    """Return the numbers of records that members claim, by id, without impossible numbers."""
-    max_digits = len(str(sizes.MAX_RECORDS))
-    claims = {}
-    for notice in notices.about(RECORDS, run):
-        text = notice.text
-        is_number = text.isascii() and text.isdecimal() and len(text) <= max_digits
-        if is_number and 0 < int(text) <= sizes.MAX_RECORDS:
-            claims[notice.peer] = int(text)
-    return claims
+    notices.publish(RECORDS, sizes.told(posted.job, records), run=posted.run)

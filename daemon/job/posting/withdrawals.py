@@ -102,7 +102,7 @@ class Withdrawals:
     def _recover(self) -> None:
         """Take up a withdrawal that the owner made between a backup and its restore."""
         board = self._board
-        notice = self._notices.own(WITHDRAWAL)
+        notice = self._notices.own(WITHDRAWAL.name)
         if board.withdrawal or notice is None or notice.text not in (DECLINED, WITHDRAWN):
             return
         has_approved_since = board.approval.run and not board.is_restored
@@ -121,8 +121,7 @@ class Withdrawals:
     @property
     def _is_announced(self) -> bool:
         """Whether this peer's newest notice has its owner's decision."""
-        notice = self._notices.own(WITHDRAWAL)
-        return self._board.withdrawal == (notice.text if notice else "")
+        return self._notices.is_published(WITHDRAWAL, self._board.withdrawal)
 
     def _update(self) -> None:
         # Neighbours take a notice for a forgery if its certificate is not valid, or is from before
@@ -137,8 +136,8 @@ class Withdrawals:
     def _announce(self) -> None:
         """Send the decision at once, and take back the figures that the owner chose to show."""
         notices = self._notices
-        notices.send(notices.signed(WITHDRAWAL, self._board.withdrawal), at_once=True)
-        for topic in (FIGURES, RESULTS):
+        notices.publish(WITHDRAWAL, self._board.withdrawal, at_once=True)
+        for topic in (FIGURES.name, RESULTS.name):
             shown = notices.own(topic)
             if shown is not None and shown.text:
                 notices.send(notices.signed(topic, "", run=shown.run), at_once=True)
@@ -146,9 +145,9 @@ class Withdrawals:
     def _collect(self) -> None:
         local = self._local
         kinds = {
-            notice.peer: notice.text
-            for notice in self._notices.newest(WITHDRAWAL)
-            if notice.text in (DECLINED, WITHDRAWN) and notice.peer != local.overlay.my_id
+            peer: kind
+            for peer, kind in self._notices.read_newest(WITHDRAWAL).items()
+            if kind in (DECLINED, WITHDRAWN) and peer != local.overlay.my_id
         }
         if self._board.withdrawal:
             kinds[local.overlay.my_id] = self._board.withdrawal
@@ -162,7 +161,7 @@ class Withdrawals:
         sites = self._local.sites
         if not self._local.overlay.members.me.chain:
             return
-        for notice in self._notices.newest(WITHDRAWAL):
+        for notice in self._notices.newest(WITHDRAWAL.name):
             site = site_of(notice.proof.chain)
             if site and not sites.ever_of(notice.peer) and not sites.members_of(site):
                 sites.add(notice.peer, site)

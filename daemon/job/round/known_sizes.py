@@ -54,5 +54,5 @@ class KnownSizes:
         return any(
             not local.trust.blocks(peer)
             and (peer not in overlay.links or local.view.is_ready(peer))
-            for peer in learners - local.sizes.claims.keys() - local.left_out
+            for peer in learners - local.sizes.claims.keys() - local.members.left_out
         )

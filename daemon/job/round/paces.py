@@ -14,7 +14,7 @@ from __future__ import annotations
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.topics import PACE
-from learner.job.pace import OwnPace, Pace, ScriptTurns, effective_steps
+from learner.job.pace import OwnPace, ScriptTurns, effective_steps
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 
@@ -33,9 +33,8 @@ class Paces:
             return 0
         job, sizes, weighs = self._job, self._local.sizes, weighs_records(self._job)
         paces = [
-            (pace.at(number, job.training.round_s), sizes.of(notice.peer) if weighs else 1)
-            for notice in self._notices.about(PACE, self._run)
-            if (pace := Pace.read(notice.text)) is not None
+            (pace.at(number, job.training.round_s), sizes.of(peer) if weighs else 1)
+            for peer, pace in self._notices.read(PACE, self._run).items()
         ]
         return effective_steps(paces, momentum=job.restarted_momentum, is_robust=job.robust.active)
 
@@ -46,4 +45,4 @@ class Paces:
         if self._job.trains_script and not self._turns.add(steps):
             return
         if pace := self._own.after(number, steps):
-            self._notices.post(PACE, pace.text, run=self._run)
+            self._notices.publish(PACE, pace, run=self._run)

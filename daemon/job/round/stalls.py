@@ -171,12 +171,12 @@ class WatchedLearner:
         job = self._job
         progress = local.progress
         now = trio.current_time()
-        if not local.other_learners() - local.left_out - local.stalled:
+        if not local.other_learners() - local.members.left_out - local.members.stalled:
             self._all_stalled_at = now
         if self._all_stalled_at is not None:
             return now - self._all_stalled_at >= end_patience_s(job, progress)
         # If the other scripts have ended, their peers wait by themselves (`training.ending`).
-        is_needed = local.ready_trainers() <= job.peers_needed and not local.others_ended
+        is_needed = local.ready_trainers() <= job.peers_needed and not local.members.others_ended
         is_at_end = (
             progress.position.round + 1 >= job.training.rounds
             or progress.results.merged is not None

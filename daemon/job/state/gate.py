@@ -39,7 +39,7 @@ class AllowedMessages:
 
     streams: tuple[str, ...] = ()
     notes: tuple[type[Note], ...] = ()
-    topics: tuple[str, ...] = ()  # see `daemon.job.state.topics`
+    topics: tuple[str, ...] = ()  # their names; see `daemon.job.state.topics`
 
     def __add__(self, other: AllowedMessages) -> AllowedMessages:
         return AllowedMessages(
@@ -60,7 +60,7 @@ ANY_JOB = AllowedMessages(
 def is_for_all_members(note: Note) -> bool:
     """Whether members outside a closed study may send and get a message."""
     if isinstance(note, Notice):
-        return not note.run or note.topic in (ORDER, MERGE)
+        return not note.run or note.topic in (ORDER.name, MERGE.name)
     return isinstance(note, (JobState, JobRequest, JobOffer, NoticeOffer, NoticeRequest))
 
 

@@ -12,6 +12,7 @@ import trio
 
 from daemon.events import EventLog
 from daemon.job.life import State, Status
+from daemon.job.members import Members
 from daemon.job.state.approved_members import MemberApprovals, able_to_sum
 from daemon.job.state.closed_group import ClosedGroup
 from daemon.job.state.contribution import Contribution
@@ -106,18 +107,7 @@ class LocalPeer:
         # Who has paused or stopped the job at all peers, or '' (`daemon.job.posting.orders`).
         self.paused_for_all = self.stopped_for_all = ""
         self.merges_for_all = False  # whether the author wants one model at the end
-        # Whether the scripts of all other members have ended or are `left_out`, and how many have
-        # left after their end (`daemon.job.posting.left_out`). No peer waits for them.
-        self.others_ended = False
-        self.ended_and_left = 0
-        self.left_out = frozenset[str]()  # members that report that their models are not mixed
-        self.ended = frozenset[str]()  # members whose training scripts have ended
-        self.stalled = frozenset[str]()  # other live members that make no progress
-        # Members that are away or `left_out` and may soon train again, and since when (Trio).
-        self.interrupted: dict[str, float] = {}
-        self.preparing = frozenset[str]()  # other live ones of `left_out` that are about to join
-        self.ready = frozenset[str]()  # members that count as ready without a link (`readiness`)
-        self.older = frozenset[str]()  # members whose releases do not tell that; in the first job
+        self.members = Members()  # what they do in this run (`daemon.job.posting.member_watch`)
         self.sites = Sites(overlay, store, self.remember)
         self.sizes = SiteSizes()
         self.notice_authors = 0  # the members of which this job has notices
@@ -223,7 +213,7 @@ class LocalPeer:
 
     def ready_trainers(self) -> int:
         """How many of them are known to be ready for this run; they count for `min_peers`."""
-        unlinked = self.ready - self.overlay.links.keys() - self.interrupted.keys()
+        unlinked = self.members.ready - self.overlay.links.keys() - self.members.interrupted.keys()
         return self._count(lambda peer: self.reports_ready(peer) or peer in unlinked)
 
     def reports_ready(self, peer: str) -> bool:
@@ -235,9 +225,9 @@ class LocalPeer:
         overlay = self.overlay
         learners = {record.peer_id for record in overlay.members.live() if record.learner}
         learners -= {overlay.my_id, *(conflict.peer for conflict in overlay.version_conflicts())}
-        learners -= self.preparing
+        learners -= self.members.preparing
         others = sum(is_ready(peer) or self.trust.blocks(peer) for peer in learners)
-        return 1 + self.ended_and_left + others
+        return 1 + self.members.ended_and_left + others
 
     def _sees_older_trainer(self) -> bool:
         overlay = self.overlay
@@ -279,7 +269,7 @@ class LocalPeer:
             state.run == run and (state.is_spent or state.state == "finished") and is_live(peer)
             for peer, state in self.view.states().items()
         )
-        return bool(spent or self.ended_and_left) and 1 + self.others() - spent < needed
+        return bool(spent or self.members.ended_and_left) and 1 + self.others() - spent < needed
 
     # Events, and messages to neighbours.
 

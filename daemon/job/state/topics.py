@@ -1,77 +1,105 @@
-"""The topics of notices (`daemon.job.posting.notices`): which are stored, and what each reveals.
+"""The topics of notices (`daemon.job.posting.notices`): their values, which are stored, and what
+each reveals.
 
 A topic is declared here and nowhere else. The gate lets no notice on another topic leave this peer.
+If its values belong to a module that this one cannot import, it is declared as a text, and that
+module adds the codec (`Topic.with_codec`).
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Any, Generic, TypeVar
 
 from daemon.job.record import statements
+from daemon.job.state import notice_values as values
+from daemon.job.state.notice_values import TEXT, Codec
+
+T = TypeVar("T")
+U = TypeVar("U")
 
 
 @dataclass(frozen=True, slots=True)
-class Topic:
+class Topic(Generic[T]):
     """Notices on a topic that `is_stored` survive a restart. If it `reveals_figures` of a peer's
     model or records, the record of what was sent has them. If it `needs_exchange`, they leave only
     in a run whose exchange names the topic."""
 
+    name: str
+    codec: Codec[T]
     is_stored: bool = False
     reveals_figures: bool = False
     needs_exchange: bool = False
 
+    def with_codec(self, codec: Codec[U]) -> Topic[U]:
+        """Return the same topic with values of another type."""
+        return Topic(self.name, codec, self.is_stored, self.reveals_figures, self.needs_exchange)
 
-TOPICS: dict[str, Topic] = {}
+    def value_of(self, text: str) -> T | None:
+        """Decode a notice's text. Returns None if the notice is withdrawn or malformed."""
+        try:
+            return self.codec.decode(text) if text else None
+        except values.MALFORMED:
+            return None
+
+    def text_of(self, value: T | None) -> str:
+        """Encode a value. None gives '', which withdraws a notice."""
+        return "" if value is None else self.codec.encode(value)
 
 
-def _declare(name: str, topic: Topic) -> str:
-    TOPICS[name] = topic
-    return name
+TOPICS: dict[str, Topic[Any]] = {}
+
+
+def _declare(name: str, codec: Codec[T], **traits: bool) -> Topic[T]:
+    TOPICS[name] = Topic(name, codec, **traits)
+    return TOPICS[name]
 
 
 # Rounded statistics of an owner's numeric columns, after `gossipctl data share`.
-FIGURES = _declare("figures", Topic(reveals_figures=True))
+FIGURES = _declare("figures", values.SCALES, reveals_figures=True)
 # What a site has gained by joining, after `gossipctl sites --show`.
-RESULTS = _declare("results", Topic(is_stored=True, reveals_figures=True))
+RESULTS = _declare("results", TEXT, is_stored=True, reveals_figures=True)
 # The round in which a peer would stop early, because the mixed model has stopped improving.
-END = _declare("end", Topic(is_stored=True, reveals_figures=True))
+END = _declare("end", values.LAST_ROUND, is_stored=True, reveals_figures=True)
 # How many training records a member has.
-RECORDS = _declare("records", Topic(is_stored=True, reveals_figures=True))
+RECORDS = _declare("records", values.RECORD_COUNT, is_stored=True, reveals_figures=True)
 # A member's part in a run, for its record.
-STATEMENT = _declare(statements.TOPIC, Topic(is_stored=True, reveals_figures=True))
+STATEMENT = _declare(
+    statements.TOPIC, values.json_codec(statements.Statement), is_stored=True, reveals_figures=True
+)
 # That a member has done its rounds, and the hashes of its final model. The record of what was sent
 # has the statement, which tells the hash and the rounds too.
-FINAL = _declare("final", Topic(is_stored=True))
+FINAL = _declare("final", values.HASHES_OR_WORD, is_stored=True)
 # How many steps a member takes in a round by the clock.
-PACE = _declare("pace", Topic())
+PACE = _declare("pace", values.STEPS_PER_ROUND)
 # Why a peer does not train, and why it is slow (`learner.job.reasons`).
-REASON = _declare("reason", Topic())
-SLOW = _declare("slow", Topic())
+REASON = _declare("reason", TEXT)
+SLOW = _declare("slow", TEXT)
 # An author's order to all peers, and the order to end with one model.
-ORDER = _declare("order", Topic(is_stored=True))
-MERGE = _declare("merge", Topic(is_stored=True, needs_exchange=True))
+ORDER = _declare("order", TEXT, is_stored=True)
+MERGE = _declare("merge", TEXT, is_stored=True, needs_exchange=True)
 # What a job for scripts has left to gossipd, and why it has not scaffold.
-DEFAULTS = _declare("defaults", Topic(is_stored=True))
+DEFAULTS = _declare("defaults", TEXT, is_stored=True)
 # The authority's key, encrypted for its deputies, and a deputy's confirmation that it has the key.
-DEPUTIES = _declare("deputies", Topic(is_stored=True))
-DEPUTY = _declare("deputy", Topic())
+DEPUTIES = _declare("deputies", values.SEALED_KEYS, is_stored=True)
+DEPUTY = _declare("deputy", values.YES)
 # Which added jobs a member trains.
-JOBS = _declare("jobs", Topic(is_stored=True))
+JOBS = _declare("jobs", TEXT, is_stored=True)
 # That a member's owner has declined the job, or withdrawn from it.
-WITHDRAWAL = _declare("withdrawal", Topic(is_stored=True))
+WITHDRAWAL = _declare("withdrawal", TEXT, is_stored=True)
 # Whether a member is ready for a run, and whether its study has begun.
-READY = _declare("ready", Topic())
+READY = _declare("ready", values.READY_FLAGS)
 # A site's public key for a study's totals, whether it has ended them or failed, and the hashes of
 # its answer.
-TOTALS = _declare("totals", Topic(is_stored=True, needs_exchange=True))
+TOTALS = _declare("totals", TEXT, is_stored=True, needs_exchange=True)
 # Which sites an issuer has invited, and which have joined.
-SITES = _declare("sites", Topic(is_stored=True))
+SITES = _declare("sites", values.TICKETS, is_stored=True)
 # That a member has called `average` lately, and so wants links to the others that have.
-AVERAGES = _declare("averages", Topic())
+AVERAGES = _declare("averages", values.YES)
 # The version of gossipd that a member runs.
-PROGRAM = _declare("program", Topic())
+PROGRAM = _declare("program", values.RELEASE)
 
 
-def topic_named(name: str) -> Topic:
+def topic_named(name: str) -> Topic[Any]:
     """Also for a topic of a later release, whose notices this peer only passes on."""
-    return TOPICS.get(name, Topic())
+    return TOPICS.get(name) or Topic(name, TEXT)

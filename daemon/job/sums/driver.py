@@ -1,4 +1,4 @@
-"""Run the agreement on groups (`group.Agreement`) at a live peer: give it the notes, the links and
+"""Run the agreement on groups (`Agreement`) at a live peer: give it the notes, the links and
 the time, and send what it tells.
 
 Rules kept here:

@@ -1,4 +1,4 @@
-"""What goes into the agreement on a group (`group.Agreement`), and what comes out of it."""
+"""What goes into the agreement on a group (`Agreement`), and what comes out of it."""
 
 from __future__ import annotations
 

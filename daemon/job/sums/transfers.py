@@ -8,7 +8,7 @@ Rules kept here:
 - a blob is served only to the member that has this key in the sum's group;
 - an offer names its group. One of another size than a slice is refused before memory is allocated;
 - a slow transfer is waited for. One that fails is tried again, until it has received nothing for
-  STALLED_S. How long to wait for a blob that does not exist yet is decided by `group.Agreement`;
+  STALLED_S. How long to wait for a blob that does not exist yet is decided by the `Agreement`;
 - a peer holds the shares and the slice of one open sum, and the slice of its last complete one,
   which a slower member may still need.
 """

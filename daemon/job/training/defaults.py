@@ -27,8 +27,9 @@ from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobBoard, JobRejected, PostedJob
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.older_peers import unknown_to
+from daemon.job.state import topics
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.topics import DEFAULTS
+from daemon.job.state.notice_values import Codec
 from daemon.job.training.checkpoint_folders import GAVE_WAY, SavedRun
 from daemon.storage.store import StoreFailed
 from gossipd.printable import printable
@@ -64,6 +65,21 @@ class Choice:
     gives_way: bool = False
 
 
+def _decode(text: str) -> Choice:
+    try:
+        table = json.loads(text)
+        script = table["script"]
+        return Choice(
+            tuple(key for key in (NAME, WEIGHTING) if key in table["keys"]),
+            printable(str(table["reason"])[:MAX_REASON]),
+            ScriptFacts(str(script["uncorrected"]), bool(script["has_samples"])),
+            bool(table["gives_way"]),
+        )
+    except (KeyError, TypeError) as error:
+        raise ValueError(f"no choice of defaults: {error}") from None
+
+
+DEFAULTS = topics.DEFAULTS.with_codec(Codec(lambda choice: json.dumps(asdict(choice)), _decode))
 Post = Callable[[Job, Choice], Awaitable[PostedJob]]
 
 
@@ -88,9 +104,9 @@ class Defaults:
         posted = self._board.posted
         if posted is None or not posted.job.trains_script:
             return None
-        for notice in self._notices.of_all(DEFAULTS, posted.run):
+        for notice in self._notices.of_all(DEFAULTS.name, posted.run):
             if posted.brief()["author"] in (None, notice.peer):
-                return _read(notice.text)
+                return DEFAULTS.value_of(notice.text)
         return None
 
     def choose(
@@ -123,7 +139,7 @@ class Defaults:
     def announce(self, posted: PostedJob, choice: Choice) -> None:
         """Tell all members the choice for a job that this peer has submitted."""
         if posted.job.trains_script and choice != self.current():
-            self._notices.post(DEFAULTS, json.dumps(asdict(choice)), run=posted.run)
+            self._notices.publish(DEFAULTS, choice, run=posted.run)
 
     def _has_begun(self, posted: PostedJob) -> bool:
         """Whether this peer or a neighbour has completed a round of the run."""
@@ -241,19 +257,3 @@ def in_words(job: Job, choice: Choice | None) -> str:
 
 def _with_rounds(runs: Sequence[SavedRun]) -> list[SavedRun]:
     return [saved for saved in runs if saved.facts is not None and saved.facts.round]
-
-
-def _read(text: str) -> Choice | None:
-    """Parse the text of a notice; None if it is malformed."""
-    try:
-        table = json.loads(text)
-        script = table["script"]
-        choice = Choice(
-            tuple(key for key in (NAME, WEIGHTING) if key in table["keys"]),
-            printable(str(table["reason"])[:MAX_REASON]),
-            ScriptFacts(str(script["uncorrected"]), bool(script["has_samples"])),
-            bool(table["gives_way"]),
-        )
-    except (ValueError, KeyError, TypeError, RecursionError):
-        return None
-    return choice

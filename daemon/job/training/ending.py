@@ -61,12 +61,12 @@ class Ending:
         local = self._local
         if not local.progress.ending.has_script_ended:
             return set()
-        if local.others_ended:
+        if local.members.others_ended:
             return self._may_return()
         if not self._exchange.lockstep or self._exchange.is_joint:
             return set()
         mine = local.train_state()
-        not_ended = local.other_learners() - local.ended - local.left_out
+        not_ended = local.other_learners() - local.members.ended - local.members.left_out
         linked = not_ended & local.overlay.links.keys()
         training = local.view.partners(mine, linked, lead=math.inf)
         if any(local.view.round_of(peer) >= mine.round - self._exchange.lead for peer in training):
@@ -93,7 +93,7 @@ class Ending:
         """Return the interrupted members that are still awaited."""
         local = self._local
         earliest = trio.current_time() - end_patience_s(self._job, local.progress)
-        recent = {peer for peer, since in local.interrupted.items() if since > earliest}
+        recent = {peer for peer, since in local.members.interrupted.items() if since > earliest}
         return recent - self._final_models.done()
 
     @property
@@ -102,7 +102,7 @@ class Ending:
         job = self._job
         done = self._local.progress.position.round
         if self._have_scripts_ended:
-            if self._local.interrupted:
+            if self._local.members.interrupted:
                 return f"the training scripts have ended or are interrupted, after {done} rounds"
             return f"all training scripts have ended, after {done} rounds"
         if self.is_early:
@@ -131,7 +131,7 @@ class Ending:
     @property
     def _have_scripts_ended(self) -> bool:
         local = self._local
-        have_ended = local.progress.ending.has_script_ended and local.others_ended
+        have_ended = local.progress.ending.has_script_ended and local.members.others_ended
         return have_ended and not self._may_return()
 
     @property

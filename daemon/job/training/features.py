@@ -110,14 +110,20 @@ class FirstRound:
         local = self._local
         now = trio.current_time()
         local.progress.start.awaited = ()
-        if local.progress.position.round or not local.preparing or self._have_others_begun():
+        if (
+            local.progress.position.round
+            or not local.members.preparing
+            or self._have_others_begun()
+        ):
             return ""
-        if len(local.preparing) <= self._liars and self._preparing_until == math.inf:
+        if len(local.members.preparing) <= self._liars and self._preparing_until == math.inf:
             self._preparing_until = now + max(LAST_ONES_S, now - self._began)
         self.until = self._preparing_until
         if now >= self.until:
             return ""
-        names = local.progress.start.awaited = tuple(sorted(map(local.name_of, local.preparing)))
+        names = local.progress.start.awaited = tuple(
+            sorted(map(local.name_of, local.members.preparing))
+        )
         more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
         return f"the records of {', '.join(names[:NAMED])}{more} are not prepared yet"
 

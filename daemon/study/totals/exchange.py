@@ -39,7 +39,7 @@ from overlay.wire.messages import Offer, Want
 log = logging.getLogger("gossipd.train")
 
 SHARE, SLICE = "terms", "total"  # the streams
-WAYS = AllowedMessages(streams=(SHARE, SLICE), topics=(TOTALS,))
+WAYS = AllowedMessages(streams=(SHARE, SLICE), topics=(TOTALS.name,))
 RETRY_S = 0.5  # after a failed request
 CHANGED = Message(
     "this site's terms differ from those that it has sent before, and a second total would reveal"

@@ -10,7 +10,6 @@ Rules kept here:
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 import os
 from typing import Annotated, Any
@@ -23,6 +22,7 @@ from daemon.job.posting.board import PostedJob
 from daemon.job.posting.notices import Notices
 from daemon.job.record.statements import Signed
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.notice_values import json_codec
 from daemon.job.state.topics import TOTALS
 from daemon.study.totals.integers import REPEAT, SAME_PROGRAM, TotalFailed, cut
 from daemon.study.totals.journal import Journal
@@ -43,6 +43,9 @@ class SiteState(msgspec.Struct, frozen=True):
     has_failed: bool = False
     checks_parts: bool = False  # see `computation.Group`; false if 0.3.0 has made the key
     answer: Fingerprint | None = None
+
+
+SITE_STATES = TOTALS.with_codec(json_codec(SiteState))
 
 
 class FixedGroup:
@@ -78,15 +81,12 @@ class FixedGroup:
 
     def states(self) -> dict[str, SiteState]:
         """What each site has told, in the group's order."""
-        told = {}
-        for notice in self._notices.about(TOTALS, self.run):
-            with contextlib.suppress(msgspec.DecodeError):  # then its site is waited for
-                told[notice.peer] = msgspec.json.decode(notice.text, type=SiteState)
-        return {site: told.get(self.member(site), SiteState()) for site in self.sites}
+        states = self._notices.read(SITE_STATES, self.run)  # a site without one is waited for
+        return {site: states.get(self.member(site), SiteState()) for site in self.sites}
 
     def signed_answers(self) -> dict[str, Signed]:
         """Return the notices in which sites have signed an answer, by site."""
-        notices = {notice.peer: notice for notice in self._notices.about(TOTALS, self.run)}
+        notices = {notice.peer: notice for notice in self._notices.about(TOTALS.name, self.run)}
         signed = {}
         for site, state in self.states().items():
             if state.answer is not None and state.answer.site == site:
@@ -102,8 +102,7 @@ class FixedGroup:
         last = self.states().get(self.own, SiteState())
         is_current = self._local.progress.run == self.run
         if is_current and (state := msgspec.structs.replace(last, **changes)) != last:
-            text = msgspec.json.encode(state).decode()
-            self._notices.send(self._notices.signed(TOTALS, text, run=self.run), at_once=True)
+            self._notices.publish(SITE_STATES, state, run=self.run, at_once=True)
             self._local.touch()
 
     async def join(self) -> X25519PrivateKey:

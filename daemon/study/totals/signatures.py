@@ -136,7 +136,7 @@ def _check_signatures(proof: Proof, run: str) -> list[str]:
         raise NotVerified("one member has signed for two sites")
     uncertified = []
     for site, signed in proof.signed.items():
-        words = (signed.peer, TOTALS, run, signed.text, signed.at)
+        words = (signed.peer, TOTALS.name, run, signed.text, signed.at)
         member = author_of(proof.authority, signed.chain, signed.signature, NOTICE, words)
         is_its_site = member.site in ("", site) and _fingerprint_in(signed).site == site
         if member.peer_id != signed.peer or not is_its_site:

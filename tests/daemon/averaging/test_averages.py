@@ -374,9 +374,9 @@ async def test_the_process_is_replaced_and_ends_with_the_notice_when_idle(peers,
         await average(a, 1, min_peers=1)
         a.learner.die()
         assert (await average(a, 1, min_peers=1)).peers == ["a"]
-        assert a.catalogue.notices.own(AVERAGES).text
+        assert a.catalogue.notices.own(AVERAGES.name).text
         await a.learner.died()
-        await a.until(lambda: not a.catalogue.notices.own(AVERAGES).text)
+        await a.until(lambda: not a.catalogue.notices.own(AVERAGES.name).text)
 
 
 @pytest.mark.long

@@ -46,7 +46,7 @@ async def finished(start, small_job):
 
 
 def told(peer):
-    return "".join(n.text for n in peer.job.notices.about(RESULTS, peer.progress.run))
+    return "".join(n.text for n in peer.job.notices.about(RESULTS.name, peer.progress.run))
 
 
 async def names(peer):
@@ -86,7 +86,7 @@ async def test_made_up_figures_are_refused_here_and_ignored_from_others(peers, s
         for wrong in ({"records": -1}, {"alone": {"mean": "x"}}, {"figure": "<b>"}):
             with pytest.raises(RpcError, match="no figures of a comparison"):
                 await bob.call("model.compared", result=RESULT | wrong)
-        bob.job.notices.post(RESULTS, '{"figure": 7}', run=bob.progress.run)
+        bob.job.notices.post(RESULTS.name, '{"figure": 7}', run=bob.progress.run)
         await a.until(lambda: told(a))
         assert await names(a) == []
 

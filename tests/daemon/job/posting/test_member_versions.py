@@ -33,7 +33,7 @@ async def test_versions_are_passed_on_only_in_a_network_that_is_not_huge(
     async with peers() as start:
         a, b = await start("a"), await start("b")
         await linked(a, b)
-        await a.until(lambda: len(known(a)) == 2 and a.job.notices.own(PROGRAM))
+        await a.until(lambda: len(known(a)) == 2 and a.job.notices.own(PROGRAM.name))
         monkeypatch.setattr(notices, "MAX_PROGRAMS", most)
         sent = []
         monkeypatch.setattr(a.job.local, "send", lambda peer, note: sent.append(note.peer))
@@ -51,8 +51,8 @@ async def test_what_is_no_version_of_this_incarnation_is_not_shown(peers, monkey
         a, b = await start("a"), await start("b")
         await linked(a, b)
         now = a.overlay.members.get(b.id).incarnation
-        b.job.notices.post(PROGRAM, text.format(now=now, before=now - 1))
-        await a.until(lambda: list(a.job.notices.newest(PROGRAM)))
+        b.job.notices.post(PROGRAM.name, text.format(now=now, before=now - 1))
+        await a.until(lambda: list(a.job.notices.newest(PROGRAM.name)))
         assert known(a) == {a.id: VERSION}
 
 

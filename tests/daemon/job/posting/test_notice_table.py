@@ -18,7 +18,7 @@ def store(tmp_path):
         yield opened
 
 
-def notice(peer, text="500", topic=RECORDS):
+def notice(peer, text="500", topic=RECORDS.name):
     return Notice(peer, topic, "1-a", text, Proof(1, (peer.encode(),), bytes(64)))
 
 
@@ -38,7 +38,7 @@ def restored(store):
 def test_each_job_stores_its_newest_notices_on_stored_topics(store):
     added = PrefixedStore(store, "0" * 16, ())
     table_of(notice("b")).save(added)
-    table = table_of(notice("a"), notice("b"), notice("a", topic=READY))
+    table = table_of(notice("a"), notice("b"), notice("a", topic=READY.name))
     table.save(store)
     table.add(notice("a", "7"))
     table.remove(notice("b"))
@@ -68,7 +68,7 @@ def test_a_write_has_only_the_changes_and_what_a_failed_write_left_out(store):
 
 def test_a_damaged_notice_is_named_and_the_others_open(store, caplog):
     table_of(notice("a")).save(store)
-    store.put_notices({("b", RECORDS): "damaged"})
+    store.put_notices({("b", RECORDS.name): "damaged"})
     assert list(restored(store)) == [notice("a")]
     assert "is damaged" in caplog.text
 

@@ -39,11 +39,11 @@ def no_flooding(monkeypatch):
 def give(job, numbers, text="x", run=""):
     """Hand a job a notice from each of some absent members."""
     for number in numbers:
-        job.notices.on_note("", Notice(f"member {number}", FIGURES, run, text, Proof(1)))
+        job.notices.on_note("", Notice(f"member {number}", FIGURES.name, run, text, Proof(1)))
 
 
 def held(job):
-    return len(list(job.notices.newest(FIGURES)))
+    return len(list(job.notices.newest(FIGURES.name)))
 
 
 def listen(peer):
@@ -93,14 +93,17 @@ async def test_a_notice_arrives_once_from_several_neighbours_and_over_new_links(
         start.cut_off()
         await linked(a, b, c)
         await trio.sleep(3)
-        assert sum(notice.topic == FIGURES for notice in paged(c)) == held(c.job) == 301
+        assert sum(notice.topic == FIGURES.name for notice in paged(c)) == held(c.job) == 301
 
 
 async def test_a_certificate_is_passed_on_once_and_each_notice_is_kept_whole(peers):
     async with peers(certified=True) as start:
         a, author = await start("a"), await start("author")
         await linked(a, author)
-        signed = [author.job.notices.signed(topic, "1") for topic in (FIGURES, SLOW, RECORDS)]
+        signed = [
+            author.job.notices.signed(topic, "1")
+            for topic in (FIGURES.name, SLOW.name, RECORDS.name)
+        ]
         author.vanish()
         for notice in signed[:2]:
             a.job.notices.on_note("", notice)
@@ -118,7 +121,7 @@ async def test_a_relays_notice_from_an_older_neighbour_is_dropped(peers):
         key = new_key()
         chain = a.credentials.certify(key.public_key(), "member", is_relay=True)
         signer = MemberSigner(key, chain, a.credentials.authority)
-        fields = (key_id(key), FIGURES, "", "x")
+        fields = (key_id(key), FIGURES.name, "", "x")
         at = int(time.time())
         proof = Proof(at, *signer.word(notices.NOTICE, (*fields, at)))
         a.job.notices.on_note("", Notice(*fields, proof))
@@ -128,8 +131,8 @@ async def test_a_relays_notice_from_an_older_neighbour_is_dropped(peers):
 async def test_a_forged_notice_in_a_page_ends_the_link(peers):
     async with peers(certified=True) as start:
         a = await start("a")
-        proof = a.job.notices.signed(FIGURES, "x").proof
-        a.job.notices.table.add(Notice("another", FIGURES, "", "x", proof))
+        proof = a.job.notices.signed(FIGURES.name, "x").proof
+        a.job.notices.table.add(Notice("another", FIGURES.name, "", "x", proof))
         b = await start("b")
         await b.until(lambda: b.saw("peer.misbehaved"))
         assert not held(b.job)
@@ -170,7 +173,7 @@ async def test_a_member_outside_a_closed_study_gets_no_id_and_cannot_test_a_gues
         north = await start("North", job=job, **NO_LEARNER)
         give(north.job, [0], run=north.job.run)
         give(north.job, [1], run="9-0123456789abcdef")  # it has overtaken its job
-        secret_ids = [notice_id(notice) for notice in north.job.notices.newest(FIGURES)]
+        secret_ids = [notice_id(notice) for notice in north.job.notices.newest(FIGURES.name)]
         south = await start("South", **NO_LEARNER)
         other = await start("other", prepare=listen, **NO_LEARNER)
         await linked(north, south, other)

@@ -37,15 +37,15 @@ async def test_a_notice_waits_for_the_last_one_on_its_topic_and_for_no_other(pee
     async with peers() as start:
         a, b = await start("a"), await start("b")
         await linked(a, b)
-        a.job.notices.post(FIGURES, "first")
+        a.job.notices.post(FIGURES.name, "first")
         await trio.sleep(PASS_S / 4)
-        a.job.notices.post(FIGURES, "second")
-        a.job.notices.post(REASON, "at once")
+        a.job.notices.post(FIGURES.name, "second")
+        a.job.notices.post(REASON.name, "at once")
         await trio.sleep(PASS_S / 2)
-        assert texts(b, REASON, "") == {a.id: "at once"}
-        assert texts(b, FIGURES, "") == {a.id: "first"}
+        assert texts(b, REASON.name, "") == {a.id: "at once"}
+        assert texts(b, FIGURES.name, "") == {a.id: "first"}
         await trio.sleep(PASS_S)
-        assert texts(b, FIGURES, "") == {a.id: "second"}
+        assert texts(b, FIGURES.name, "") == {a.id: "second"}
 
 
 @pytest.mark.long
@@ -113,12 +113,12 @@ async def test_another_job_forgets_what_was_said_of_the_last_one(peers, small_jo
     async with peers() as start:
         a, b = await a_line(start, "ab", small_job)
         run = a.progress.run
-        b.job.notices.post(FIGURES, "{}", run=run)
-        await a.until(lambda: texts(a, FIGURES, run) == {b.id: "{}"})
+        b.job.notices.post(FIGURES.name, "{}", run=run)
+        await a.until(lambda: texts(a, FIGURES.name, run) == {b.id: "{}"})
         await a.job.spreader.submit(dataclasses.replace(small_job, name="another"))
         await b.until(lambda: b.progress.run != run)
         for peer in (a, b):
-            assert texts(peer, FIGURES, run) == {}
+            assert texts(peer, FIGURES.name, run) == {}
 
 
 # Who has signed what.
@@ -162,8 +162,8 @@ def board(signer, me):
 
 
 def posted(notices, text="x", run="3-b"):
-    notices.post(FIGURES, text, run=run)
-    return notices.own(FIGURES)
+    notices.post(FIGURES.name, text, run=run)
+    return notices.own(FIGURES.name)
 
 
 def changed(notice, **fields):
@@ -176,11 +176,11 @@ def test_a_notice_counts_only_as_its_author_signed_it(members):
     one, other = members
     notice = posted(one)
     other.on_note("n", notice)
-    assert [n.text for n in other.about(FIGURES, "3-b")] == ["x"]
+    assert [n.text for n in other.about(FIGURES.name, "3-b")] == ["x"]
     later = Proof(notice.proof.at + 1, notice.proof.chain, notice.proof.signature)
     for forged in (
         changed(notice, text="y", proof=later),
-        changed(notice, topic=REASON),
+        changed(notice, topic=REASON.name),
         changed(notice, peer="a" * 52),
         changed(notice, topic="order", proof=Proof()),
     ):
@@ -205,7 +205,7 @@ def test_the_newest_notice_wins_whatever_the_order_of_arrival(members):
     assert second.proof.at > first.proof.at
     for notice in (second, first):
         other.on_note("n", notice)
-    assert [n.text for n in other.about(FIGURES, "3-b")] == ["2"]
+    assert [n.text for n in other.about(FIGURES.name, "3-b")] == ["2"]
 
 
 @pytest.mark.parametrize(
@@ -215,7 +215,7 @@ def test_notices_of_earlier_runs_are_ignored_and_of_later_ones_kept(members, run
     one, other = members
     one._local.progress.run = run
     other.on_note("n", posted(one, run=run))
-    assert bool(list(other.about(FIGURES, run))) == is_kept
+    assert bool(list(other.about(FIGURES.name, run))) == is_kept
 
 
 def test_a_member_has_few_topics():
@@ -226,7 +226,9 @@ def test_a_member_has_few_topics():
 
 
 def test_a_notice_fits_a_message():
-    notice = Notice("b" * 52, FIGURES, "3-b", "x" * 32_768, Proof(1, (b"x" * 600,) * 2, b"x" * 64))
+    notice = Notice(
+        "b" * 52, FIGURES.name, "3-b", "x" * 32_768, Proof(1, (b"x" * 600,) * 2, b"x" * 64)
+    )
     assert NOTES.decode(NOTES.encode(notice)) == notice
 
 

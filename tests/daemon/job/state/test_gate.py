@@ -117,11 +117,11 @@ async def test_a_member_gets_nothing_of_gossip_from_a_secure_run(peers, small_jo
         a.local.send(b.id, Announce(run, 1, "mix", 2))
         a.job.notices.post("new", "0.5", run=run)
         a.job.orders.merge()
-        a.job.notices.post(topics.FIGURES, "the owner's choice", run=run)
+        a.job.notices.post(topics.FIGURES.name, "the owner's choice", run=run)
         await trio.sleep(1)
         assert b.local.view.merging(a.id) is b.local.view.announced(a.id, 1) is None
-        assert not [*b.job.notices.newest("new"), *b.job.notices.newest(topics.MERGE)]
-        assert [*b.job.notices.newest(topics.FIGURES)]
+        assert not [*b.job.notices.newest("new"), *b.job.notices.newest(topics.MERGE.name)]
+        assert [*b.job.notices.newest(topics.FIGURES.name)]
 
 
 @pytest.mark.long

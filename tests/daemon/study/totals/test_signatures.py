@@ -27,7 +27,7 @@ def results(tmp_path):
         state = SiteState(answer=fingerprint_of(ANSWER | {"ratio": ratio}, site))
         text = msgspec.json.encode(state).decode()
         signer = MemberSigner(member.key, member.chain, authority.certificate)
-        chain, signature = signer.word(NOTICE, (member.peer_id, TOTALS, "1-a", text, 5))
+        chain, signature = signer.word(NOTICE, (member.peer_id, TOTALS.name, "1-a", text, 5))
         signed[site] = Signed(member.peer_id, text, 5, chain, signature)
     signatures = signatures_of(ANSWER, Proof(authority.certificate, signed))
     return ANSWER | {"run": "1-a", "evaluation": None, "signatures": signatures}

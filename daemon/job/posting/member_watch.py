@@ -1,0 +1,116 @@
+"""Keeps `LocalPeer.members` up to date: it reads the notices and the member table for `members_of`.
+
+Rules kept here:
+- it wakes on `LocalPeer.news`, so the messages of a round cost it nothing;
+- a member without a link and without a notice on READY is not ready. The exceptions are members
+  from which no such notice can be expected (`_silent`);
+- a peer without a learner waits for no member, so it follows only their releases.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+
+import trio
+
+from daemon.job.members import Members, Network, Reports, members_of
+from daemon.job.posting.board import JobBoard
+from daemon.job.posting.notices import Notices
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.topics import READY, REASON, STATEMENT
+from learner.job.settings import Job
+
+ENDED_KEY = "ended scripts"  # in the store: a run, and the members whose scripts have ended in it
+
+
+class MemberWatch:
+    """The only writer of one job's `LocalPeer.members`."""
+
+    def __init__(
+        self,
+        local: LocalPeer,
+        notices: Notices,
+        board: JobBoard,
+        *,
+        older: Callable[[], frozenset[str]],
+        has_learner: bool,
+    ) -> None:
+        """`older` returns the members whose releases are too old for studies."""
+        self._local = local
+        self._notices = notices
+        self._board = board
+        self._older = older
+        self._has_learner = has_learner
+        self._stored_run, self._stored_ended = json.loads(local.store.get(ENDED_KEY, '["", []]'))
+
+    def begin_run(self) -> None:
+        """Forget what the members did in the last run."""
+        self._local.members = Members(older=self._local.members.older)
+
+    async def keep(self) -> None:
+        """Follow the members, until cancelled."""
+        local = self._local
+        while True:
+            members = self._compute()
+            if members != local.members:
+                local.members = members
+                local.touch()
+            await local.news()
+
+    def _compute(self) -> Members:
+        local = self._local
+        posted = self._board.posted
+        if posted is None or not self._has_learner:
+            return Members(older=self._older())
+        job = posted.job
+        run = posted.run
+        notices = self._notices
+        # In a masked sum, members whose scripts have ended do not count anyway.
+        remembers_ended = not job.privacy.secure_aggregation
+        reports = Reports(
+            reason_codes=notices.read(REASON, run),
+            withdrawals=local.progress.withdrawals,
+            ready={peer for peer, flags in notices.read(READY, run).items() if flags.is_ready},
+            trained={notice.peer for notice in notices.about(STATEMENT.name, run)},
+            ended_before=self._ended_before(run) if remembers_ended else frozenset(),
+        )
+        network = Network(
+            local.overlay.members.is_live, local.other_learners(), self._older(), self._silent(job)
+        )
+        members = members_of(reports, network, before=local.members, now=trio.current_time())
+        if remembers_ended:
+            self._store_ended(run, members.ended)
+        return members
+
+    def _silent(self, job: Job) -> frozenset[str]:
+        """Return the members from which no notice on READY can be expected: all members of a large
+        network, or else those of older releases. Those that should be neighbours are left out,
+        because they report over their links."""
+        overlay = self._local.overlay
+        if not job.study.sites and job.peers_needed <= 1:
+            return frozenset()  # the job waits for no member
+        if self._notices.is_large_network:
+            silent = frozenset(record.peer_id for record in overlay.members.live())
+        elif job.study.sites:
+            silent = frozenset()  # older releases cannot read a job with a roster
+        else:
+            silent = self._older()
+        return silent - overlay.graph.wanted if silent else silent
+
+    def _ended_before(self, run: str) -> frozenset[str]:
+        """Return the stored members whose scripts have ended, unless they were heard since.
+
+        Their notices do not survive a restart here. If they have left, `min_peers` would wait for
+        them."""
+        if run != self._stored_run or not self._stored_ended:
+            return frozenset()
+        heard = {notice.peer for notice in self._notices.of_all(REASON.name, run)}
+        return frozenset(self._stored_ended) - heard - self._local.view.states().keys()
+
+    def _store_ended(self, run: str, ended: frozenset[str]) -> None:
+        before = self._stored_ended if run == self._stored_run else []
+        if ended != frozenset(before):
+            self._stored_run = run
+            self._stored_ended = sorted(ended)
+            self._local.remember({ENDED_KEY: json.dumps([run, self._stored_ended])})

@@ -1,0 +1,147 @@
+"""The values that notices carry, each with the codec for its text on the wire.
+
+The texts are released formats, so they must not change. A notice comes from another member, which
+may be Byzantine or run a later release, so every `decode` checks its text.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+import msgspec
+
+from learner.job import scales, sizes
+from learner.job.pace import Pace
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Codec(Generic[T]):
+    """Converts between a value and its text. `decode` raises one of MALFORMED."""
+
+    encode: Callable[[T], str]
+    decode: Callable[[str], T]
+
+
+MALFORMED = (ValueError, msgspec.DecodeError, RecursionError)
+TEXT: Codec[str] = Codec(str, str)
+YES: Codec[bool] = Codec(lambda is_true: "yes" if is_true else "", bool)
+SCALES: Codec[scales.Figures] = Codec(json.dumps, scales.read)
+# By site: when its ticket expires, or a mark that it has joined (`daemon.site_tickets`).
+TICKETS: Codec[dict[str, int]] = Codec(
+    lambda tickets: json.dumps(tickets, sort_keys=True, ensure_ascii=False),
+    lambda text: msgspec.json.decode(text, type=dict[str, int]),
+)
+# By member: a secret that is encrypted for it, in Base64.
+SEALED_KEYS: Codec[dict[str, str]] = Codec(
+    json.dumps, lambda text: msgspec.json.decode(text, type=dict[str, str])
+)
+
+
+def json_codec(kind: type[T]) -> Codec[T]:
+    """Return the codec for a type that msgspec can check, as compact JSON."""
+    return Codec(
+        lambda value: msgspec.json.encode(value).decode(),
+        lambda text: msgspec.json.decode(text, type=kind),
+    )
+
+
+ABSTAINS = 1  # the proposed last round of a peer that leaves the decision to the others
+LAST_ROUND: Codec[int] = Codec(str, lambda text: int(text) if text.isdecimal() else ABSTAINS)
+
+
+def _decode_record_count(text: str) -> int:
+    is_number = text.isascii() and text.isdecimal() and len(text) <= len(str(sizes.MAX_RECORDS))
+    if not is_number or not 0 < int(text) <= sizes.MAX_RECORDS:
+        raise ValueError("no possible number of records")
+    return int(text)
+
+
+RECORD_COUNT: Codec[int] = Codec(str, _decode_record_count)
+
+
+def _decode_pace(text: str) -> Pace:
+    if (pace := Pace.read(text)) is None:
+        raise ValueError("no possible pace")
+    return pace
+
+
+STEPS_PER_ROUND: Codec[Pace] = Codec(lambda pace: pace.text, _decode_pace)
+
+
+@dataclass(frozen=True, slots=True)
+class ReadyFlags:
+    """Whether a member is ready for a run. Its text has a word for each true flag."""
+
+    is_ready: bool = False
+    lacks_members: bool = False  # its owner has yet to approve the members of some sites
+    has_begun: bool = False  # the study has begun
+
+    def encode(self) -> str:
+        """Return the text, such as 'ready begun'."""
+        flags = {"ready": self.is_ready, "members": self.lacks_members, "begun": self.has_begun}
+        return " ".join(word for word, is_set in flags.items() if is_set)
+
+    @staticmethod
+    @functools.lru_cache(maxsize=8)  # all members have the same few texts
+    def decode(text: str) -> ReadyFlags:
+        """Read a text. Unknown words are flags of later releases."""
+        words = text.split()
+        return ReadyFlags("ready" in words, "members" in words, "begun" in words)
+
+
+READY_FLAGS = Codec(ReadyFlags.encode, ReadyFlags.decode)
+
+
+@dataclass(frozen=True, slots=True)
+class Program:
+    """The release of gossipd that a member runs in one of its incarnations."""
+
+    release: str
+    incarnation: int
+
+    def encode(self) -> str:
+        """Return the text, such as '0.3.0 7'."""
+        return f"{self.release} {self.incarnation}"
+
+    @staticmethod
+    @functools.lru_cache(maxsize=256)  # each change of a member makes a peer read all of them again
+    def decode(text: str) -> Program:
+        """Read a text. Raises ValueError."""
+        match = re.fullmatch(r"([0-9][0-9A-Za-z.+!-]{0,31}) ([0-9]{1,16})", text)
+        if match is None:
+            raise ValueError("no release and incarnation")
+        return Program(match[1], int(match[2]))
+
+
+RELEASE = Codec(Program.encode, Program.decode)
+
+
+@dataclass(frozen=True, slots=True)
+class FinalHashes:
+    """The model with which a member ends a run."""
+
+    shared_sha256: str
+    sha256: str  # of all tensors, as in an export
+    rounds: int  # in which the member took steps, also alone; 0 if it has imported the model
+
+
+MERGING = "merging"  # in place of the hashes: the member has done its rounds
+
+
+def _encode_end(end: FinalHashes | str) -> str:
+    return end if isinstance(end, str) else f"{end.shared_sha256} {end.sha256} {end.rounds}"
+
+
+def _decode_end(text: str) -> FinalHashes | str:
+    match = re.fullmatch(r"([0-9a-f]{64}) ([0-9a-f]{64}) ([0-9]{1,10})", text)
+    return text if match is None else FinalHashes(match[1], match[2], int(match[3]))
+
+
+HASHES_OR_WORD: Codec[FinalHashes | str] = Codec(_encode_end, _decode_end)
