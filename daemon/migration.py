@@ -21,8 +21,8 @@ import sqlite3
 from collections.abc import Iterable
 from pathlib import Path
 
-from daemon.job.posting.board import run_name
 from daemon.job.posting.notice_table import read_stored
+from daemon.job.posting.posted_job import run_name
 from daemon.job.posting.spreading import read_offer
 from daemon.job.training.checkpoint_folders import checkpoint_dir
 from daemon.storage.kept import data_version, keep

@@ -77,4 +77,6 @@ def unlimited(job: LocalJob) -> Message | None:
         f"each later version of this job spends another ε = {posted.job.privacy.epsilon:g} on your"
         " records without a question, and you have set no limit"
     )
-    return Message(found, Remedy(LIMIT.format(file=board.file), page=f"{ASK_OPERATOR} to set one"))
+    return Message(
+        found, Remedy(LIMIT.format(file=board.limits.file), page=f"{ASK_OPERATOR} to set one")
+    )

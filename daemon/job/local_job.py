@@ -21,12 +21,13 @@ from daemon.job.monitors.early_end import EarlyEnd
 from daemon.job.posting.attachments import STREAM as COLUMNS
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.authors import Authors
-from daemon.job.posting.board import JobBoard, JobRejected, PostedJob
+from daemon.job.posting.board import JobBoard, JobRejected
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.left_out import LeftOut
 from daemon.job.posting.member_watch import MemberWatch
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.orders import Orders
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.posting.readiness import Readiness
 from daemon.job.posting.record_keeper import RecordKeeper
 from daemon.job.posting.sizes import share_sizes
@@ -298,9 +299,9 @@ class LocalJob:
         `approve` and `code`, `privacy.secure_aggregation`, and those of `share` and `bases`."""
         self.config = config
         self.board.approve = config.learner.approve
-        self.board.code = config.learner.code
-        self.board.only_masked = config.privacy.secure_aggregation
-        self.board.max_base_gb = config.bases.max_gb
+        self.board.limits.code = config.learner.code
+        self.board.limits.only_masked = config.privacy.secure_aggregation
+        self.board.limits.max_base_gb = config.bases.max_gb
         self.base.reconfigure(config)
         self.local.limit_sharing(
             shares_metrics=config.share.metrics, least_records=config.share.least_records

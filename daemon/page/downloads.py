@@ -18,7 +18,7 @@ import trio
 
 from daemon.control.access import NotAdmitted
 from daemon.control.transfers import REFUSED
-from daemon.job.posting.board import is_run_name
+from daemon.job.posting.posted_job import is_run_name
 from daemon.page.steps.uploads import Uploads, leaves_upload, without_paths
 from gossipd.launch import module_command
 from gossipd.printable import printable

@@ -6,7 +6,7 @@ from typing import Any
 
 from daemon.control.errors import RpcError
 from daemon.job.local_job import LocalJob
-from daemon.job.posting.board import is_run_name
+from daemon.job.posting.posted_job import is_run_name
 from daemon.results.stored_runs import StoredRuns
 from daemon.study.totals.study_run import stored_answer
 from gossipd.api.record import EarlierRun

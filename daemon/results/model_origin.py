@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from daemon.job.posting.board import is_run_name
+from daemon.job.posting.posted_job import is_run_name
 from daemon.job.record.sealing import CHANGED, NotVerified, verify
 from daemon.storage.kept import CHECKPOINTS
 from gossipd.api.model_use import ModelOrigin

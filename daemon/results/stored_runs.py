@@ -87,12 +87,12 @@ class StoredRuns:
         board, job = self._job.board, self._job_of(saved)
         code = [name for name in job.local_names(own_data=True) if is_code_reference(name)]
         # A client that may only read must not start code that the owner has taken back.
-        if saved.run != board.own_run and (names := board.not_allowed(code)):
+        if saved.run != board.own_run and (names := board.limits.not_allowed(code)):
             raise refused(
                 f"run {saved.run} uses {', '.join(names)} of this machine, which this peer's owner"
                 f" does not allow; if you trust it: gossipctl allow {shell.join(names)}"
             )
-        if saved.run != board.own_run and job.brings_code and board.code == "refuse":
+        if saved.run != board.own_run and job.brings_code and board.limits.code == "refuse":
             raise refused(
                 f"run {saved.run} brings code, which this peer's owner refuses; if you trust it,"
                 ' set learner.code = "ask"'
@@ -116,7 +116,7 @@ class StoredRuns:
         _readable(saved)
         config, job = self._job.config, self._job_of(saved)
         board = self._job.board
-        refusal = unconfined_refusal(board.code, board.file)
+        refusal = unconfined_refusal(board.limits.code, board.limits.file)
         if saved.run != board.own_run and job.brings_code and refusal:
             raise refused(refusal.prefixed(f"run {saved.run} brings code, and "))
         with trio.move_on_after(COLUMNS_S):

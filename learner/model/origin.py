@@ -20,7 +20,7 @@ import torch
 from learner.job.settings import Job
 from learner.metadata.model_figures import LAST
 
-RUN = re.compile(r"[0-9]+-[0-9a-f]{16}")  # VERSION-DIGEST, as daemon.job.posting.board names them
+RUN = re.compile(r"[0-9]+-[0-9a-f]{16}")  # VERSION-DIGEST, as a daemon names them
 
 
 def origin(

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from daemon.identity.credentials import Credentials
-from daemon.job.posting.board import run_name
+from daemon.job.posting.posted_job import run_name
 from daemon.job.posting.spreading import read_offer
 from daemon.migration import VERSION, DirectoryTooNew, open_store
 from daemon.storage.members import MemberKeeper

@@ -42,7 +42,7 @@ def matched_meanings(node: Node, job: LocalJob) -> Columns:
         return {}
     if state.matched_to:
         return state.matched_to
-    approved = job.board.approved_job  # release 0.3.0 stored no meanings
+    approved = job.board.approval.job  # release 0.3.0 stored no meanings
     return meanings_of(approved) if approved else {}
 
 

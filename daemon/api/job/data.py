@@ -13,7 +13,7 @@ from daemon.api.job.posting import post
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, job_invalid
 from daemon.job.local_job import LocalJob
-from daemon.job.posting.board import PostedJob
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.programs import ask
 from daemon.job.state.messages import MAX_NOTICE
 from daemon.job.state.topics import FIGURES

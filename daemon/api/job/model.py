@@ -18,7 +18,7 @@ from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob, NotTraining
 from daemon.job.monitors.best_model import FILE
-from daemon.job.posting.board import is_run_name
+from daemon.job.posting.posted_job import is_run_name
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.processes.reach import reach_of
 from daemon.job.record.sealing import seal

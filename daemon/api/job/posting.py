@@ -24,8 +24,9 @@ from daemon.control.errors import Code, job_invalid, refused
 from daemon.job.bases.job_base import described
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import NotAnAuthor
-from daemon.job.posting.board import JobRejected, PostedJob
+from daemon.job.posting.board import JobRejected
 from daemon.job.posting.orders import GO_ON, PAUSE, STOP
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of, reach_to_read
 from daemon.job.training import freezing
@@ -87,7 +88,7 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
     study = study_run(job)
     author = posted.brief()["author"]
     changes = board.changes
-    approved = board.approved_job if posted.job.study.sites else None
+    approved = board.approval.job if posted.job.study.sites else None
     choice = job.defaults.current()
     return {
         **posted.brief(),
@@ -105,7 +106,7 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
         "changed_keys": list(changes or ()),
         "amendments": changes_in_words(approved, posted.job) if approved else [],
         "other_group": sites_that_differ(node.store, posted.job),
-        "code": await _code(job, posted.job, board.approved_job),
+        "code": await _code(job, posted.job, board.approval.job),
         "base": described(posted.job.base, job.config),
         "sums": secure_sums.described(job),
         "budget": str(of_new_run(job)),

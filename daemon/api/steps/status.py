@@ -263,7 +263,7 @@ def _why_again(job: LocalJob) -> str:
         )
     if job.board.is_restored:
         return "This site was restored from a backup, so you are asked again."
-    approved = job.board.approved_job
+    approved = job.board.approval.job
     if approved is None or job.posted is None:
         return ""
     if job.board.approval.run == job.run:

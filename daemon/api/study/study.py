@@ -28,7 +28,7 @@ from daemon.api.job.posting import post
 from daemon.control.declaring import method
 from daemon.control.errors import Code, job_invalid, refused
 from daemon.job.local_job import LocalJob
-from daemon.job.posting.board import PostedJob
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state.roster import Standing, fewest_sites, missing
 from daemon.study.extension import study_run
 from gossipd.api.jobs import BegunStudy, RepeatedJob, ResubmittedJob

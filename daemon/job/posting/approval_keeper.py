@@ -39,7 +39,9 @@ from __future__ import annotations
 import json
 from collections.abc import Collection
 
-from daemon.job.posting.board import JobBoard, JobRejected, PostedJob, smallest_group
+from daemon.job.posting.board import JobBoard, JobRejected
+from daemon.job.posting.consent import smallest_group
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state.approved_members import APPROVED, able_to_sum, group_of, record_of
 from daemon.job.state.local_peer import LocalPeer
 from learner.job.defaults import is_fallback

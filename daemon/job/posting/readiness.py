@@ -26,8 +26,9 @@ from dataclasses import replace
 
 import trio
 
-from daemon.job.posting.board import JobBoard, PostedJob
+from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.record.statements import MAX_SIGNED_SITES
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.notice_values import ReadyFlags

@@ -34,8 +34,9 @@ from contextlib import suppress
 import msgspec
 import trio
 
-from daemon.job.posting.board import JobBoard, PostedJob
+from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.record.statements import (
     MANY,
     MAX_SIGNED_SITES,

@@ -15,8 +15,9 @@ Rules kept here:
 
 from __future__ import annotations
 
-from daemon.job.posting.board import JobBoard, PostedJob
+from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.site_sizes import SiteSizes
 from daemon.job.state.topics import RECORDS

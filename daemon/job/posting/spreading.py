@@ -31,8 +31,10 @@ from dataclasses import astuple, replace
 from daemon.job.posting.approval_keeper import ApprovalKeeper
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.authors import Authors, NotAnAuthor
-from daemon.job.posting.board import Approval, JobBoard, JobRejected, PostedJob, kind_of
+from daemon.job.posting.board import JobBoard, JobRejected
+from daemon.job.posting.consent import Approval, kind_of
 from daemon.job.posting.older_peers import offer_to, unknown_to
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import NOTES, JobOffer, JobRequest, JobState
 from daemon.job.state.spent import has_spent
@@ -374,7 +376,7 @@ class JobSpreader:
         unused. Returns the entries to write to the store."""
         board = self.board
         approval = board.approval
-        if not (posted.job.privacy.active and board.is_approved_job(posted)):
+        if not (posted.job.privacy.active and board.approval.is_for_same_job(posted)):
             return {}
         approved_runs = (approval.run, approval.moved_to or approval.run)
         if has_spent(self._store, approved_runs):

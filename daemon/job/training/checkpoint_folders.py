@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from daemon.job.posting.board import is_run_name
+from daemon.job.posting.posted_job import is_run_name
 from daemon.job.round.modes import exchange_of
 from gossipd.system.files import remove_tree
 from learner.job.defaults import continues, is_fallback

@@ -17,7 +17,8 @@ from daemon.config.settings import Config
 from daemon.job.monitors.figures import OF_HELD_OUT, forget_held_out
 from daemon.job.monitors.pace import REMEMBERED_ROUNDS
 from daemon.job.posting.attachments import Attachments
-from daemon.job.posting.board import JobBoard, PostedJob
+from daemon.job.posting.board import JobBoard
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import Between, LearnerFailed
 from daemon.job.state.contribution import data_digest
 from daemon.job.state.local_peer import LocalPeer

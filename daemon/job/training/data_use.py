@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from daemon.config.settings import Config
-from daemon.job.posting.board import JobBoard, PostedJob
+from daemon.job.posting.board import JobBoard
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.storage import audit

@@ -24,9 +24,10 @@ from dataclasses import asdict, dataclass, field, replace
 import trio
 
 from daemon.job.posting.authors import NotAnAuthor
-from daemon.job.posting.board import JobBoard, JobRejected, PostedJob
+from daemon.job.posting.board import JobBoard, JobRejected
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.older_peers import unknown_to
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state import topics
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.notice_values import Codec

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 
 import trio
 
-from daemon.job.posting.board import PostedJob
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import FREEZING_SINCE
 from daemon.job.training.bootstrap import STATES_S, all_states_known

@@ -15,8 +15,8 @@ import trio
 from daemon.config.settings import Config
 from daemon.job.life import LAUNCHING, STARTING, Activity, State
 from daemon.job.monitors.figures import show_checkpoint
-from daemon.job.posting.board import PostedJob
 from daemon.job.posting.notices import Notices
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import Learner
 from daemon.job.processes.reach import reach_of
 from daemon.job.processes.script_process import ScriptProcess

@@ -26,8 +26,8 @@ from daemon.job.merging.one_model import OneModel
 from daemon.job.monitors.best_model import BestModel
 from daemon.job.monitors.figures import add_round, evaluate_last
 from daemon.job.monitors.monitors import Monitors
-from daemon.job.posting.board import PostedJob
 from daemon.job.posting.final_models import FinalModels
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.privacy.ledger import Ledger
 from daemon.job.processes.learner_process import (
     Between,

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, NoReturn
 
-from daemon.job.posting.board import PostedJob
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.state.messages import TrainState
 from daemon.job.training.checkpoint_folders import SavedRun, earlier_runs

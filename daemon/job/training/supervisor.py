@@ -20,8 +20,9 @@ from daemon.config.settings import Config
 from daemon.job.bases.job_base import JobBase
 from daemon.job.life import Failure, State, Status
 from daemon.job.posting.attachments import Attachments
-from daemon.job.posting.board import JobBoard, PostedJob
+from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.processes.script_process import SAVE_S, ScriptProcess
 from daemon.job.state.closed_group import OUTSIDE

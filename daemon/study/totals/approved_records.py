@@ -26,7 +26,8 @@ from dataclasses import dataclass
 
 import trio
 
-from daemon.job.posting.board import JobBoard, PostedJob
+from daemon.job.posting.board import JobBoard
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training.extension import OpenTable

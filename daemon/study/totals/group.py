@@ -18,8 +18,8 @@ import msgspec
 import trio
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from daemon.job.posting.board import PostedJob
 from daemon.job.posting.notices import Notices
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.record.statements import Signed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.notice_values import json_codec

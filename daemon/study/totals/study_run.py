@@ -22,8 +22,8 @@ import msgspec
 import trio
 
 from daemon.job.exchange.mixing_graph import topology_of
-from daemon.job.posting.board import PostedJob
 from daemon.job.posting.notices import Notices
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.roster import Standing

@@ -11,7 +11,7 @@ Rules kept here:
 
 from __future__ import annotations
 
-from daemon.job.posting.board import PostedJob
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.posting.spreading import LOWERED_KEY
 from daemon.job.state.local_peer import LocalPeer
 from daemon.study.totals.integers import TotalFailed

@@ -44,7 +44,7 @@ async def test_the_page_does_not_lift_an_operators_requirement(open_study):
         default_config_file().write_text("[privacy]\nsecure_aggregation = true")
         with pytest.raises(RpcError, match="Your site requires secure aggregation"):
             await north.amend(secure_aggregation=False)
-        assert north.peer.job.board.only_masked
+        assert north.peer.job.board.limits.only_masked
         assert north.peer.job.posted.version == 1
 
 
@@ -310,7 +310,7 @@ async def test_an_amendment_that_is_not_posted_leaves_the_data(open_study, monke
         await north.call("steps.cancel")
         assert north.peer.node.config.data == data
         assert list(north.folder.glob("uploads/*/*")) == uploads
-        assert north.peer.job.board.only_masked
+        assert north.peer.job.board.limits.only_masked
 
 
 @pytest.mark.long

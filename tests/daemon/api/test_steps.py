@@ -112,7 +112,7 @@ async def test_a_founder_corrects_and_describes_the_columns_of_a_study(peers):
         assert job.data.columns["chol"]["description"] == "fat"
         assert job.data.columns["sex"]["labels"] == {"male": "men"}
         assert not re.search(r"uploads|\bward", job.to_json())
-        assert a.job.board.only_masked
+        assert a.job.board.limits.only_masked
         await choose(a, ward())
         with pytest.raises(RpcError, match="in a study already"):
             await a.call("steps.submit")

@@ -7,7 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from daemon.job.posting.board import JobBoard, JobRejected, digest_of
+from daemon.job.posting.board import JobBoard, JobRejected
+from daemon.job.posting.posted_job import digest_of
 from daemon.job.state.messages import MAX_VERSION, JobOffer, Proof
 from gossipd.messages import NO_MESSAGE
 from learner.job.settings import Algorithm, Data, Gossip, Job, Model, Robust

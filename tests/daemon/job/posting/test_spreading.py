@@ -7,7 +7,8 @@ import pytest
 from daemon.events import EventLog
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.authors import Authors
-from daemon.job.posting.board import JobBoard, digest_of
+from daemon.job.posting.board import JobBoard
+from daemon.job.posting.posted_job import digest_of
 from daemon.job.posting.spreading import JobSpreader
 from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import NOTES, JobOffer, JobRequest, JobState

@@ -7,7 +7,8 @@ import pytest
 import trio
 
 from daemon.config.settings import Config, NodeSettings
-from daemon.job.posting.board import Approval, JobBoard, kind_of
+from daemon.job.posting.board import JobBoard
+from daemon.job.posting.consent import Approval, kind_of
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.training.data_use import USED, record_use
 from daemon.storage import audit

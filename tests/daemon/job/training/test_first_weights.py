@@ -6,7 +6,7 @@ that is configured late."""
 import pytest
 import trio
 
-from daemon.job.posting.board import PostedJob
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.training import first_weights
 from tests.daemon.test_scripts import script_job, script_of
 

@@ -6,7 +6,8 @@ import numpy as np
 import pytest
 import trio
 
-from daemon.job.posting.board import JobBoard, kind_of
+from daemon.job.posting.board import JobBoard
+from daemon.job.posting.consent import kind_of
 from daemon.page.steps.answer import beside_answer
 from daemon.study.extension import study_run
 from daemon.study.totals.exchange import Totals

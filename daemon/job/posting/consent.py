@@ -1,0 +1,126 @@
+"""What an owner is asked about, and which later jobs an approval covers. Without I/O.
+
+A job is *private* if it uses differential privacy, with the budget ε. Its *base* is a pretrained
+model. Its *totals* are sums over the records of all sites, from which statistics are computed.
+
+Rules kept here:
+- another member's job that would train on this owner's private data waits for the owner's approval
+  (`learner.approve`), and so does every job that contains code or needs a base;
+- the same job again needs no second approval, unless it is private and has spent some of its ε. Nor
+  does a job for scripts that only has dpsgd in place of scaffold, and so sends less;
+- an approval of a lower threshold is for one run, so its owner is asked again about the next.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, replace
+
+from daemon.job.posting.posted_job import PostedJob, digest_of
+from learner.job.defaults import is_fallback
+from learner.job.reading import job_from_json
+from learner.job.settings import Job
+from learner.metadata.answer import asked_threshold, has_plain_totals, has_totals
+from learner.schema import as_table
+
+
+@dataclass(frozen=True, slots=True)
+class Approval:
+    """The owner's last approval of a job."""
+
+    run: str = ""
+    text: str = ""  # the job's JSON
+    kind: str = ""  # `kind_of` the job if later jobs of this kind are approved too, otherwise ''
+    # Approving a private job grants its ε once. If none of it was spent when the same job is
+    # submitted again, the approval moves to that new run.
+    moved_to: str = ""
+    lowered_for: str = ""  # `run` if the owner has also approved its lower threshold, otherwise ''
+    repeat_of_owner: str = ""  # `run` if the owner has ordered it by job.repeat, otherwise ''
+
+    @property
+    def job(self) -> Job | None:
+        """The approved job; None if the owner has approved none."""
+        return job_from_json(self.text, source="the last job") if self.text else None
+
+    def extends_to(self, posted: PostedJob) -> bool:
+        """Whether a later run is approved too: it has the same job, or one of the approved kind."""
+        if self.lowered_for and asked_threshold(posted.job):
+            return False
+        if not posted.job.privacy.active and self.is_for_same_job(posted):
+            return True
+        if not self.kind:
+            return False
+        # Compute the kind again: the stored digest is outdated once a release adds a setting.
+        approved = self.job
+        return approved is not None and kind_of(approved) == kind_of(posted.job)
+
+    def is_for_same_job(self, posted: PostedJob) -> bool:
+        """Whether a posted job equals the approved one, apart from sites that it leaves out,
+        or from dpsgd in place of scaffold.
+
+        Leaving out sites (`study.without`) needs no new approval, because the owner has approved
+        training with as few as `training.min_peers`."""
+        if posted.text == self.text:
+            return True
+        left_out = posted.job.study.without
+        if not (left_out or posted.job.trains_script):
+            return False
+        approved = self.job
+        if approved is None:
+            return False
+        if is_fallback(posted.job, approved):
+            return True
+        if not left_out:
+            return False
+        if has_plain_totals(posted.job) and not has_plain_totals(approved):
+            return False  # so few sites remain that their totals are no longer masked
+        return replace(approved, study=replace(approved.study, without=left_out)) == posted.job
+
+
+def kind_of(job: Job) -> str:
+    """Hash the settings that an owner decides on: model, data, privacy and any totals.
+
+    Jobs with the same hash are of the same "kind", and one approval can cover them all."""
+    table = as_table(job)
+    decisive_settings = [table[key] for key in ("model", "data", "privacy")]
+    if has_totals(job):
+        decisive_settings += [table.get("statistics"), job.study.evaluation, job.study.expected]
+    return digest_of(json.dumps(decisive_settings))
+
+
+def smallest_group(job: Job) -> int:
+    """Return the minimum number of members in a secure sum; 0 without secure aggregation."""
+    return job.peers_needed if job.privacy.secure_aggregation else 0
+
+
+def why_asked(job: Job, *, approve: str, private_data: str) -> str:
+    """Return why the owner must be asked before another member's job runs here, or ''.
+
+    `approve` is the setting learner.approve: "never", "always", or else the owner is asked if the
+    job uses a base or `private_data` (their source, or '')."""
+    if job.brings_code:
+        return f"the job {job.name} brings code that would run on this machine"
+    if approve == "never":
+        return ""
+    if private_data:
+        action = "train" if job.trains else "compute totals"
+        return f"the job {job.name} would {action} on your data ({private_data})"
+    if job.base is not None:
+        return f"the job {job.name} needs the pretrained model {job.base}"
+    if approve == "always":
+        return f"the job {job.name} is new"
+    return ""
+
+
+def weakening(job: Job, *, smallest_before: int, recipients_before: tuple[str, ...]) -> str:
+    """Say how a job protects less than the last one; '' if it does not. The other arguments are
+    that job's `smallest_group` and `Study.recipients`."""
+    before = smallest_before
+    now = smallest_group(job)
+    if before and not now:
+        return f"the job {job.name} drops secure aggregation: others would see your model"
+    if now < before:
+        return f"the job {job.name} lowers the smallest group from {before} to {now} members"
+    if further := job.study.recipients_beyond(recipients_before):
+        return f"the job {job.name} would give what you send to {further} too"
+    return ""

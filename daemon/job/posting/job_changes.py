@@ -1,0 +1,46 @@
+"""Says how a job differs from the one that an owner has approved before."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from learner.job.settings import Job
+from learner.schema import as_table, flat, toml_value
+
+CODE_KEYS = ("model.code", "model.attached")  # not shown as settings: owners read the code
+MAX_SHOWN = 60  # a list of changes shows at most this many characters of a value
+BASE_KEY_PREFIX = "model.pinned."  # of the settings that identify the base's files
+
+
+def changes_between(approved: Job, job: Job) -> dict[str, str]:
+    """Return each difference in words, by the key of its setting."""
+    changes = {}
+    if approved.model.pinned != job.model.pinned:
+        changes["model.pinned"] = "the base (the pretrained model)"
+    before = flat(as_table(approved))
+    now = flat(as_table(job))
+    for key in sorted(before.keys() | now.keys()):
+        if key.startswith(BASE_KEY_PREFIX) or before.get(key) == now.get(key):
+            continue
+        if key in CODE_KEYS:
+            changes[key] = "the code of the model"
+        elif key == "study.sites":
+            changes[key] = _changed_sites(approved.study.sites, job.study.sites)
+        else:
+            changes[key] = (
+                f"{key}: {_format_setting(before.get(key))} → {_format_setting(now.get(key))}"
+            )
+    return changes
+
+
+def _format_setting(value: Any) -> str:
+    """Format a setting's value as TOML, shortened to MAX_SHOWN characters."""
+    text = "nothing" if value is None else toml_value(value)
+    return text if len(text) <= MAX_SHOWN else f"{text[:MAX_SHOWN]}…"
+
+
+def _changed_sites(before: tuple[str, ...], now: tuple[str, ...]) -> str:
+    """Name all new and dropped sites, which a shortened list could hide."""
+    changes = [f"{site} is new" for site in now if site not in before]
+    changes += [f"{site} is dropped" for site in before if site not in now]
+    return f"study.sites: {', '.join(changes) or 'another order'}"

@@ -1,0 +1,120 @@
+"""The settings by which an owner refuses jobs, and the words for each refusal. Without I/O.
+
+A refused job does not run here, but is sent on, because other owners may allow it. A job is
+*private* if it uses differential privacy. With secure aggregation, updates are *masked*, so that
+others see only their sum. A `Message` and its `Remedy` are worded for the terminal, and with
+`page=` for the web page.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from gossipd.bases.pin import megabytes
+from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
+from gossipd.system import shell
+from learner.job.reasons import CODE, LARGE_BASE, PRIVACY, UNMASKED
+from learner.job.settings import Job
+from learner.sandbox.confinement import unconfined_refusal
+
+
+@dataclass(slots=True)
+class OwnerLimits:
+    """The owner can change these while the daemon runs."""
+
+    allowed: frozenset[str]  # the code, files and downloads of this machine that jobs may use
+    source: str  # this peer's own data source; if it has one, the job's is not checked
+    only_private: bool  # privacy.require
+    only_masked: bool  # privacy.secure_aggregation
+    code: str  # whether to ask about a job that brings code, or refuse it (learner.code)
+    max_base_gb: float  # the size of the largest pretrained model (bases.max_gb)
+    file: str  # which has these settings
+
+    def not_allowed(self, names: Iterable[str]) -> list[str]:
+        """Return the names in `names` that jobs from the network may not use."""
+        return [name for name in names if name not in self.allowed]
+
+    def _lacks_required_masking(self, job: Job) -> bool:
+        return self.only_masked and not job.privacy.secure_aggregation
+
+    def privacy_refusal(self, job: Job) -> Message:
+        """Return a reason if the job has less privacy than the owner requires."""
+        if self._lacks_required_masking(job):
+            return Message(
+                "the job has no secure aggregation, which this peer's owner requires"
+                f" (privacy.secure_aggregation in {self.file})",
+                Remedy(
+                    "submit one with privacy.secure_aggregation = true",
+                    page="the founder has to plan one with it",
+                ),
+                page="the study has no secure aggregation, which your site requires",
+            )
+        if self.only_private and not job.privacy.active:
+            return Message(
+                "the job has no privacy, which this peer's owner requires (privacy.require in"
+                f" {self.file})",
+                Remedy(
+                    'submit one with privacy.mechanism = "records"',
+                    page="the founder has to plan one with it",
+                ),
+                page="the study has no differential privacy, which your site requires",
+            )
+        return NO_MESSAGE
+
+    def _size_refusal(self, job: Job) -> Message:
+        """Return a reason if the job's pretrained model is larger than the owner allows."""
+        base = job.base
+        limit = self.max_base_gb
+        if base is None or base.size <= 1e9 * limit:
+            return NO_MESSAGE
+        size_phrase = f"{base.name} has {megabytes(base.size)}"
+        return Message(
+            f"the job's base {size_phrase}, and this peer's owner allows {limit:g} GB",
+            Remedy(
+                f"to take part, raise bases.max_gb in {self.file}",
+                page=f"to take part, {ASK_OPERATOR} to allow more",
+            ),
+            page=f"the pretrained model {size_phrase}, and your site allows {limit:g} GB",
+        )
+
+    def refusal(self, job: Job) -> Message:
+        """Return why this peer does not run a job that came from the network; empty if it does.
+
+        Such a job can only use code and files that this peer's owner has allowed."""
+        if reason := self.privacy_refusal(job) or self._size_refusal(job):
+            return reason
+        page_remedy = f"if you trust it, {ASK_OPERATOR} to allow it"
+        if job.brings_code and self.code == "refuse":
+            file_name = job.model.name.partition(":")[0]
+            return Message(
+                f"the job brings code along ({file_name}), which this peer's owner refuses"
+                f" (learner.code in {self.file})",
+                Remedy("", page=page_remedy),
+                page=f"the study brings its own program ({file_name}), which your site refuses",
+            )
+        if job.brings_code and (refusal := unconfined_refusal(self.code, self.file)):
+            file_name = job.model.name.partition(":")[0]
+            return refusal.prefixed(
+                f"the job brings code along ({file_name}), and ",
+                page=f"the study brings its own program ({file_name}), and ",
+            )
+        not_allowed = self.not_allowed(job.local_names(own_data=bool(self.source)))
+        if not not_allowed:
+            return NO_MESSAGE
+        wants_phrase = f"wants to use {', '.join(not_allowed)} of this machine"
+        return Message(
+            f"the network's job {wants_phrase}, which this peer's owner has not allowed",
+            Remedy(f"if you trust it: gossipctl allow {shell.join(not_allowed)}", page=page_remedy),
+            page=f"the study {wants_phrase}, which your site has not allowed",
+        )
+
+    def reason_code(self, job: Job) -> str:
+        """Return the code that tells other peers why this peer refuses a job."""
+        if self._lacks_required_masking(job):
+            return UNMASKED
+        if self.privacy_refusal(job):
+            return PRIVACY
+        if self._size_refusal(job):
+            return LARGE_BASE
+        return CODE

@@ -1,0 +1,84 @@
+"""A job as the network has it, and the names of its runs.
+
+A job is the set of settings that all peers train with. Each submission has a version, and starts a
+new *run*. The digest is that of the text as the author posted it, so that it is the same in every
+version of this program.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from dataclasses import dataclass
+from functools import cached_property
+
+from daemon.job.state.messages import JobOffer, Proof
+from gossipd.api.jobs import JobBrief
+from gossipd.messages import NO_MESSAGE, Message
+from learner.job.settings import Job
+from overlay.identity.certificates import read_chain
+
+
+@dataclass(frozen=True)
+class PostedJob:
+    """A job of the network. `text` is its JSON as its author signed it. `refused` says why this
+    peer does not run it, and is empty if it does."""
+
+    version: int
+    job: Job
+    text: str
+    proof: Proof
+    refused: Message = NO_MESSAGE
+
+    @property
+    def offer(self) -> JobOffer:
+        """The message that sends this job to a neighbour."""
+        return JobOffer(self.version, self.text, self.proof)
+
+    @cached_property
+    def digest(self) -> str:
+        """The short hash of the job's text."""
+        return digest_of(self.text)
+
+    @cached_property
+    def sha256(self) -> str:
+        """The full SHA-256 of the job's text, in hex."""
+        return hashlib.sha256(self.text.encode()).hexdigest()
+
+    @cached_property
+    def run(self) -> str:
+        """The name of the run. Submitting the same job again starts another run.
+
+        Cached, because each message of a round needs it, and the text may have megabytes."""
+        return run_name(self.version, self.text)
+
+    @property
+    def rank(self) -> tuple[int, str]:
+        """The job with the highest rank wins."""
+        return self.version, self.digest
+
+    def brief(self) -> JobBrief:
+        """Return the job's summary for the control API."""
+        return {
+            "name": self.job.name,
+            "version": self.version,
+            "digest": self.digest,
+            "run": self.run,
+            "refused": str(self.refused),
+            "author": read_chain(self.proof.chain).peer_id if self.proof.chain else None,
+        }
+
+
+def digest_of(text: str) -> str:
+    """Return the first 16 hex digits of the SHA-256 of a job's text."""
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+
+def run_name(version: int, text: str) -> str:
+    """Return the name of a job's run."""
+    return f"{version}-{digest_of(text)}"
+
+
+def is_run_name(word: str) -> bool:
+    """Whether `word` has the form of `run_name`."""
+    return re.fullmatch(r"[0-9]+-[0-9a-f]{16}", word) is not None
