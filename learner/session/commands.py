@@ -24,6 +24,7 @@ from learner.algorithms.by_clock import RoundClock
 from learner.algorithms.finishing import Finishes, finish
 from learner.algorithms.scaffold import Scaffold
 from learner.attacks.live_attacker import Attacker, training_data
+from learner.data.dataset import Dataset
 from learner.data.held_out.records import Records
 from learner.errors import LearnerError, on_error
 from learner.exchange.influence import Influence
@@ -33,7 +34,6 @@ from learner.exchange.peer import GossipExchange
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
-from learner.metadata.study_evaluation import StudyEvaluation
 from learner.model import checkpoint
 from learner.model.vector import Layout
 from learner.privacy import budget
@@ -51,7 +51,6 @@ from learner.session.held_out import RunData
 from learner.session.joining import Joining
 from learner.session.local_model import LocalModel, accuracy_and_loss
 from learner.session.pauses import Pause, Pauses
-from learner.statistics.computation import Computation, Group
 from learner.sums.exchange import SumExchange
 from learner.training import assembly
 from learner.training.device import missing_gpu
@@ -324,15 +323,13 @@ class Session:
         )
         return reply, NO_PAYLOAD
 
+    def trained_model(self) -> tuple[Job, Dataset, torch.nn.Module]:
+        """Return the job, this peer's data and the current model, which a study evaluates."""
+        return self._job, self._data, self._trainer.module()
+
     def records(self) -> Records | None:
-        """Return the digests of the records that `evaluate_with` uses."""
+        """Return the digests of this peer's records."""
         return self._data.records
-
-    def evaluate_with(self, group: Group) -> Computation[StudyEvaluation]:
-        """Evaluate the current model together with a study's other sites."""
-        from learner.statistics.evaluation import evaluate  # slow, and most jobs have none
-
-        return evaluate(self._job, self._data, self._trainer.module(), group)
 
     def judge(self, command: messages.Judge, payload: Received) -> Answer:
         return self._influence.judge(), NO_PAYLOAD

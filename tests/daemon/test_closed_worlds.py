@@ -18,7 +18,7 @@ from daemon.job.state.messages import (
     NoticePage,
     NoticeRequest,
 )
-from daemon.study.extension import study_run
+from gossipd_study.extension import study_run
 from learner.job.settings import Gossip, Partition, Privacy, Study
 from tests.daemon.worlds import World, seeds
 

@@ -25,8 +25,8 @@ from daemon.results import stored_runs
 from daemon.storage import lock
 from daemon.storage.lock import AlreadyRunning, locked, reading
 from gossipd.system.private import make_private
+from learner import saved_model
 from learner.job.settings import Data
-from learner.results import saved_model
 
 HERE = Path(__file__).parent
 
@@ -86,7 +86,7 @@ def ended(peer):
 @pytest.mark.long
 async def test_current_earlier_and_added_runs_are_read(peers, small_job, read, tmp_path):
     async def finished(job):
-        await a.until(lambda: job.local.progress.state.startswith("finished"))
+        await a.until(lambda: job.local.progress.state.is_finished)
         await a.call("model.export", job, path=str(tmp_path / job.run))
         return job.run
 

@@ -14,9 +14,7 @@ async def submitted(peer, job):
     """Submit a job and wait until it is finished; returns the rounds trained for it."""
     before = len(peer.learners)
     await peer.job.spreader.submit(job)
-    await peer.until(
-        lambda: len(peer.learners) > before and peer.progress.state.startswith("finished")
-    )
+    await peer.until(lambda: len(peer.learners) > before and peer.progress.state.is_finished)
     return [c.round for c in peer.learner.commands if isinstance(c, RunLocal)]
 
 
@@ -100,7 +98,7 @@ async def test_a_job_with_fewer_rounds_than_were_trained_is_finished(peers, smal
             await peer.until_state("finished")
         assert await submitted(one, training(small_job, rounds=3)) == []
         await two.until(
-            lambda: two.progress.position.rounds == 3 and two.progress.state.startswith("finished")
+            lambda: two.progress.position.rounds == 3 and two.progress.state.is_finished
         )
         assert (one.progress.position.round, two.progress.position.round) == (3, 3)
         assert not one.saw("link.down")

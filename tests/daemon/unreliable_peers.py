@@ -97,7 +97,7 @@ class Owner:
 
     @property
     def is_finished(self):
-        return self.peer.progress.state.startswith("finished")
+        return self.peer.progress.state.is_finished
 
     async def headline(self):
         headline = (await self.peer.call("node.status"))["headline"]

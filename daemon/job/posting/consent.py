@@ -20,7 +20,7 @@ from daemon.job.posting.posted_job import PostedJob, digest_of
 from learner.job.defaults import is_fallback
 from learner.job.reading import job_from_json
 from learner.job.settings import Job
-from learner.metadata.answer import asked_threshold, has_plain_totals, has_totals
+from learner.metadata.totals import asked_threshold, has_plain_totals, has_totals
 from learner.schema import as_table
 
 

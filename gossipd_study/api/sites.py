@@ -1,0 +1,77 @@
+"""The control API's methods for what joining has brought to each site: the figures of `gossipctl
+compare`, and the table of all sites whose owners show theirs."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+from daemon.advice.withdrawals import STILL_OUT
+from daemon.control.declaring import Audit, method
+from daemon.control.errors import Code, job_invalid
+from daemon.job.local_job import LocalJob
+from gossipd.api.comparison import ModelComparison
+from gossipd.api.sites import KeptComparison, ShownComparison, SiteTable, WordedSiteTable
+from gossipd_study.site_figures import comparisons
+from gossipd_study.site_figures.sites import all_together, table
+from gossipd_study.site_figures.sites_in_words import in_words
+
+
+@method("model.compared", errors=[Code.JOB_INVALID])
+async def keep(
+    job: LocalJob,
+    /,
+    result: Annotated[
+        dict[str, Any],
+        "`figure`, `records`, `round`, `alone`, `together` and `at_home`, as in model.sites",
+    ],
+    whole: Annotated[
+        ModelComparison | None,
+        "all that `gossipctl compare --json` prints; it stays on this machine",
+    ] = None,
+) -> KeptComparison:
+    """Keep the figures that `gossipctl compare` has found, for the report and model.show."""
+    was_shown = comparisons.is_shown(job)
+    try:
+        await comparisons.keep(job, result, whole or {})
+    except ValueError as error:
+        raise job_invalid(f"these are no figures of a comparison: {error}") from None
+    job.local.report("site.results", {"peer": job.local.overlay.my_id})
+    return {"run": job.run, "withheld": comparisons.why_not_shown(job) if was_shown else ""}
+
+
+@method("model.show", errors=[Code.JOB_INVALID], audit=Audit(shows=("shown",)))
+async def show(
+    job: LocalJob, /, shown: Annotated[bool, "false takes them back"] = True
+) -> ShownComparison:
+    """Show this site's figures to all members, or (`shown` false) take them back.
+
+    Refused in private jobs, and for figures that rest on fewer than `share.least_records`."""
+    if shown and job.board.withdrawal:
+        raise job_invalid(STILL_OUT)
+    if shown and (reason := comparisons.why_not_shown(job)):
+        raise job_invalid(reason)
+    comparisons.post(job, shown=shown)
+    return {"run": job.run, "shown": shown}
+
+
+@method("model.sites", read_only=True, audit=Audit(has_results=bool))
+async def sites(job: LocalJob, /) -> WordedSiteTable:
+    """The figures of this site, and of all others that show theirs."""
+    is_compared = comparisons.newest(job) is not None
+    answer: SiteTable = {
+        "run": job.run,
+        "sites": table(job),
+        "total": all_together(job),
+        "trainers": job.local.others() + job.is_trained,
+        "withheld": comparisons.why_not_shown(job) if is_compared else "",
+    }
+    worded = in_words(answer)
+    return {
+        **answer,
+        "in_words": {
+            "head": list(worded.head),
+            "rows": worded.rows,
+            "notes": worded.notes,
+            "hints": worded.hints,
+        },
+    }

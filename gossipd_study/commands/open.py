@@ -1,0 +1,167 @@
+"""`gossipd open`: open the daemon's page, and start the daemon in the background if none runs."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import sys
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from cli.arguments import described
+from cli.peer import start
+from cli.printable import printable_lines
+from gossipd.client import REFUSED, ControlError, Target, call
+from gossipd.launch import module_command
+from gossipd.system import shell
+
+if TYPE_CHECKING:
+    from daemon.config.settings import Config
+    from gossipd.api.tokens import DashboardLink
+
+POLL_S = 0.1
+MAX_EXIT_CODE = 255  # Windows reports a crash with a larger one
+SHOWN_LINES = 20  # of the log of a start that has failed
+
+
+def add_commands(commands: Any) -> None:
+    """Declare the command."""
+    about = described(
+        "open your site's page in the browser; starts the daemon in the background if none runs",
+        "gossipd open",
+        "gossipd open --no-browser --port 7500",
+    )
+    command = commands.add_parser("open", **about)
+    command.set_defaults(run=_open)
+    _add_own_flags(command)
+    start.add_flags(command.add_argument_group("as for gossipd start"))
+
+
+def _add_own_flags(parser: argparse.ArgumentParser) -> argparse.ArgumentParser:
+    parser.add_argument("--no-browser", action="store_true", help="only print the page's address")
+    parser.add_argument("--port", type=int, default=0, help="of the page, for an SSH tunnel")
+    return parser
+
+
+def _open(arguments: argparse.Namespace) -> int:
+    from gossipd.starting import is_running
+    from gossipd_study.commands.dashboard import link, opens_browser
+
+    recalled = start.recalled(arguments)
+    config = recalled.config
+    target = Target(config.control_socket)
+    _, flags = _add_own_flags(argparse.ArgumentParser()).parse_known_args(arguments.words[1:])
+    try:
+        if not is_running(target):
+            for warning in recalled.warnings:
+                print(f"gossipd: {printable_lines(warning)}", file=sys.stderr)
+            _start_daemon(config, flags)
+        elif unused := _unused(flags):
+            print(f"gossipd runs already. To use {unused}, stop it first.", file=sys.stderr)
+        answer = _home_link(target, config, arguments)
+    except ControlError as error:
+        print(f"gossipd: {printable_lines(str(error))}", file=sys.stderr)
+        return error.exit_code
+    except KeyboardInterrupt:
+        return 130
+    if arguments.json:
+        print(json.dumps(answer))
+        return 0
+    print("gossipd runs until you stop it on its page. You can close this terminal.")
+    if not arguments.no_browser and opens_browser(answer["url"]):
+        print("If the page does not appear, ", end="")
+    print(link(answer))
+    return 0
+
+
+def _home_link(target: Target, config: Config, arguments: argparse.Namespace) -> DashboardLink:
+    """Make a link with access to the home page. Raises ControlError.
+
+    It leads there if the user has several data directories and has named none."""
+    from gossipd.system.users import browser_user
+    from gossipd_study.commands.dashboard import new_link
+    from gossipd_study.home.directories import data_directories, register
+
+    has_several = False
+    try:
+        register(config.data_dir)
+        has_several = len(data_directories()) > 1
+    except OSError as error:
+        print(f"gossipd: other studies' pages will not list this one: {error}", file=sys.stderr)
+    params = {
+        "port": arguments.port,
+        "user": browser_user(),
+        "command": _command_to_resume(config, arguments),
+        "is_remote": bool(arguments.port or os.environ.get("SSH_CONNECTION")),
+    }
+    try:
+        answer = call(target, "home.open", params)
+    except ControlError as error:
+        if (error.data or {}).get("kind") != "method_not_found":
+            raise
+        return new_link(target, arguments.port, read_only=False)  # an earlier release still runs
+    if has_several and not config.node.data_dir:
+        answer["url"] = answer["url"].replace("#", "home.html#")
+    return answer
+
+
+def _command_to_resume(config: Config, arguments: argparse.Namespace) -> str:
+    """Return what opens this page again from a new terminal, in any folder. It has no ticket."""
+    import shutil  # imported here: --help should not wait for it
+
+    words = [shutil.which("gossipd", path=Path(sys.executable).parent) or "gossipd", "open"]
+    if config.node.data_dir:
+        words += ["--data-dir", str(config.data_dir)]
+    if arguments.listen:  # a data directory does not remember these two
+        words += ["--listen", arguments.listen]
+    for address in arguments.advertise or ():
+        words += ["--advertise", address]
+    if arguments.port:
+        words += ["--no-browser", "--port", str(arguments.port)]
+    return shell.join(words)
+
+
+def _unused(flags: list[str]) -> str:
+    """The flags that have no effect on a daemon that runs."""
+    names = {flag.partition("=")[0] for flag in flags if flag.startswith("--")}
+    return ", ".join(sorted(names - {"--data-dir", "--json"}))
+
+
+def _start_daemon(config: Config, flags: list[str]) -> None:
+    """Return when it answers. It has a session of its own, so it outlives the terminal. Raises
+    ControlError with what the daemon said, if that ends."""
+    import subprocess  # imported here: --help should not wait for it
+
+    from gossipd.starting import is_running, open_log
+    from gossipd.system import processes
+
+    file = config.background_log
+    try:
+        with open_log(file) as log:
+            begins_at = log.tell()
+            daemon = processes.start(
+                [*module_command("cli.gossipd"), "start", "--log-format=text", *flags],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                kind=processes.Kind.DETACHED,
+            )
+    except OSError as error:
+        message = f"cannot write {file}: {error.strerror}; name another folder with --data-dir"
+        raise ControlError(REFUSED, message) from None
+    print(f"starting gossipd; its log is {file}", file=sys.stderr)
+    shown = 0
+    while not is_running(Target(config.control_socket)):
+        has_ended = daemon.poll() is not None
+        lines = file.read_bytes()[begins_at:].decode(errors="replace").splitlines()
+        if has_ended:
+            said = "\n".join(line.removeprefix("gossipd: ") for line in lines[-SHOWN_LINES:])
+            exit_code = daemon.returncode if daemon.returncode <= MAX_EXIT_CODE else REFUSED
+            raise ControlError(max(exit_code, REFUSED), said or "the daemon has ended")
+        for line in lines[shown:]:  # joining may be tried for a minute
+            if warning := line.partition(" WARNING ")[2]:
+                print(printable_lines(warning), file=sys.stderr)
+        shown = len(lines)
+        time.sleep(POLL_S)

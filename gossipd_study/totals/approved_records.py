@@ -1,0 +1,331 @@
+"""Ask the owner again if the records behind a site's totals have changed.
+
+Totals are exact, so two of them differ by exactly the records that differ, also if they are masked.
+An approval of totals is therefore for the records of its day. The hashes of those are stored
+(`record_states`), and each learner compares its records with them before it trains or adds a term.
+
+An approval is *standing* if it covers later versions of the job, or if this owner is not asked.
+
+Rules kept here:
+- the records are compared with all their approved states, whichever job has used them. The
+  smallest difference decides, because it reveals the most;
+- a standing approval covers a change, with a warning. In a closed study it covers no small one;
+- gossipd cannot count the changes in a script's records, or since totals of release 0.3.0. Such a
+  change counts as small;
+- the owner's own `job.repeat` covers a change as a standing approval does, but none that was
+  counted and is small. It covers only the first records that are compared after it;
+- after a restore, the hashes of later totals may be missing (`daemon.storage.stale_state`). Only an
+  express approval covers the job's next totals then.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from dataclasses import dataclass
+
+import trio
+
+from daemon.job.posting.board import JobBoard
+from daemon.job.posting.posted_job import PostedJob
+from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFailed
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.training.extension import OpenTable
+from daemon.storage.stale_state import are_totals_unknown, totals_approved
+from gossipd.api.approval import DataChange
+from gossipd.quantities import counted
+from gossipd_study.totals.record_states import RecordStates, State
+from learner.protocol.records import CompareRecords, Difference, RecordsCompared
+
+# Table 1 has sums and sums of squares by outcome, from which the values of two records follow.
+MIN_WITH_OUTCOME = 3
+PREVIEW_S = 10.0  # how long an approval waits for the comparison; less than a client's timeout
+APPROVED_KEY = "records_approved"  # in the store: a run, and the digest of its approved change
+WARNING_KEY = "records_changed"  # in the store: a run, and the warning of its standing approval
+# In the store: the seed of the owner's last repeat, and the digest of its records. The seed names
+# the repeat, because `job.begin` keeps it when it posts another run.
+REPEAT_KEY = "records_repeated"
+NO_DIGEST = "unknown"  # of a change that no learner has found
+MOVED = (
+    "Your complete records differ by {} from those of an earlier plan, because the regression has"
+    " other terms. From totals of both, the other sites can read single patients' values."
+)
+UNKNOWN = (
+    "You have sent totals before, and gossipd cannot tell whether your records have changed since."
+    " If only a few have, the other sites can read those from the difference of the totals."
+)
+RESTORED = (
+    "This site has returned to an earlier state, as from a backup, so gossipd cannot tell which"
+    " totals it has sent since. If your records differ from those by only a few, the other sites"
+    " can read them from the difference of the totals."
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """A change of the records. `records` is None if they cannot be counted. An approval names the
+    `digest` of the new records."""
+
+    text: str = UNKNOWN
+    records: int | None = None
+    is_small: bool = True
+    digest: str = NO_DIGEST
+    is_after_restore: bool = False
+
+    @property
+    def is_few(self) -> bool:
+        """Whether the change was counted, and is small."""
+        return self.is_small and self.records is not None
+
+
+class ApprovedRecords:
+    """Decides whether one run may compute totals of the records that the site has now."""
+
+    def __init__(
+        self, local: LocalPeer, board: JobBoard, posted: PostedJob, states: RecordStates
+    ) -> None:
+        self._local = local
+        self._board = board
+        self._posted = posted
+        self._states = states
+        self._question: Change | None = None
+        self.decision = ""  # on the last change, for the audit log
+        self._previewing = trio.Lock()
+        self._is_checked = False  # whether a learner has found the records approved
+
+    # Finding a change.
+
+    def after_earlier_totals(self) -> None:
+        """An earlier run may have sent totals. Ask or warn if no learner can tell what differs."""
+        is_script = self._posted.job.statistics.script
+        if self._are_totals_unknown:
+            if is_script:  # otherwise `_compare` asks, about the records that were read
+                self._decide(Change(RESTORED, is_after_restore=True))
+        elif is_script or not self._states.has_own():
+            self._decide(Change())
+
+    @property
+    def _are_totals_unknown(self) -> bool:
+        return are_totals_unknown(self._local.store)
+
+    @property
+    def _may_differ(self) -> bool:
+        """Whether a comparison of the records can find a change. Raises OSError."""
+        return self._are_totals_unknown or bool(self._states.newest_first())
+
+    async def check(self, learner: Learner) -> None:
+        """Compare the records that a learner has read, and store them as approved.
+
+        Raises LearnerDied, or LearnerFailed: of the kind anew if the owner has to be asked."""
+        try:
+            change, digest, hashes = await self._compare(learner)
+            if change is not None:
+                self._decide(change)
+            if self._question is not None:
+                raise LearnerFailed("anew", "the records have changed")
+            await trio.to_thread.run_sync(self._states.add, digest, hashes)
+        except OSError as error:
+            reason = f"the hashes of your records cannot be kept: {error}"
+            raise LearnerFailed("disk", reason) from None
+        if self._are_totals_unknown:  # only now, when later records can be compared with these
+            self._local.remember(totals_approved(self._local.store))
+        self._is_checked = True
+        self._local.touch()
+
+    async def preview(self, open_table: OpenTable) -> None:
+        """Compare a table while its job waits for approval, so that the owner is asked only once.
+
+        A failure needs no report: after the approval, the learner meets it again."""
+        job = self._posted.job
+        has_columns = job.data.columns or job.data.attached
+        is_unwanted = self._posted.refused or self._board.withdrawal
+        if is_unwanted or not (has_columns and self._board.unapproved):
+            return
+        with contextlib.suppress(LearnerDied, LearnerFailed, OSError):
+            if self._question is not None or not self._may_differ:
+                return
+            async with self._previewing, open_table(self._posted) as learner:
+                change, _, _ = await self._compare(learner)
+                if change is not None and self._board.unapproved:
+                    self._ask(change)
+
+    async def _compare(self, learner: Learner) -> tuple[Change | None, str, bytes]:
+        """Return the change that reveals the most, and the records' digest and hashes."""
+        states = self._states.newest_first()
+        if self._posted.job.brings_code:  # it must not see the hashes of other jobs' records
+            states = [state for state in states if state.is_own]
+        earlier = [await trio.Path(state.path).read_bytes() for state in states]
+        least_records = self._local.least_records
+        command = CompareRecords(tuple(map(len, earlier)), least_records)
+        reply, payload = await learner.call(command, RecordsCompared, earlier)
+        if self._is_owners_repeat and not self._repeated_digest:
+            self._local.remember({REPEAT_KEY: f"{self._posted.job.seed} {reply.digest}"})
+        change = _most_revealing(states, reply, least_records)
+        if self._are_totals_unknown:
+            text = RESTORED
+            if change is not None and change.is_few:  # a large difference proves nothing now
+                text += f" {change.text}"
+            change = Change(text, digest=reply.digest, is_after_restore=True)
+        return change, reply.digest, bytes(payload)
+
+    # Asking or warning.
+
+    def _decide(self, change: Change) -> None:
+        if self._local.store.get(APPROVED_KEY) == f"{self._posted.run} {change.digest}":
+            self.decision = f"{change.text} The owner has approved this."
+            return
+        cover = self._cover(change)
+        if not cover:
+            self.decision = f"{change.text} The run waits for the owner, and sends no total."
+            self._ask(change)
+            return
+        warning = f"{change.text} Your {cover} has covered this."
+        self.decision = warning
+        if warning != self.warning:
+            run = self._posted.run
+            self._local.remember({WARNING_KEY: f"{run} {warning}"})
+            details = {"run": run, "records": change.records, "reason": warning}
+            self._local.report("totals.data_changed", details)
+
+    def _cover(self, change: Change) -> str:
+        """Name the owner's earlier decision that covers a change; '' if the owner must be asked."""
+        if self._needs_owner(change):
+            return ""
+        if self._board.is_standing(self._posted):
+            return "standing approval"
+        is_ordered = self._is_owners_repeat and self._repeated_digest in ("", change.digest)
+        if is_ordered and not change.is_few:
+            return "order to repeat the study"
+        return ""
+
+    @property
+    def _is_owners_repeat(self) -> bool:
+        return self._board.approval.repeat_of_owner == self._posted.run
+
+    @property
+    def _repeated_digest(self) -> str:
+        """Names the records on which the owner has ordered this repeat; '' until they are read."""
+        seed, _, digest = self._local.store.get(REPEAT_KEY).partition(" ")
+        return digest if seed == str(self._posted.job.seed) else ""
+
+    def _needs_owner(self, change: Change) -> bool:
+        return change.is_after_restore or (self._posted.job.study.closed and change.is_small)
+
+    def _ask(self, change: Change) -> None:
+        self._question = change
+        reason = "your records may have changed since your last totals"
+        if change.is_after_restore:
+            reason = "after a restore, gossipd cannot tell which totals this site has sent"
+        elif change.records is not None:
+            reason = f"your totals would differ by {counted(change.records, 'record')}"
+        self._board.changed_records = {self._posted.run: reason}
+        self._local.touch()
+
+    def forget_question(self) -> None:
+        """Let the next learner compare the records again: the owner may have restored them."""
+        if self._question is not None and self._question.digest != NO_DIGEST:
+            self.decision = ""
+            self._end_question()
+
+    def _end_question(self) -> None:
+        self._question = None
+        self._board.changed_records.pop(self._posted.run, None)
+        self._local.touch()
+
+    # For the owner.
+
+    @property
+    def warning(self) -> str:
+        """What a standing approval has covered in this run, or ''."""
+        run, _, warning = self._local.store.get(WARNING_KEY).partition(" ")
+        return warning if run == self._posted.run else ""
+
+    async def wait_for_preview(self) -> None:
+        """Wait a limited time if the records are being compared for an approval."""
+        if self._previewing.locked():
+            with trio.move_on_after(PREVIEW_S):
+                async with self._previewing:
+                    pass
+
+    @property
+    def is_undecided(self) -> bool:
+        """Whether the next learner may still find a change about which the owner is asked."""
+        if self._is_checked or self._question is not None:
+            return False
+        try:
+            return self._may_differ
+        except OSError:  # the learner meets it too, and reports it
+            return False
+
+    def question(self) -> DataChange | None:
+        """Return the `data_change` of job.show."""
+        change = self._question
+        if change is None:
+            return None
+        return {
+            "records": change.records,
+            "text": change.text,
+            "digest": change.digest,
+            "needs_owner": self._needs_owner(change),
+        }
+
+    def approve(self, digest: str | None) -> None:
+        """Approve the change with this digest, or with None any that waits."""
+        change = self._question
+        if change is None or digest not in (None, change.digest):
+            return
+        self._local.remember({APPROVED_KEY: f"{self._posted.run} {change.digest}"})
+        if change.is_after_restore and change.digest == NO_DIGEST:  # no learner will check it
+            self._local.remember(totals_approved(self._local.store))
+        self._decide(change)
+        self._end_question()
+
+
+def _most_revealing(
+    states: list[State], reply: RecordsCompared, least_records: int
+) -> Change | None:
+    """Return the smallest change from the approved states; None if the records are approved.
+
+    A counted small change comes before an uncounted one, because fewer decisions cover it."""
+    changes = []
+    for state, difference in zip(states, reply.differences, strict=True):
+        if state.digest == reply.digest:
+            return None
+        if difference is None:
+            changes.append(Change(digest=reply.digest))
+        elif not (state.is_own or _overlaps(difference)):
+            continue
+        elif difference.records:
+            text, is_small = _describe(difference, state, least_records)
+            changes.append(Change(text, difference.records, is_small, reply.digest))
+        elif 0 < difference.moved < least_records:
+            text = MOVED.format(counted(difference.moved, "record"))
+            changes.append(Change(text, difference.moved, digest=reply.digest))
+    changes.sort(key=lambda change: (not change.is_few, not change.is_small, change.records or 0))
+    return changes[0] if changes else None
+
+
+def _overlaps(difference: Difference) -> bool:
+    """Whether most records of the smaller state are in both, so that they are of one source."""
+    return difference.same > min(difference.new, difference.gone)
+
+
+def _describe(difference: Difference, state: State, least_records: int) -> tuple[str, bool]:
+    """Say what has changed and what that reveals. Also returns whether the change is small."""
+    day = time.strftime("%Y-%m-%d", time.localtime(state.approved_at))
+    text = (
+        f"Your data differ by {counted(difference.records, 'record')} from those that you approved"
+        f" on {day}. With totals of both, also masked ones, the other sites can subtract them,"
+    )
+    # If a column was rewritten in many rows, the other columns still differ only by the added rows.
+    growth = abs(difference.new - difference.gone)
+    if difference.records < least_records:
+        detail = "and so read single patients' values."
+    elif 0 < growth < least_records:
+        detail = f"and may read single patients' values: their number has changed by only {growth}."
+    elif difference.fewest_with_outcome < min(MIN_WITH_OUTCOME, least_records):
+        few = counted(difference.fewest_with_outcome, "record")
+        detail = f"and so read single patients' values: one outcome differs by only {few}."
+    else:
+        return f"{text} and so get the counts and sums of just these records.", False
+    return f"{text} {detail}", True

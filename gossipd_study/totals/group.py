@@ -1,0 +1,165 @@
+"""The fixed group of a run's totals: the study's expected sites, each with one key.
+
+Rules kept here:
+- a site tells its public key in a signed notice when it is ready for totals. The keys of all sites
+  are stored before the first total, and never change. So no two totals differ by a site;
+- a member that replaces a site's has another key, and cannot go on with that site's totals;
+- with secure aggregation, the owner's approved members must make up the smallest group;
+- a notice says that its site has failed, but not why: the reason may quote its data.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from typing import Annotated, Any
+
+import msgspec
+import trio
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
+from daemon.job.posting.notices import Notices
+from daemon.job.posting.posted_job import PostedJob
+from daemon.job.record.statements import Signed
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.notice_values import json_codec
+from daemon.job.state.topics import TOTALS
+from gossipd.messages import Message, Remedy
+from gossipd_study.totals.integers import REPEAT, SAME_PROGRAM, TotalFailed, cut
+from gossipd_study.totals.journal import Journal
+from gossipd_study.totals.other_groups import LAST_GROUP
+from gossipd_study.totals.signatures import Fingerprint
+from learner.protocol.sums import KEY_BYTES
+
+
+class SiteState(msgspec.Struct, frozen=True):
+    """A site's notice. `group` is the digest of all keys, once it has stored them. `ended_after`
+    so many totals, it needs no more, and signs its `answer` (since 0.4.0)."""
+
+    key: Annotated[bytes, msgspec.Meta(max_length=KEY_BYTES)] = b""
+    group: str = ""
+    ended_after: int | None = None
+    has_failed: bool = False
+    checks_parts: bool = False  # see `computation.Group`; false if 0.3.0 has made the key
+    answer: Fingerprint | None = None
+
+
+SITE_STATES = TOTALS.with_codec(json_codec(SiteState))
+
+
+class FixedGroup:
+    """The sites of one run. `keys` is empty until `join` has returned."""
+
+    def __init__(
+        self, local: LocalPeer, notices: Notices, posted: PostedJob, journal: Journal
+    ) -> None:
+        self._local, self._notices, self._journal = local, notices, journal
+        self._needs_approval = posted.job.privacy.secure_aggregation
+        self.run, self.sites = posted.run, posted.job.study.expected
+        self.keys: list[bytes] = []
+        self.checks_parts = False  # whether all sites do; fixed together with the keys
+
+    def member(self, site: str) -> str:
+        """The id of a site's member; '' unless it has exactly one."""
+        members = self._local.sites.members_of(site)
+        return members[0] if len(members) == 1 else ""
+
+    def site_of(self, peer: str) -> str:
+        """'' for a member outside the group."""
+        return next((site for site in self.sites if self.member(site) == peer), "")
+
+    @property
+    def own(self) -> str:
+        """This peer's site, as in `site_of`."""
+        return self.site_of(self._local.overlay.my_id)
+
+    @property
+    def digest(self) -> str:
+        """Names the run and the keys."""
+        return hashlib.sha256(self.run.encode() + b"".join(self.keys)).hexdigest()
+
+    def states(self) -> dict[str, SiteState]:
+        """What each site has told, in the group's order."""
+        states = self._notices.read(SITE_STATES, self.run)  # a site without one is waited for
+        return {site: states.get(self.member(site), SiteState()) for site in self.sites}
+
+    def signed_answers(self) -> dict[str, Signed]:
+        """Return the notices in which sites have signed an answer, by site."""
+        notices = {notice.peer: notice for notice in self._notices.about(TOTALS.name, self.run)}
+        signed = {}
+        for site, state in self.states().items():
+            if state.answer is not None and state.answer.site == site:
+                notice = notices[self.member(site)]
+                proof = notice.proof
+                signed[site] = Signed(
+                    notice.peer, notice.text, proof.at, proof.chain, proof.signature
+                )
+        return signed
+
+    def tell(self, **changes: Any) -> None:
+        """Change this site's notice."""
+        last = self.states().get(self.own, SiteState())
+        is_current = self._local.progress.run == self.run
+        if is_current and (state := msgspec.structs.replace(last, **changes)) != last:
+            self._notices.publish(SITE_STATES, state, run=self.run, at_once=True)
+            self._local.touch()
+
+    async def join(self) -> X25519PrivateKey:
+        """Wait until the group is fixed, and return this site's secret. Raises TotalFailed,
+        OSError."""
+        journal, in_thread = self._journal, trio.to_thread.run_sync
+        if len(self.sites) < (least := 3 if self._needs_approval else 2):
+            raise TotalFailed(
+                Message(
+                    f"this job's totals need {least} sites",
+                    Remedy("add some to study.sites", page="invite more, and repeat the study"),
+                )
+            )
+        # A run that 0.3.0 has begun must go on with that release's order of totals.
+        if not await in_thread(journal.has, "secret"):
+            await in_thread(journal.keep_first, "checks", b"yes")
+        checks_parts = await in_thread(journal.has, "checks")
+        stored = await in_thread(journal.keep_first, "secret", os.urandom(KEY_BYTES))
+        secret = X25519PrivateKey.from_private_bytes(stored)
+        self.tell(key=secret.public_key().public_bytes_raw(), checks_parts=checks_parts)
+        if not (keys := await in_thread(journal.read, "keys")):
+            while self.without_key() or self.lacks_approval:
+                await self._local.news()
+            keys = b"".join(state.key for state in self.states().values())
+            if all(state.checks_parts for state in self.states().values()):
+                await in_thread(journal.keep_first, "all-check", b"yes")
+            self._local.remember({LAST_GROUP: ",".join(self.sites)})
+            await in_thread(journal.keep_first, "keys", keys)
+        self.checks_parts = await in_thread(journal.has, "all-check")
+        self.keys = cut(keys, len(self.sites))
+        self.tell(group=self.digest)
+        return secret
+
+    def without_key(self) -> list[str]:
+        """The sites that are not ready for totals."""
+        return [site for site, state in self.states().items() if len(state.key) != KEY_BYTES]
+
+    @property
+    def lacks_approval(self) -> bool:
+        """Whether too few of the sites' members count for this owner."""
+        approvals = self._local.approvals
+        if not self._needs_approval or approvals.named is None:
+            return False
+        needed = min(approvals.current.smallest, len(self.sites))
+        return len(approvals.named & {*map(self.member, self.sites)}) < needed
+
+    def check(self, number: int) -> None:
+        """Raises TotalFailed if the total with this number, from 0, can never be completed."""
+        for key, (site, state) in zip(self.keys, self.states().items(), strict=True):
+            if state.key not in (b"", key) or state.group not in ("", self.digest):
+                raise TotalFailed(
+                    Message("a site's member was replaced after the first total", REPEAT)
+                )
+            if state.ended_after is not None and state.ended_after <= number:
+                raise TotalFailed(
+                    Message(
+                        f"{site} has ended after {state.ended_after} totals, and this site asks for"
+                        " more",
+                        SAME_PROGRAM,
+                    )
+                )
