@@ -147,6 +147,8 @@ def test_a_layer_of_the_daemon_imports_none_above_it(layer):
 
 def package_of(module: str, modules: dict[str, Path]) -> str:
     """The package that a module is in; a module at the top of its folder stands for itself."""
+    if module in ("daemon.job.life", "daemon.job.members"):  # pure, and below all of daemon.job
+        return module
     inner = module.count(".") > 1 and modules[module].name != "__init__.py"
     return module.rpartition(".")[0] if inner else module
 

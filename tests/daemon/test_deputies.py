@@ -6,6 +6,7 @@ import trio
 
 from daemon import deputies
 from daemon.identity.credentials import Credentials
+from daemon.job.posting.notices import Notices
 from daemon.job.state.topics import DEPUTIES, DEPUTY
 from overlay.enrolment.protocol import Enrolled
 
@@ -19,16 +20,19 @@ async def test_a_full_disk_delays_an_appointment(tmp_path, monkeypatch):
     scope = trio.CancelScope()
     posted, reported, failures = {}, [], [OSError("no space left")]
 
-    class Board:
+    class Board(Notices):
+        def __init__(self):
+            pass
+
         def about(self, topic, run):
             return [posted[topic]] if topic in posted else []
 
         def own(self, topic):
             return posted.get(topic)
 
-        def post(self, topic, text):
+        def post(self, topic, text, run):
             proof = SimpleNamespace(chain=founder.chain)
-            posted[topic] = SimpleNamespace(peer=founder.peer_id, text=text, proof=proof)
+            posted[topic] = SimpleNamespace(peer=founder.peer_id, run=run, text=text, proof=proof)
 
     async def changed():
         scope.cancel()  # in a quiet network, nothing may change after the appointment

@@ -80,11 +80,11 @@ async def test_status_and_metrics_say_that_all_have_one_model(peers, merging_job
 async def test_a_peer_that_comes_last_is_in_the_average(peers, merging_job, monkeypatch, late):
     run, before = MergeAtEnd.run, []
 
-    async def delayed(merge, *arguments):
+    async def delayed(merge, *arguments, **options):
         (peer,) = (peer for peer in running if peer.local is merge._local)
         before.append(peer.model().clone())
         await trio.sleep(0.5 * (peer is running[late]))
-        return await run(merge, *arguments)
+        return await run(merge, *arguments, **options)
 
     monkeypatch.setattr(MergeAtEnd, "run", delayed)
     async with peers() as start:

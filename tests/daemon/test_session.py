@@ -486,8 +486,8 @@ def odd_layout(peer):
     configuration = peer.job._supervisor._configuration
     usual = configuration.command
 
-    async def another(posted, runs, preparation):
-        command = await usual(posted, runs, preparation)
+    async def another(posted, runs, preparation, **options):
+        command = await usual(posted, runs, preparation, **options)
         job = dataclasses.replace(posted.job, model=Model("mlp", {"hidden": [4]}))
         return dataclasses.replace(command, job=job.to_json())
 

@@ -5,6 +5,7 @@ import dataclasses
 import pytest
 
 from cli.control.status import findings, status
+from daemon.job.monitors.figures import add_round
 from daemon.job.state.round_result import RoundResult
 from learner.job.settings import Training
 from learner.protocol.messages import Evaluated
@@ -47,7 +48,7 @@ async def test_a_scripts_own_accuracy_is_shared_or_the_owner_reads_why_not(
         sent = []
         a.local.send = lambda peer, note: sent.append(note)
         seen = Evaluated(1, 0.7, None, 0, counted=counted)
-        a.progress.add(RoundResult(1, accuracy_after=0.7, seen=seen))
+        add_round(a.progress, RoundResult(1, accuracy_after=0.7, seen=seen))
         a.local.share_metrics(0, 0)
         assert [note.accuracy for note in sent] == [0.7 if is_shared else None]
         for shown in status(await a.call("node.status")), findings(await a.call("node.doctor")):
@@ -60,7 +61,7 @@ async def test_a_scripts_own_accuracy_is_shared_or_the_owner_reads_why_not(
 async def test_a_script_without_samples_is_told_how_to_share_its_loss(peers):
     async with peers() as start:
         a = await start("a", share={"metrics": True})
-        a.progress.add(RoundResult(1, loss=0.3))
+        add_round(a.progress, RoundResult(1, loss=0.3))
         a.local.share_metrics(0, 0)
         (reason,) = (await a.call("train.status"))["not_shared"]
         assert "give `attach` your script's `samples`" in reason

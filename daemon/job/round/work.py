@@ -17,7 +17,9 @@ from daemon.job.monitors.monitors import Monitors
 from daemon.job.processes.learner_process import Between, Learner
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.status_keeper import Scope
 from gossipd.messages import NO_MESSAGE, Message
+from learner.job.references import is_code_reference
 from learner.job.settings import Job
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import (
@@ -104,11 +106,18 @@ class Work:
 
         await self._learner.call(RunAhead(), RanAhead, between=between)
 
-    async def finish(self) -> bool:
+    async def finish(self, stage: Scope) -> bool:
         """Give an algorithm from outside its call after the last round, and save the result at
         once, so that a restart does not repeat it. Returns whether there was such a call. Raises
         LearnerFailed, LearnerDied."""
-        done, _ = await self.call(Finish(), Finished)
+        if not is_code_reference(self._job.algorithm.name):
+            return False
+
+        async def between(working: Working) -> None:
+            await self._between_batches(working)
+            stage.change(self.activity)  # the call is long, and no round may have come before it
+
+        done, _ = await self._learner.call(Finish(), Finished, between=between)
         if done.was_called:
             await self._checkpoints.save()
         return done.was_called

@@ -52,7 +52,6 @@ from daemon.job.training.features import FirstRound
 from daemon.job.training.first_weights import FirstWeights
 from daemon.job.training.joint_model import JointModel
 from gossipd.messages import Message
-from learner.job.references import is_code_reference
 from learner.protocol.messages import (
     Configured,
     ScriptTold,
@@ -421,11 +420,8 @@ class Loop:
         if await self._rounds.finish():
             self._local.contribution.on_round(0.0, has_mixed=True)
             self._monitors.forget_rounds_alone()
-        has_finished = False
         async with self._round_lock:
-            if is_code_reference(self._job.algorithm.name):
-                self._stage.change(self._work.activity)
-                has_finished = await self._work.finish()
+            has_finished = await self._work.finish(self._stage)
         if not is_joint and self._local.ends_with_merge(self._job):
             await self._merge()
         await self._conclusion.conclude(reason, is_new_model=is_joint or has_finished)

@@ -41,7 +41,7 @@ def test_a_value_has_its_released_text(topic, value, text):
     assert topic.value_of(text) == value
 
 
-@pytest.mark.parametrize("text", ["-1", "9" * 5000, "[" * 5000, '{"a": null}'], ids=range(4))
+@pytest.mark.parametrize("text", ["-1", "9" * 5000, "[" * 5000, '{"name": null}'], ids=range(4))
 def test_a_malformed_text_has_no_value(text):
     checked = (topics.FIGURES, topics.RECORDS, topics.STATEMENT, topics.PACE, topics.DEPUTIES)
     for topic in (*checked, topics.SITES, topics.PROGRAM, JOBS, DEFAULTS):
