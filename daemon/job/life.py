@@ -17,12 +17,14 @@ from __future__ import annotations
 
 import enum
 from dataclasses import dataclass
+from functools import cached_property
 
 from gossipd.messages import NO_MESSAGE, Message
 
 
 class State(enum.StrEnum):
-    """The control API and the messages to neighbours have these words."""
+    """The control API and the messages to neighbours have these words. The properties are cached,
+    because each round asks for them often."""
 
     OFF = "off"  # this peer has no learner for any job
     IDLE = "idle"  # there is no job for this peer
@@ -37,63 +39,63 @@ class State(enum.StrEnum):
     FAILED = "failed"
     NO_SCRIPT = "no script"  # the learner waits for a training script
 
-    @property
+    @cached_property
     def is_active(self) -> bool:
         """Whether the peer will do its next round. A peer that waits for `min_peers` starts when
         the last of them appears, so the others must not start without it."""
         return self in (State.TRAINING, State.WAITING)
 
-    @property
+    @cached_property
     def takes_part(self) -> bool:
         """Whether the peer is active, or will be as soon as it has its neighbours' model."""
         return self.is_active or self is State.BOOTSTRAPPING
 
-    @property
+    @cached_property
     def is_under_way(self) -> bool:
         """Whether the peer takes part, or will as soon as it has loaded the job."""
         return self.takes_part or self is State.STARTING
 
-    @property
+    @cached_property
     def is_finished(self) -> bool:
         """Whether the run has ended here, with or without the others."""
         return self in (State.FINISHED, State.FINISHED_ALONE)
 
-    @property
+    @cached_property
     def is_ready(self) -> bool:
         """Whether the peer counts towards `min_peers`."""
         return self.takes_part or self.is_finished
 
-    @property
+    @cached_property
     def has_joined(self) -> bool:
         """Whether the network has accepted the peer's model, or that of its script."""
         return self.is_active or self.is_finished or self is State.PAUSED
 
-    @property
+    @cached_property
     def gives_model(self) -> bool:
         """Whether neighbours can start from the peer's model. It keeps that of a lost script."""
         return self.has_joined or self is State.NO_SCRIPT
 
-    @property
+    @cached_property
     def lacks_model(self) -> bool:
         """Whether a running learner has no model or message of the run to give."""
         return self in (State.STARTING, State.BOOTSTRAPPING, State.FAILED)
 
-    @property
+    @cached_property
     def is_halted(self) -> bool:
         """Whether the job gets no working learner until something changes."""
         return self in (State.OFF, State.STOPPED, State.FAILED)
 
-    @property
+    @cached_property
     def is_at_rest(self) -> bool:
         """Whether no learner has work to do."""
         return self.is_finished or self in (State.OFF, State.IDLE, State.STOPPED)
 
-    @property
+    @cached_property
     def needs_repair(self) -> bool:
         """Whether the job has work to do, and a fault keeps it from that."""
         return self in (State.FAILED, State.NO_SCRIPT)
 
-    @property
+    @cached_property
     def expects_rounds(self) -> bool:
         """Whether rounds should follow each other: there is a job, and the owner lets it run."""
         return self.is_under_way or self.needs_repair

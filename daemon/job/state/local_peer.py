@@ -411,7 +411,7 @@ class LocalPeer:
             company = min(company, 1.0)
         return TrainState(
             progress.run,
-            STALLED if stall is not None and stall.is_skipped else progress.state.value,
+            STALLED if stall is not None and stall.is_skipped else str(progress.status.state),
             progress.position.round,
             progress.model.layout,
             progress.model.layout_text,
