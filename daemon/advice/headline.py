@@ -127,7 +127,7 @@ def _problem(node: Node, job: LocalJob) -> Message | None:
     if progress.checkpoint.error:
         error = progress.checkpoint.error.prefixed("The model cannot be saved: ")
         return Message(str(error), "Training goes on; free some space.", page=error.page)
-    if progress.state in ("waiting", "training") and (lost := lost_relays(node)):
+    if progress.state.is_active and (lost := lost_relays(node)):
         return lost
     # A member with an old version may stay for the whole run, and must hide nothing else.
     if serious and not (progress.state == "training" and _of_job(job).tone == "attention"):
@@ -155,7 +155,7 @@ def _of_job(job: LocalJob) -> Headline:
         return Headline("attention", awaited)
     if answer := study_headline(job):
         return answer
-    if progress.told == NO_BASE:
+    if progress.status.reason_code == NO_BASE:
         return Headline("attention", as_sentences(training(job).message))
     delay = hold_up(job)
     if delay is not None and delay.state == "problem" and progress.state != "paused":
@@ -196,7 +196,7 @@ def _needs_other_sites(job: LocalJob) -> bool:
     if stage in ("done", "failed"):
         return False
     state = job.local.progress.state
-    return state in ("waiting", "training") or (state.startswith("finished") and stage != "none")
+    return state.is_active or (state.startswith("finished") and stage != "none")
 
 
 def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
@@ -207,13 +207,13 @@ def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
         return None
     if not progress.start.has_begun:
         return withdrawn if progress.state in ("waiting", "off") else None
-    if progress.state not in ("waiting", "training", "finished", "finished alone"):
+    if not (progress.state.is_active or progress.state.is_finished):
         return None
     if job.extension.stage().state not in ("none", "done"):
         effect = "The study's totals wait, because they need every site."
     elif progress.state == "waiting":
         effect = "Training waits."
-    elif progress.state == "training" and not progress.health.warnings:
+    elif progress.state == "training" and not progress.warnings:
         effect = "Training goes on, and the model keeps what it has learnt so far."
     else:
         return None
@@ -241,15 +241,15 @@ def _before_training(job: LocalJob) -> Headline:
 
 def _while_training(job: LocalJob) -> Headline:
     progress = job.local.progress
-    if progress.reason or progress.health.warnings:
-        return Headline("attention", as_sentences(progress.reason or progress.health.warnings[0]))
-    if progress.health.shortfall:
+    if progress.reason or progress.warnings:
+        return Headline("attention", as_sentences(progress.reason or progress.warnings[0]))
+    if progress.shortfall:
         return Headline(
-            "quiet", as_sentences(progress.health.shortfall.prefixed("Training goes on, but "))
+            "quiet", as_sentences(progress.shortfall.prefixed("Training goes on, but "))
         )
     if slower := slower_peers(job):
         return Headline("quiet", as_sentences(slower.message))
-    if progress.health.standing == "not yet":
+    if progress.standing == "not yet":
         return Headline("quiet", Message("Training goes on.", NOT_YET))
     if progress.results.merged is not None:
         return Headline("good", MERGING)
@@ -280,7 +280,7 @@ def _interrupted(job: LocalJob) -> Headline:
         )
     if progress.state == "paused":  # it was resumed, and the learner has yet to notice
         return Headline("quiet", Message(f"{_work(job)} is about to go on."))
-    if progress.told == TURN:
+    if progress.status.reason_code == TURN:
         return Headline("quiet", IN_TURN)
     stopped = f"{_work(job)} is stopped at this"
     return Headline("quiet", Message(f"{stopped} peer.", START, page=f"{stopped} site."))

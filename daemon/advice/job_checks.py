@@ -24,7 +24,6 @@ from gossipd.messages import Message, Remedy
 from learner.job.proposal import unconfirmed
 from learner.job.reasons import NO_BASE, UNMASKED
 
-AT_REST = ("off", "idle", "stopped", "finished", "finished alone")  # no learner has work
 UPGRADE = "ask its owner to upgrade gossipd at {}"
 CHANGE_JOB = Remedy(
     "you have submitted the job, and can change it: gossipctl job submit FILE",
@@ -76,7 +75,7 @@ def examine_partners(node: Node, job: LocalJob) -> Iterator[Finding]:
 
 def failing_learner(progress: Progress) -> Finding | None:
     """Whether a job's learner ends again and again, also while the next one runs."""
-    if not progress.health.failing or progress.state in AT_REST:
+    if not progress.health.failing or progress.state.is_at_rest:
         return None
     return Finding("training", "problem", progress.health.failing)
 
@@ -136,7 +135,7 @@ def training(job: LocalJob) -> Finding:
         return failing
     if (lack := unapproved_members(job)) is not None:
         return lack
-    if progress.state in ("failed", "no script") or progress.told == NO_BASE:
+    if progress.state.needs_repair or progress.status.reason_code == NO_BASE:
         return Finding("training", "problem", progress.reason)
     state: State = "note" if progress.state in ("idle", "stopped", "paused", "waiting") else "ok"
     reason = f": {progress.reason}" if progress.reason else ""
@@ -145,7 +144,7 @@ def training(job: LocalJob) -> Finding:
 
 def unapproved_members(job: LocalJob) -> Finding | None:
     """Whether training waits until the owner has approved members that came later."""
-    if job.local.progress.state not in ("training", "waiting", "starting", "bootstrapping"):
+    if not job.local.progress.state.is_under_way:
         return None
     for is_needed, message in secure_sums.obstacles(job):
         if is_needed:
@@ -207,9 +206,9 @@ def collapsed(job: LocalJob) -> Iterator[Finding]:
 def no_better(job: LocalJob) -> Iterator[Finding]:
     """Whether the model fails to beat the constant answer."""
     progress = job.local.progress
-    if progress.health.shortfall:
-        state: State = "problem" if progress.health.standing == "behind" else "note"
-        yield Finding("model", state, progress.health.shortfall)
+    if progress.shortfall:
+        state: State = "problem" if progress.standing == "behind" else "note"
+        yield Finding("model", state, progress.shortfall)
 
 
 def left_out(job: LocalJob) -> list[Finding]:

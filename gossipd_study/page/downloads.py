@@ -18,7 +18,7 @@ import trio
 
 from daemon.control.access import NotAdmitted
 from daemon.control.transfers import REFUSED
-from daemon.job.posting.board import is_run_name
+from daemon.job.posting.posted_job import is_run_name
 from gossipd.launch import module_command
 from gossipd.printable import printable
 from gossipd.system.processes import popen_arguments

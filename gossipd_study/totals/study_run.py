@@ -20,8 +20,8 @@ import msgspec
 import trio
 
 from daemon.job.exchange.mixing_graph import topology_of
-from daemon.job.posting.board import PostedJob
 from daemon.job.posting.notices import Notices
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.roster import Standing
@@ -128,7 +128,6 @@ class StudyRun:
         self._fingerprint = fingerprint_of(answer)
         if answer.get("standing") == "ahead":
             self._local.progress.ahead_in = self.run
-            self._local.progress.follow_study()
 
     # In the background.
 

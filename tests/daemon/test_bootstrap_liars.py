@@ -8,9 +8,11 @@ import trio
 from daemon.events import EventLog
 from daemon.job.exchange.downloads import SILENT_DONOR_S, STRAGGLER_S, ModelDownloads
 from daemon.job.processes.learner_process import LearnerFailed
+from daemon.job.round.counter import RoundCounter
 from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import TrainState
 from daemon.job.state.neighbours import View
+from daemon.job.state.status_keeper import Scope
 from daemon.job.training.bootstrap import (
     STATES_S,
     TOO_FEW_DONORS_S,
@@ -56,7 +58,8 @@ class Local(LocalPeer):
         self.offers, self.asked = offers, []
         self.delays = {}  # seconds by peer
         self.silent = ()  # those from which nothing comes before the end
-        self.refused, self.published, self.reported, self.bootstraps = [], [], [], []
+        self.refused, self.reported, self.bootstraps = [], [], []
+        self.stage = Scope(None, lambda: None)
         self.name_of = short
         self.trust.refuse = lambda *told: self.refused.append(told[:2])
 
@@ -70,9 +73,6 @@ class Local(LocalPeer):
             raise FetchFailed("not today")
         check(self.offers[peer])
         return self.offers[peer], bytearray(self.offers[peer].size_bytes)
-
-    def enter(self, name, reason=""):
-        self.published.append((name, reason))
 
     def report(self, kind, data):
         self.reported.append((kind, data))
@@ -95,9 +95,16 @@ def made():
             offers = {peer: offer(said.round) for peer, said in states.items()}
         local = Local(states, offers)
         ready = SimpleNamespace(
-            layout=LAYOUT, layout_text="mine", dimension=DIMENSION, keeps_sum=False
+            layout=LAYOUT,
+            layout_text="mine",
+            dimension=DIMENSION,
+            keeps_sum=False,
+            round=0,
+            trained=0,
         )
         job = Job(training=Training(rounds=ROUNDS), robust=Robust(liars=liars))
+        setup = SimpleNamespace(local=local, job=job, ready=ready)
+        exchange = SimpleNamespace(is_joint=False)
         return Bootstrapper(
             local,
             local,
@@ -106,6 +113,8 @@ def made():
             ready=ready,
             tensors=b"[]",
             goes_first=lambda peer: peer < local.overlay.my_id,
+            stage=local.stage,
+            counter=RoundCounter(setup, exchange, history=[], was_joint=False),
         ), local
 
     return make
@@ -129,7 +138,7 @@ async def test_the_highest_rounds_that_may_be_false_are_ignored(
     assert await bootstrapper.start(MINE) == joined_at
     assert local.bootstraps[0].round == joined_at
     assert local.progress.position.round == joined_at
-    ((kind, told),) = local.reported
+    kind, told = local.reported[-1]
     assert (kind, told["round"]) == ("train.bootstrapped", joined_at)
 
 
@@ -160,8 +169,8 @@ async def test_twice_as_many_donors_as_byzantine_ones_are_not_enough(made, clock
         nursery.start_soon(start)
         await trio.sleep(TOO_FEW_DONORS_S - 5)
         assert (started, local.asked, local.bootstraps) == ([], [], [])
-        name, reason = local.published[-1]
-        assert name == "bootstrapping"
+        assert local.stage.activity.state == "bootstrapping"
+        reason = local.stage.activity.reason
         assert reason == f"{donors} neighbours have a model, and {liars} may lie: waiting for more"
         for peer in PEERS[: 2 * liars + 1]:
             local.view.on_state(peer, state(9))
@@ -286,7 +295,7 @@ async def test_a_silent_donor_is_skipped(made, clock):
 async def test_without_donors_a_peer_starts_with_its_own_model(made, clock):
     bootstrapper, local = made(1, {peer: state(0) for peer in PEERS})
     assert await bootstrapper.start(MINE) is None
-    assert local.published == []
+    assert local.stage.activity is None
 
 
 @pytest.mark.parametrize(

@@ -297,7 +297,7 @@ async def test_an_added_job_also_waits_after_a_restore_and_keeps_to_what_is_left
         assert not steps(one)
         assert f"--job {added.name} privacy confirm" in str(added.local.progress.reason)
         await one.call("privacy.confirm", about=one.job, epsilon=2.5)
-        await one.until(lambda: added.local.progress.state.startswith("finished"))
+        await one.until(lambda: added.local.progress.state.is_finished)
         assert 0.49 < budget.epsilon(as_steps(one), 1e-5) <= 0.5
 
 
@@ -341,7 +341,7 @@ async def test_jobs_that_train_at_the_same_time_share_the_owners_limit(peers, pr
         )
         added = await one.catalogue.add(dataclasses.replace(first, name="second"), Terms())
         await one.until_state("finished")
-        await one.until(lambda: added.local.progress.state.startswith("finished"))
+        await one.until(lambda: added.local.progress.state.is_finished)
         assert [taken.steps for taken in one.store.private_steps()] == [40, 40]
         assert 2.9 < budget.epsilon(as_steps(one), 1e-5) <= 3.0
 

@@ -10,15 +10,17 @@ model goes with a mass, and the result is the weighted average (`learner.job.siz
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+
 import trio
 
 from daemon.job.exchange.mixing_graph import mixing_row
 from daemon.job.exchange.outbox import Outgoing
 from daemon.job.merging.exchange import CHECK_S, LINK_S, MergeExchange, Step
 from daemon.job.merging.one_model import OneModel, StartFrom
-from daemon.job.monitors.last_model import evaluate_last
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.processes.learner_process import Learner
+from daemon.job.round.counter import RoundCounter
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
 from daemon.job.state.trust import NOT_FINITE
@@ -52,17 +54,20 @@ class MergeAtEnd:
         job: Job,
         ready: Configured,
         final_models: FinalModels,
+        counter: RoundCounter,
         lies: bool,
     ) -> None:
         """`lies`: this peer attacks its neighbours, for tests of robustness."""
         self._local = local
         self._learner = learner
         self._job = job
+        self._counter = counter
         self._lies = lies
         self._is_exact = not job.robust.active
         self._left_out = frozenset[str]()
         self._fragments = job.gossip.fragments
         self._masses: list[float] = []  # by fragment, if records are weighted
+        local.progress.results.merged = None  # an earlier learner may have merged
         self.exchange = MergeExchange(
             local,
             run=run,
@@ -73,10 +78,17 @@ class MergeAtEnd:
             has_merged=lambda peer: peer in final_models.posted(),
         )
 
-    async def run(self, start_from: StartFrom, one_model: OneModel) -> RoundResult | None:
-        """Merge this peer's model with those of the others. `start_from` as in `Bootstrapper`.
-        Returns the metrics, None if no other peer took part. Raises LearnerFailed,
-        LearnerDied."""
+    async def run(
+        self,
+        start_from: StartFrom,
+        one_model: OneModel,
+        *,
+        before_step: Callable[[], Awaitable[None]],
+    ) -> RoundResult | None:
+        """Merge this peer's model with those of the others. `start_from` is
+        `Bootstrapper.take_final`. `before_step` waits while training is paused.
+
+        Returns the metrics, None if no other peer took part. Raises LearnerFailed, LearnerDied."""
         local = self._local
         began = trio.current_time()
         traffic = self._local.overlay.traffic()
@@ -91,7 +103,7 @@ class MergeAtEnd:
         merged: MergeState = {"models": 0, "equal": False}
         local.progress.results.merged = merged
         while not self._is_over(step - first, quiet if agrees or self.exchange.is_alone else 0):
-            await self._until_merging()
+            await before_step()
             step += 1
             done, digest = await self._step(step)
             if done.models and done.models.keys() == done.digests.keys():
@@ -135,8 +147,10 @@ class MergeAtEnd:
         """The graph of the merge, without the members that say that they do not take part."""
         local = self._local
         overlay = self._local.overlay
-        if self._is_exact and (overlay.graph.exact is None or self._left_out != local.left_out):
-            self._left_out = local.left_out
+        if self._is_exact and (
+            overlay.graph.exact is None or self._left_out != local.members.left_out
+        ):
+            self._left_out = local.members.left_out
             overlay.average_exactly(self._left_out)
         return overlay.graph.exact or overlay.graph.topology
 
@@ -160,15 +174,6 @@ class MergeAtEnd:
             while not self._graph.links(overlay.my_id) <= overlay.links.keys():
                 with trio.move_on_after(CHECK_S / 10):
                     await self._local.changed()
-
-    async def _until_merging(self) -> None:
-        """Wait while training is paused."""
-        if self._local.pause:
-            await evaluate_last(self._local, self._learner)
-        while pause := self._local.pause:
-            self._local.enter("paused", pause)
-            await self._local.changed()
-        self._local.enter("training")
 
     async def _step(self, step: int) -> tuple[Step, str]:
         """Exchange models with the partners of a step. Also returns the digest of this peer's."""
@@ -249,7 +254,6 @@ class MergeAtEnd:
         equal, others = self.exchange.compare(finished)
         if self._is_exact and others:
             is_taken = await start_from(others) is not None
-            local.progress.position.round = number
-            local.enter("training")
+            self._counter.jump_to(number)  # only the model is theirs
             return is_taken
         return self._is_exact and bool(equal)

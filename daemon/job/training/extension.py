@@ -11,7 +11,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Literal
 
-from daemon.job.posting.board import PostedJob
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.gate import AllowedMessages
 from daemon.storage.store import Store

@@ -16,11 +16,12 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import trio
 
 from daemon.config.settings import Config
+from daemon.job.life import STARTING, Activity, State
 from daemon.job.processes.reach import features_folder
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.progress import Features
@@ -35,19 +36,25 @@ TIDY_S = 600.0  # also the time in which all jobs of a starting daemon claim the
 NAMED = 3  # members in a sentence
 
 
-async def follow(local: LocalPeer, working: Working) -> None:
-    """Show how far the learner is with the features, and wait while training is paused."""
+@contextlib.contextmanager
+def following(local: LocalPeer) -> Iterator[None]:
+    """Open the block in which `follow` is called. After it, no features are being computed."""
+    try:
+        yield
+    finally:
+        local.progress.start.features = None
+
+
+def follow(local: LocalPeer, working: Working) -> Activity:
+    """Record how far the learner is with the features, and return that as its activity."""
     features = Features(working.done, working.steps, working.left_s)
     is_first = local.progress.start.features is None
     local.progress.start.features = features if working.done < working.steps else None
     if is_first:
         local.touch()  # another job may have its turn by now
-    while pause := local.pause:
-        local.enter("paused", pause)
-        await local.changed()
-    local.enter(
-        "starting", f"computing features: {features}" if local.progress.start.features else ""
-    )
+    if local.progress.start.features is None:
+        return STARTING
+    return Activity(State.STARTING, f"computing features: {features}")
 
 
 async def tidy(config: Config, current: Callable[[], Job | None]) -> None:
@@ -103,14 +110,20 @@ class FirstRound:
         local = self._local
         now = trio.current_time()
         local.progress.start.awaited = ()
-        if local.progress.position.round or not local.preparing or self._have_others_begun():
+        if (
+            local.progress.position.round
+            or not local.members.preparing
+            or self._have_others_begun()
+        ):
             return ""
-        if len(local.preparing) <= self._liars and self._preparing_until == math.inf:
+        if len(local.members.preparing) <= self._liars and self._preparing_until == math.inf:
             self._preparing_until = now + max(LAST_ONES_S, now - self._began)
         self.until = self._preparing_until
         if now >= self.until:
             return ""
-        names = local.progress.start.awaited = tuple(sorted(map(local.name_of, local.preparing)))
+        names = local.progress.start.awaited = tuple(
+            sorted(map(local.name_of, local.members.preparing))
+        )
         more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
         return f"the records of {', '.join(names[:NAMED])}{more} are not prepared yet"
 

@@ -189,7 +189,7 @@ def _step(node: Node, job: LocalJob) -> str:
         if job.board.unapproved or job.approval_keeper.needed() or (sums and sums["question"]):
             return "approve"
     stage = job.extension.stage().state
-    if stage == "done" or (stage == "none" and progress.state.startswith("finished")):
+    if stage == "done" or (stage == "none" and progress.state.is_finished):
         return "answer"
     has_begun = progress.start.has_begun or progress.position.round or progress.state == "training"
     return "train" if has_begun else "wait"
@@ -260,7 +260,7 @@ def _why_again(job: LocalJob) -> str:
         )
     if job.board.is_restored:
         return "This site was restored from a backup, so you are asked again."
-    approved = job.board.approved_job
+    approved = job.board.approval.job
     if approved is None or job.posted is None:
         return ""
     if job.board.approval.run == job.run:

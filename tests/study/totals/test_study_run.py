@@ -6,7 +6,8 @@ import numpy as np
 import pytest
 import trio
 
-from daemon.job.posting.board import JobBoard, kind_of
+from daemon.job.posting.board import JobBoard
+from daemon.job.posting.consent import kind_of
 from gossipd.messages import Message
 from gossipd_study.answer.stored import PAGE_WORDING
 from gossipd_study.extension import study_run
@@ -188,12 +189,12 @@ async def test_a_good_answer_ends_the_advice_from_one_sites_records(peers, job):
     async with peers() as start:
         north, *_ = sites = await started(start, job)
         await results(sites)
-        north.progress.health.shortfall = advice = Message("it is no better", "submit it again")
-        north.progress.health.warnings = [advice, Message("another warning")]
-        for is_harmed in (True, False):
-            north.progress.health.is_harmed = is_harmed
-            assert advice in north.progress.health.warnings
-            await study_run(north.job).end({"standing": "ahead"})
+        north.progress.health.own_shortfall = advice = Message("it is no better", "submit it again")
+        north.progress.health.own_warnings = [advice, Message("another warning")]
+        north.progress.health.is_harmed = True
+        await study_run(north.job).end({"standing": "ahead"})
+        assert advice in north.progress.warnings
+        north.progress.health.is_harmed = False
         status = await north.call("train.status")
         assert status["warnings"] == ["another warning"]
         assert "gossipctl results" in status["shortfall"]

@@ -6,7 +6,7 @@ that is configured late."""
 import pytest
 import trio
 
-from daemon.job.posting.board import PostedJob
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.training import first_weights
 from tests.daemon.test_scripts import script_job, script_of
 
@@ -92,8 +92,8 @@ async def test_a_founder_that_is_too_late_is_told_what_it_got(peers, network, mo
         founder, other = await network(start)
         script, late = script_of(other, 0), script_of(founder, 100)
         await founder.job.spreader.submit(script_job())
-        await other.until(lambda: other.progress.state.startswith("finished"))
-        await founder.until(lambda: founder.progress.state.startswith("finished"))
+        await other.until(lambda: other.progress.state.is_finished)
+        await founder.until(lambda: founder.progress.state.is_finished)
         assert late.ended().model["w"].tolist() == script.ended().model["w"].tolist()
         whose = f"the model after round 3, from {other.config.node.name}"
         assert founder.progress.start.first_weights == whose
