@@ -186,7 +186,7 @@ class Record:
         return max(known) if known and len(known) == len(self.parts) and not self.gaps else None
 
     def to_json(self) -> SignedRecord:
-        """For the control API and `gossipctl verify`; docs/studies.md explains the keys."""
+        """For the control API and `gossipctl verify`; docs/results.md explains the keys."""
         said = {one.peer: one.read() for one in self.signed}
         trained = [one for one in said.values() if one.rounds]
         deltas = [one.delta for one in said.values()] + [part.delta for part in self.parts]
