@@ -55,7 +55,8 @@ class AddedPeer(LocalPeer):
     def __init__(self, group: AddedGroup, store: Store, first: LocalPeer) -> None:
         """`first`: this peer in the network's first job."""
         self.group = group
-        own_store, events = PrefixedStore(store, group.job, COMMON), EventLog(job=group.job)
+        own_store = PrefixedStore(store, group.job, COMMON)
+        events = EventLog(job=group.job)
         super().__init__(group, own_store, events, first.sent, first.planned_steps)
         self.sites = first.sites
         self.notice_turns = first.notice_turns
@@ -70,13 +71,18 @@ class AddedGroup:
     """The `Group` of an added job: the overlay with its mixing graph and its learners."""
 
     def __init__(self, overlay: Overlay, job: str, participation: Participation) -> None:
-        self._overlay, self.job, self._participation = overlay, job, participation
+        self._overlay = overlay
+        self.job = job
+        self._participation = participation
         self._choice = Choice()
         self._wanted: tuple[Choice, frozenset[str]] = Choice(), frozenset()
         self.members = JobMembers(overlay.members, lambda: participation.announced(job))
-        self.my_id, self.signer = overlay.my_id, overlay.signer
-        self.version_of, self.version_conflicts = overlay.version_of, overlay.version_conflicts
-        self.traffic, self.fetch = overlay.traffic, overlay.fetch
+        self.my_id = overlay.my_id
+        self.signer = overlay.signer
+        self.version_of = overlay.version_of
+        self.version_conflicts = overlay.version_conflicts
+        self.traffic = overlay.traffic
+        self.fetch = overlay.fetch
 
     def _parts(self) -> Parts:
         return self._participation.parts(self.job)

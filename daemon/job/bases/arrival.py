@@ -28,7 +28,8 @@ from gossipd.bases.pin import Base, BaseError, megabytes
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 
 NEIGHBOURS_S = 15.0
-MACHINE_AGAIN_S, HUB_AGAIN_S = 30.0, 300.0  # the look on this machine may hash gigabytes
+MACHINE_AGAIN_S = 30.0
+HUB_AGAIN_S = 300.0  # the look on this machine may hash gigabytes
 SPARE_BYTES = 50_000_000  # stay free, for the database and checkpoints
 SPEED_S = 20.0  # the time left follows from the speed in so many seconds
 NAMED = 3  # neighbours in a message
@@ -54,7 +55,8 @@ class Arrival:
         self.needs_owner = False
         self._marks: deque[tuple[float, int]] = deque()  # times, and `received` then
         self._given_at = trio.current_time()  # when a neighbour last gave or promised something
-        self._machine_at = self._hub_at = -math.inf
+        self._machine_at = -math.inf
+        self._hub_at = -math.inf
         self._of_hub = ""  # why the hub gave nothing
 
     @property
@@ -62,7 +64,8 @@ class Arrival:
         """The estimated time until the base is here, None while no bytes come."""
         if self.is_whole or len(self._marks) < 2:
             return None
-        (began, before), (now, after) = self._marks[0], self._marks[-1]
+        (began, before) = self._marks[0]
+        (now, after) = self._marks[-1]
         return (self.base.size - after) * (now - began) / max(1, after - before)
 
     @property
@@ -72,7 +75,8 @@ class Arrival:
 
     def hurry(self) -> None:
         """Try all sources at the next attempt: the owner has changed something."""
-        self._machine_at = self._hub_at = -math.inf
+        self._machine_at = -math.inf
+        self._hub_at = -math.inf
 
     async def attempt(self, local: LocalPeer, config: Config, *, is_own: bool) -> None:
         """Try the sources that are due, with the neighbours and the settings of one job. `is_own`:
@@ -86,7 +90,9 @@ class Arrival:
                 for leftover in (storage.partial_of, cache_of):
                     path = leftover(self._folder, self.base)
                     await trio.to_thread.run_sync(shutil.rmtree, path, True)
-                self.is_whole, self.received, self.problem = True, self.base.size, NO_MESSAGE
+                self.is_whole = True
+                self.received = self.base.size
+                self.problem = NO_MESSAGE
             if self.needs_owner:
                 self.problem = NO_MESSAGE
                 self.needs_owner = False
@@ -158,7 +164,8 @@ class Arrival:
         try:
             await from_hub(self._folder, self.base, partial(self._on_progress, hub.address()))
         except BaseError as error:
-            self._hub_at, self._of_hub = trio.current_time(), str(error)
+            self._hub_at = trio.current_time()
+            self._of_hub = str(error)
             return False
         self.source = hub.address()
         return True

@@ -33,19 +33,22 @@ def cache_of(folder: Path, base: Base) -> Path:
 async def from_hub(folder: Path, base: Base, on_progress: Callable[[int], None]) -> None:
     """Put a base into the peer's `folder` of bases. `on_progress` gets the number of bytes so far,
     whenever it has grown. Raises BaseError."""
-    cache, problem = cache_of(folder, base), ""
+    cache = cache_of(folder, base)
+    problem = ""
     variables = {"HF_HUB_CACHE": str(cache / "hub"), "HF_XET_CACHE": str(cache / "xet")}
 
     async def watch() -> None:
         nonlocal problem
-        most, grown_at = 0, trio.current_time()
+        most = 0
+        grown_at = trio.current_time()
         while not problem:
             await trio.sleep(LOOK_S)
             size = await trio.to_thread.run_sync(_size_of, cache / "hub")
             if size > base.size + SLACK_BYTES:
                 problem = f"the hub's files of {base.name} are larger than the job says"
             elif size > most:
-                most, grown_at = size, trio.current_time()
+                most = size
+                grown_at = trio.current_time()
                 on_progress(min(size, base.size))
             elif most < base.size and trio.current_time() > grown_at + STALLED_S:
                 problem = f"the hub has sent nothing for {STALLED_S:.0f} s"

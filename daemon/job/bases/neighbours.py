@@ -56,7 +56,8 @@ class FromNeighbours:
     async def attempt(self, local: LocalPeer, on_piece: Callable[[str], None]) -> bool:
         """Ask the neighbours until all files are right, or none gives more; returns which of both.
         `on_piece` gets the sender of each piece. Raises OSError."""
-        self.answers, peer = {}, ""
+        self.answers = {}
+        peer = ""
         askers: dict[str, Asker] = {}
         for name, file in self._files.items():
             while name not in self._checked:
@@ -71,7 +72,8 @@ class FromNeighbours:
                 try:
                     data = await asker.piece(file.sha256, file.received, file.size - file.received)
                 except FetchFailed as error:
-                    self.answers[peer], peer = printable(str(error)), ""
+                    self.answers[peer] = printable(str(error))
+                    peer = ""
                     continue
                 await trio.to_thread.run_sync(file.append, peer, data)
                 on_piece(peer)

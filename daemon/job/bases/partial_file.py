@@ -44,7 +44,9 @@ class PartialFile:
     """A file that will have `size` bytes with the hash `sha256`; `received` of them are here."""
 
     def __init__(self, path: Path, size: int, sha256: str) -> None:
-        self.path, self.size, self.sha256 = path, size, sha256
+        self.path = path
+        self.size = size
+        self.sha256 = sha256
         self.received = 0
         self._ranges: list[_Range] = []
         self._doubted: list[_Range] = []  # of copies that were wrong
@@ -56,14 +58,16 @@ class PartialFile:
         if (found := self.path.stat().st_size) > self.size:
             self._empty()
         elif found != self.received:
-            self.received, self._ranges = found, [_Range(EARLIER, 0, found)]
+            self.received = found
+            self._ranges = [_Range(EARLIER, 0, found)]
 
     def append(self, sender: str, data: bytes | memoryview) -> None:
         """Add the next bytes."""
         with self.path.open("r+b") as file:
             file.seek(self.received)
             file.write(data)
-        begin, self.received = self.received, self.received + len(data)
+        begin = self.received
+        self.received = self.received + len(data)
         if self._ranges and self._ranges[-1].sender == sender:
             begin = self._ranges.pop().begin
         self._ranges.append(_Range(sender, begin, self.received))
@@ -71,7 +75,8 @@ class PartialFile:
     def check(self) -> Checked:
         """Compare the complete file with its hash. A wrong one begins again."""
         if self._hash(0, self.size) == self.sha256:
-            doubted, self._doubted = self._doubted, []
+            doubted = self._doubted
+            self._doubted = []
             wrong = {one.sender for one in doubted if self._hash(one.begin, one.end) != one.sha256}
             return Checked(True, frozenset(wrong))
         senders = frozenset(one.sender for one in self._ranges)
@@ -86,7 +91,8 @@ class PartialFile:
 
     def _empty(self) -> None:
         self.path.write_bytes(b"")
-        self.received, self._ranges = 0, []
+        self.received = 0
+        self._ranges = []
 
     def _hash(self, begin: int, end: int) -> str:
         digest = hashlib.sha256()

@@ -27,12 +27,14 @@ STREAM = "base"
 FIRST_VERSION = 18  # the first protocol version with bases
 # A piece costs two round trips besides its bytes: 10 % of PIECE_S across a continent.
 PIECE_S = 1.0
-MIN_BYTES, MAX_BYTES = 1 << 17, 1 << 22
+MIN_BYTES = 1 << 17
+MAX_BYTES = 1 << 22
 TURN_S = 2 * PIECE_S  # after which the next neighbour gets a piece, also if the last is not done
 # A neighbour that has not begun to send a piece after this time is given up.
 OFFER_S = 60.0
 # Why a neighbour gives no piece.
-LACKS, COMING = "it does not have it", "it is still fetching it"
+LACKS = "it does not have it"
+COMING = "it is still fetching it"
 GATED = "the base is gated, so each owner downloads it"
 
 
@@ -45,19 +47,22 @@ class Asker:
     """Requests pieces of one neighbour, in a length that suits the connection."""
 
     def __init__(self, overlay: Group, peer: str) -> None:
-        self._overlay, self._peer = overlay, peer
+        self._overlay = overlay
+        self._peer = peer
         self._length = MIN_BYTES
 
     async def piece(self, sha256: str, offset: int, left: int) -> memoryview:
         """The next bytes from `offset` on of a file of which `left` are missing. Raises
         FetchFailed."""
-        length, began = min(self._length, left), trio.current_time()
+        length = min(self._length, left)
+        began = trio.current_time()
 
         def check(offer: Offer) -> None:
             nonlocal began
             if offer.size_bytes != length:
                 raise FetchFailed(f"it offers {offer.size_bytes} bytes in place of {length}")
-            waiting.deadline, began = float("inf"), trio.current_time()  # stalls end by themselves
+            waiting.deadline = float("inf")
+            began = trio.current_time()  # stalls end by themselves
 
         with trio.move_on_after(OFFER_S) as waiting:
             stream = f"{STREAM} {length}"
@@ -101,7 +106,9 @@ class Turns:
 
     def __init__(self) -> None:
         self._queue = trio.StrictFIFOLock()
-        self._peer, self._until, self._done = "", float("-inf"), trio.Event()
+        self._peer = ""
+        self._until = float("-inf")
+        self._done = trio.Event()
 
     async def wait(self, peer: str) -> None:
         """Wait for a neighbour's turn. Its request also shows that its last piece has arrived."""
@@ -110,4 +117,6 @@ class Turns:
         async with self._queue:
             with trio.move_on_at(self._until):
                 await self._done.wait()
-            self._peer, self._until, self._done = peer, trio.current_time() + TURN_S, trio.Event()
+            self._peer = peer
+            self._until = trio.current_time() + TURN_S
+            self._done = trio.Event()

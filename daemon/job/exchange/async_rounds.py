@@ -43,7 +43,8 @@ from overlay.wire.messages import Want
 
 # The protocol version since which async peers exchange by edges.
 BY_EDGES = 14
-AT_LEAST, AT_MOST = 2, 64  # exchanges that are open at a time
+AT_LEAST = 2
+AT_MOST = 64  # exchanges that are open at a time
 
 
 class AsyncExchange:

@@ -42,7 +42,9 @@ class Copies:
     """This peer's copy, and those of its neighbours."""
 
     def __init__(self, ready: Configured, take_model: TakeModel) -> None:
-        self._layout, self._samples, self._take_model = ready.layout, ready.samples, take_model
+        self._layout = ready.layout
+        self._samples = ready.samples
+        self._take_model = take_model
         self._changes_bytes = ready.message_bytes
         self._copy_bytes = 4 * ready.values + ready.message_bytes
         self._held: dict[str, tuple[str, int]] = {}  # series and round of each neighbour's copy
@@ -84,7 +86,8 @@ class Copies:
 
     async def find(self, peer: str, want: Want) -> Blob:
         """What a neighbour needs for a round's message. Raises FetchFailed."""
-        held, blob = self._round_held(want.stream), None
+        held = self._round_held(want.stream)
+        blob = None
         missing = () if held is None else range(held + 1, want.version + 1)
         if missing and all(round in self._changes for round in missing):
             blob = self._blob(b"".join(self._changes[round] for round in missing), want.version)
@@ -146,7 +149,8 @@ class Copies:
     def check(self, stream: str, offer: Offer) -> None:
         """Raises Unfit for an offer that is neither the whole copy nor the changes that are missing
         in the requested `stream`."""
-        series, size_bytes = _series(offer), self._copy_bytes
+        series = _series(offer)
+        size_bytes = self._copy_bytes
         held, _, number = stream.removeprefix(f"{CHANGES} ").rpartition(" ")
         if not (round := int(number)):
             held = series if self._start else ""

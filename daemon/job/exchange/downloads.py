@@ -63,8 +63,12 @@ class ModelDownloads:
     ) -> None:
         """Models of more than `rounds` completed rounds are refused. Up to `liars` donors may be
         Byzantine, and may delay on purpose. `fragment`: the part of the models, 0 for all."""
-        self._overlay, self._run, self._refuse = overlay, run, refuse
-        self._layout, self._size_bytes, self._rounds = layout, size_bytes, rounds
+        self._overlay = overlay
+        self._run = run
+        self._refuse = refuse
+        self._layout = layout
+        self._size_bytes = size_bytes
+        self._rounds = rounds
         self._liars = liars
         self._stream = f"{MODEL} {fragment}" if fragment else MODEL
         self._began = trio.current_time()

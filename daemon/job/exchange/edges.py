@@ -47,7 +47,8 @@ log = logging.getLogger("gossipd.train")
 # The names of the streams: the message of an exchange that this peer opens, and of one that the
 # neighbour has opened. A request for ANSWER never opens or ends an exchange; otherwise two peers
 # could answer each other with new requests for ever.
-ASK, ANSWER = "slow", "slow answer"
+ASK = "slow"
+ANSWER = "slow answer"
 # How often an open exchange is checked if nothing else happens.
 CHECK_S = 1.0
 MAX_WEIGHT = 1 + 1e-9  # of the steps that are added together
@@ -110,10 +111,15 @@ class Edges:
         largest weight that this peer gives to their difference. `ratio(peer)`: how many times as
         much as this peer the neighbour counts. `check` replaces the comparison of an offer with the
         layout and size in `ready`."""
-        self._local, self._nursery, self._run = local, nursery, run
+        self._local = local
+        self._nursery = nursery
+        self._run = run
         self._check = check or (lambda offer: check_fit(offer, ready.layout, ready.message_bytes))
-        self._newest, self._accepts, self._share = newest, accepts, share
-        self._ratio, self._at_once = ratio, at_once
+        self._newest = newest
+        self._accepts = accepts
+        self._share = share
+        self._ratio = ratio
+        self._at_once = at_once
         self._open: dict[str, Edge] = {}
         self._completed: dict[str, Exchanged] = {}
         self._added: set[str] = set()  # whose step is in no message of this peer yet
@@ -141,7 +147,8 @@ class Edges:
     def take_completed(self) -> tuple[Exchanged, ...]:
         """The oldest completed exchanges, each returned once. Their steps must be in the message
         after which `begin` is called."""
-        taken, weight = [], 0.0
+        taken = []
+        weight = 0.0
         for peer, exchanged in list(self._completed.items()):
             weight += exchanged.weight
             if weight > MAX_WEIGHT:
@@ -221,7 +228,8 @@ class Edges:
     def provide(self, peer: str, stream: str) -> Blob:
         """This peer's message, for a neighbour that opens an exchange (ASK) or answers this peer's
         request (ANSWER). Raises FetchFailed."""
-        edge, asks = self._open.get(peer), stream == ASK
+        edge = self._open.get(peer)
+        asks = stream == ASK
         link = self._local.overlay.links.get(peer)
         data_link = None if link is None else link.data
         # A second request: the neighbour has given up the last exchange, unless it asks over a new
@@ -237,7 +245,8 @@ class Edges:
                 self._nursery.start_soon(self._fetch, edge, ANSWER)
         if edge is None:
             raise FetchFailed("this peer exchanges with another neighbour now, or has nothing new")
-        edge.is_requested, edge.data_link = True, data_link
+        edge.is_requested = True
+        edge.data_link = data_link
         return edge.sent
 
     def on_have(self, peer: str, note: Have) -> None:
@@ -263,7 +272,8 @@ class Edges:
         self._queue = []  # all of them were busy
 
     def _open_with(self, peer: str) -> Edge | None:
-        mine, sent = self._newest(""), self._newest(peer)
+        mine = self._newest("")
+        sent = self._newest(peer)
         if mine is None or sent is None:
             return None
         self._open[peer] = Edge(peer, mine, sent, self._share(peer), Transfer(trio.current_time()))
@@ -287,7 +297,8 @@ class Edges:
                     self._local.trust.refuse(peer, error.cause, str(error))
                 self._give_up(edge)
                 return
-            edge.offer, edge.theirs = offer, theirs
+            edge.offer = offer
+            edge.theirs = theirs
             self._local.bytes_received += len(theirs)
             edge.transfer.ended_s = trio.current_time()
             if stream != STREAM:
@@ -298,7 +309,9 @@ class Edges:
         self._local.send(edge.peer, Have(self._run, offer.version, share=edge.share))
 
     def _complete(self, edge: Edge) -> None:
-        offer, theirs, peer = edge.offer, edge.theirs, edge.peer
+        offer = edge.offer
+        theirs = edge.theirs
+        peer = edge.peer
         if offer is None or theirs is None or edge.weight is None:
             return
         duration_s = self._durations_s[peer] = edge.transfer.duration_s(trio.current_time())

@@ -29,7 +29,8 @@ LATE_ROUNDS = 3
 # Otherwise a member could delay all rounds by breaking its links.
 LOST_SHARE = 0.25
 # How often the missing messages are checked if nothing else happens.
-CHECK_S, MIN_CHECK_S = 1.0, 0.05
+CHECK_S = 1.0
+MIN_CHECK_S = 0.05
 
 
 class Gathering:
@@ -48,9 +49,13 @@ class Gathering:
     ) -> None:
         """`liars`: how many partners may be Byzantine. `is_of_another_epoch(peer, round)`: whether
         a message is to be ignored. `tell(peer, note)` sends a note."""
-        self._local, self._inbox, self._slow = local, inbox, slow
-        self._run, self._liars = run, liars
-        self._is_of_another_epoch, self._tell = is_of_another_epoch, tell
+        self._local = local
+        self._inbox = inbox
+        self._slow = slow
+        self._run = run
+        self._liars = liars
+        self._is_of_another_epoch = is_of_another_epoch
+        self._tell = tell
         self._late_rounds = Counter[str]()  # successive ones without a partner's message
         self.max_duration_s = math.inf  # of a transfer that is not too slow for a round
 
@@ -81,9 +86,11 @@ class Gathering:
         return received
 
     async def _wait(self, number: int, partners: tuple[str, ...], local_s: float) -> None:
-        began, others_s = trio.current_time(), math.inf
+        began = trio.current_time()
+        others_s = math.inf
         while True:
-            now, durations_s = trio.current_time(), self._durations_s(partners)
+            now = trio.current_time()
+            durations_s = self._durations_s(partners)
             self.max_duration_s = max_duration_s(durations_s.values(), local_s)
             missing = [peer for peer in partners if not self._inbox.got(peer, number)]
             if not missing:
@@ -132,7 +139,8 @@ class Gathering:
         """Do not mix a partner's message in this round, and tell the partner."""
         if self.is_slow(peer) or self._local.view.has_passed(peer, number):
             return
-        transfer, slow = self._inbox.transfer(peer), False
+        transfer = self._inbox.transfer(peer)
+        slow = False
         if transfer is not None and self._local.view.offers(peer, number):
             is_often_late = self._late_rounds[peer] >= LATE_ROUNDS
             if trio.current_time() < transfer.stalls_at():
@@ -149,7 +157,8 @@ class Gathering:
     def _durations_s(self, partners: Sequence[str]) -> dict[str, float]:
         """The duration of each partner's last transfer, estimated while it runs. Transfers that
         ended without any data are left out."""
-        now, transfers = trio.current_time(), {p: self._inbox.transfer(p) for p in partners}
+        now = trio.current_time()
+        transfers = {p: self._inbox.transfer(p) for p in partners}
         return {
             peer: t.duration_s(now)
             for peer, t in transfers.items()

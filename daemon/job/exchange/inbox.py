@@ -29,7 +29,8 @@ from overlay.wire.messages import Offer
 
 log = logging.getLogger("gossipd.train")
 
-STREAM, MODEL = "round", "model"
+STREAM = "round"
+MODEL = "model"
 NEWEST = -1
 BYTES_PER_VALUE = 4  # float32
 
@@ -82,7 +83,8 @@ class Incoming:
         """The transfer of a message. It begins with its offer or its announcement, whichever comes
         first: the time before is the neighbour's work."""
         if request.transfer is None:
-            now, last = trio.current_time(), self.transfer
+            now = trio.current_time()
+            last = self.transfer
             request.transfer = Transfer(now) if last is None else last.next(now)
         return request.transfer
 
@@ -169,7 +171,8 @@ class Inbox:
         way or no longer needed."""
         request = self._request(peer, version, stream)
         if request is not None and not request.is_announced:
-            request.is_announced, incoming = True, self._from[peer]
+            request.is_announced = True
+            incoming = self._from[peer]
             for older in [other for other in incoming.requests if other < version]:
                 incoming.cancel(older)
             incoming.transfer = incoming.begin(request)
@@ -221,7 +224,8 @@ class Inbox:
                 incoming.cancel(over)
             if incoming.failed:
                 incoming.failed = {other for other in incoming.failed if other > version}
-            count, incoming.deleted_bytes = count + incoming.deleted_bytes, 0
+            count = count + incoming.deleted_bytes
+            incoming.deleted_bytes = 0
         return count
 
     def _request(self, peer: str, version: int, stream: str) -> Request | None:
@@ -237,7 +241,8 @@ class Inbox:
         return request
 
     async def _fetch(self, peer: str, incoming: Incoming, request: Request) -> None:
-        version, stream = request.version, request.stream
+        version = request.version
+        stream = request.stream
 
         def fits(offer: Offer) -> None:
             self._check(stream, offer)

@@ -75,7 +75,8 @@ class LineSpeeds:
     def on_told(self, peer: str, time_s: float) -> None:
         """A neighbour has announced a round."""
         if time_s:
-            self._told_s[peer], self._ages[peer] = time_s, 0
+            self._told_s[peer] = time_s
+            self._ages[peer] = 0
 
     def is_slow(self, time_s: float) -> bool:
         """Whether a line is much slower than the fastest neighbour's. A median would not do,

@@ -37,7 +37,8 @@ def topology_of(gossip: Gossip, *, may_call: bool = True) -> Choice:
 def row_and_receivers(graph: Graph, number: int) -> tuple[Row, frozenset[str]]:
     """This peer's row of the mixing matrix in round `number`, and the members that mix this peer's
     message."""
-    me, step = graph.me, number - 1
+    me = graph.me
+    step = number - 1
     linked = graph.topology.links(me)
     receivers = frozenset(peer for peer in linked if me in graph.mixing(peer, step))
     return graph.mixing(me, step), receivers

@@ -30,7 +30,8 @@ from overlay.wire.messages import Offer
 log = logging.getLogger("gossipd.train")
 
 # The names of the streams: a model for averaging, and the opposite step for its owner.
-MODEL_TO_AVERAGE, OPPOSITE_STEP = "lend", "owed"
+MODEL_TO_AVERAGE = "lend"
+OPPOSITE_STEP = "owed"
 MAX_STEPS = 8
 
 
@@ -40,7 +41,10 @@ class OlderPairs:
     def __init__(
         self, local: LocalPeer, nursery: trio.Nursery, *, run: str, ready: Configured
     ) -> None:
-        self._local, self._nursery, self._run, self._ready = local, nursery, run, ready
+        self._local = local
+        self._nursery = nursery
+        self._run = run
+        self._ready = ready
         self._model: Blob | None = None  # until a neighbour fetches it
         self._steps: list[Buffer] = []  # for the next mixing
         self._fetching: Counter[str] = Counter()  # steps that are being fetched, by peer
@@ -53,7 +57,8 @@ class OlderPairs:
         """The model, for the first neighbour that asks. Raises FetchFailed."""
         if self._model is None:
             raise FetchFailed("another neighbour averages with this peer's model")
-        model, self._model = self._model, None
+        model = self._model
+        self._model = None
         return model
 
     def on_paired(self, peer: str, round: int) -> None:
@@ -64,7 +69,8 @@ class OlderPairs:
 
     def take(self) -> tuple[Buffer, ...]:
         """The steps to add, float32 [values] each, as bytes."""
-        steps, self._steps = tuple(self._steps), []
+        steps = tuple(self._steps)
+        self._steps = []
         return steps
 
     async def _fetch_step(self, peer: str, round: int) -> None:

@@ -98,7 +98,8 @@ class Outbox:
         """Make round `number`'s message available."""
         message = self._blob(outgoing.message, number)
         forged = {peer: self._blob(lie, number) for peer, lie in outgoing.lies.items()}
-        self._rounds[number], self._lies[number] = message, forged
+        self._rounds[number] = message
+        self._lies[number] = forged
         self._is_outdated = False
         for old in sorted(self._rounds)[: -self._kept()]:
             del self._rounds[old], self._lies[old]
@@ -125,7 +126,8 @@ class Outbox:
 
     def on_model_replaced(self) -> None:
         """The last message no longer belongs to this peer's model."""
-        self._is_outdated, self._model = True, None
+        self._is_outdated = True
+        self._model = None
 
     def _round(self, peer: str, version: int) -> Blob:
         wanted = max(self._rounds, default=NEWEST) if version == NEWEST else version

@@ -35,7 +35,8 @@ class SlowLines:
         """A transfer takes too long for round `number`: set the round of the next try."""
         line = self._lines.setdefault(peer, Line())
         if not line.is_slow:
-            line.is_slow, line.retry_after = True, 2 * line.retry_after
+            line.is_slow = True
+            line.retry_after = 2 * line.retry_after
             line.retry_at = number + line.retry_after
 
     def forget(self, peer: str) -> None:

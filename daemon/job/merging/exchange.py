@@ -34,7 +34,8 @@ log = logging.getLogger("gossipd.train")
 
 STREAM = "merge"
 # How long a partner may have no link, and how often this is checked if nothing else happens.
-LINK_S, CHECK_S = 10.0, 1.0
+LINK_S = 10.0
+CHECK_S = 1.0
 
 
 @dataclass(slots=True)
@@ -81,7 +82,10 @@ class MergeExchange:
         successive steps exchange one each. `has_merged(peer)`: whether it has a final model."""
         self._has_merged = has_merged
         self._fragments = fragments
-        self._local, self._run, self._layout, self._equal = local, run, layout, equal
+        self._local = local
+        self._run = run
+        self._layout = layout
+        self._equal = equal
         self._size_bytes = size_bytes
         self._partners: defaultdict[str, Partner] = defaultdict(Partner)
         self._mine: MergeStep | None = None
@@ -99,7 +103,8 @@ class MergeExchange:
     def first_step(self, period: int) -> int:
         """Where a late peer begins: with the slowest neighbour, which may be waiting for it, unless
         that one is more than a `period` of steps behind the others."""
-        usual, links = self.others_step, self._local.overlay.links
+        usual = self.others_step
+        links = self._local.overlay.links
         notes = map(self._local.view.merging, filter(self._takes_part, links))
         steps = [note.step for note in notes if note is not None and note.step >= usual - period]
         return max(1, min([usual, *steps]))
@@ -161,7 +166,8 @@ class MergeExchange:
         for peer in self._local.overlay.links:
             self._partners[peer].offered = self._local.view.merging(peer)
             self._tell(peer, self._mine)
-        began, asked = trio.current_time(), set[str]()
+        began = trio.current_time()
+        asked = set[str]()
         waits = self._local.progress.waits
         with trio.move_on_after(limit_s):
             async with trio.open_nursery() as nursery:
@@ -177,7 +183,8 @@ class MergeExchange:
         waits.wait_for((), trio.current_time())
         for peer in row():
             self._partners[peer].is_absent |= not self._is_done(peer, began)
-        self._blob, self._lies = None, {}  # large models need the memory
+        self._blob = None
+        self._lies = {}  # large models need the memory
         there = [peer for peer in row() if self._takes_part(peer)]
         models = {peer: self._take(peer) for peer in row() if self._is_exchanged(peer)}
         offers = {
@@ -202,17 +209,21 @@ class MergeExchange:
         )
 
     def _take(self, peer: str) -> Buffer:
-        model, self._partners[peer].model = self._partners[peer].model, bytearray()
+        model = self._partners[peer].model
+        self._partners[peer].model = bytearray()
         return model
 
     def _is_exchanged(self, peer: str) -> bool:
         """Whether this peer and a partner have each other's models."""
-        partner, mine = self._partners[peer], self._mine
+        partner = self._partners[peer]
+        mine = self._mine
         return mine is not None and partner.has_come == mine.step <= partner.has_mine
 
     def _is_done(self, peer: str, began: float) -> bool:
         """Whether there is nothing to wait for with a partner of this step."""
-        partner, mine, view = self._partners[peer], self._mine, self._local.view
+        partner = self._partners[peer]
+        mine = self._mine
+        view = self._local.view
         offered = view.merging(peer)
         assert mine is not None
         if offered is not None and offered.step >= mine.step:
@@ -236,7 +247,8 @@ class MergeExchange:
     def _is_equal(self, peer: str) -> bool:
         """Whether a neighbour's model is equal to this peer's, as far as sketches and digests
         tell."""
-        mine, offered = self._mine, self._local.view.merging(peer)
+        mine = self._mine
+        offered = self._local.view.merging(peer)
         if mine is None or offered is None or not self._has_my_sketch(offered):
             return False
         return not (mine.digest and offered.digest) or mine.digest == offered.digest
@@ -268,7 +280,8 @@ class MergeExchange:
                 self._local.trust.refuse(peer, error.cause, str(error))
             partner.failed = step
         else:
-            partner.has_come, partner.model = step, model
+            partner.has_come = step
+            partner.model = model
             self._tell(peer, Fetched(self._run, step))
         self._local.touch()
 

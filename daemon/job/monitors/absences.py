@@ -32,7 +32,8 @@ class Absence:
 
 def absences(local: LocalPeer) -> list[Absence]:
     """Members that train and are away without having left, the newest first."""
-    live, now = local.overlay.members.is_live, time.time()
+    live = local.overlay.members.is_live
+    now = time.time()
     found = [
         Absence(name, since)
         for peer, (name, since) in _read(local).items()

@@ -29,7 +29,8 @@ from gossipd.system import files
 from learner.metadata.model_figures import SAME, model_figures
 from learner.protocol.messages import Evaluated, Export, Exported
 
-FILE, STORED = "best.safetensors", "best_model"
+FILE = "best.safetensors"
+STORED = "best_model"
 SET_ASIDE = "best-on-earlier-data.safetensors"
 # Writing takes at most this share of the time, so a large model may miss a better round.
 SHARE = 0.05
@@ -40,7 +41,8 @@ class BestModel:
 
     def __init__(self, local: LocalPeer, learner: Learner, folder: Path, by: str) -> None:
         """`folder` has the run's checkpoints; `by` is the job's `training.best_by`."""
-        self._by, self._choice = by, Choice(by)
+        self._by = by
+        self._choice = Choice(by)
         self._local = local
         self._learner = learner
         self._path = folder / FILE

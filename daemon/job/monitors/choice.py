@@ -29,11 +29,14 @@ class Choice:
     SAME for a figure that only a script can compute, or '' if records are too few."""
 
     def __init__(self, by: str) -> None:
-        self._by, self.name, self.on = by, by.removeprefix("-"), SAME
+        self._by = by
+        self.name = by.removeprefix("-")
+        self.on = SAME
 
     def see(self, result: RoundResult) -> bool:
         """Take a round. Returns whether `on` has changed: earlier scores do not compare then."""
-        before, choosing = self.on, result.choosing
+        before = self.on
+        choosing = result.choosing
         if choosing is not None:
             self.on = OTHER if self.name in choosing else SAME if choosing else ""
         elif result.test_loss is not None or result.accuracy_after is not None:

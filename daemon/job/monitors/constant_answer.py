@@ -49,7 +49,8 @@ class ConstantAnswer:
             return Verdict()
         if result.accuracy_before is not None and result.accuracy_after is not None:
             self._costs.append(result.accuracy_before - result.accuracy_after)
-        self.scores, self._behind = scores, 0 if is_ahead(scores) else self._behind + 1
+        self.scores = scores
+        self._behind = 0 if is_ahead(scores) else self._behind + 1
         has_had_time = result.round >= self._due or scores.dead >= DEAD
         return self._judge(scores, is_due=has_had_time and self._behind >= SUCCESSIVE)
 

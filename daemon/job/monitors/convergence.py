@@ -14,12 +14,15 @@ class Convergence:
     """Counts the successive rounds that meet the job's thresholds, from the learner's start on."""
 
     def __init__(self, wanted: Training, report: Callable[[str, dict[str, Any]], None]) -> None:
-        self._wanted, self._report = wanted, report
+        self._wanted = wanted
+        self._report = report
         self._rounds = 0
 
     def add(self, result: RoundResult) -> Verdict:
         """Report convergence when it is reached, and stop if the job says so."""
-        wanted, change, distance = self._wanted, result.change, result.consensus_distance
+        wanted = self._wanted
+        change = result.change
+        distance = result.consensus_distance
         met = (
             not result.is_restored
             and change is not None

@@ -22,7 +22,8 @@ from learner.metadata.model_figures import OTHER, SAME
 WORSE = "worse"  # the kind of the warning
 WINDOW = 5
 # A fall of the accuracy counts from this fraction on, and from so many standard errors.
-MIN_FALL, ERRORS = 0.02, 3.0
+MIN_FALL = 0.02
+ERRORS = 3.0
 MIN_RISE = 0.1  # of the loss, relative, if there is no accuracy
 
 
@@ -45,7 +46,8 @@ class Course:
         self._chosen_on = chosen_on
         self._last: deque[_Seen] = deque(maxlen=WINDOW)
         self._best = _Seen(0, -math.inf, -math.inf)  # means of a window
-        self._earlier_sum, self._earlier = 0.0, 0  # of the evaluations before the window
+        self._earlier_sum = 0.0
+        self._earlier = 0  # of the evaluations before the window
 
     def add(self, result: RoundResult) -> Verdict:
         """Warn while the last evaluations are worse than earlier ones."""
@@ -78,18 +80,21 @@ class Course:
 
     def _fall(self, now: float, reporting: Mapping[str, float | None]) -> Message:
         """What is worse than before, if anything."""
-        before, then = self._best.reporting, f"around round {self._best.round} it was {{}}"
+        before = self._best.reporting
+        then = f"around round {self._best.round} it was {{}}"
         if self._chosen_on == SAME:
             then += ", the best on these records"
         elif not self._chosen_on:
-            before, then = self._earlier_sum / self._earlier, "before, it was {} on average"
+            before = self._earlier_sum / self._earlier
+            then = "before, it was {} on average"
         records = "half of the held-out records" if self._chosen_on == OTHER else "held-out records"
         if reporting.get("accuracy") is None:
             if before - now <= abs(before) * MIN_RISE:
                 return NO_MESSAGE
             then = then.format(f"{-before:.3g}")
             return Message(f"the last models' mean loss on {records} has risen to {-now:.3g}", then)
-        between, count = (before + now) / 2, reporting.get("groups") or self._samples
+        between = (before + now) / 2
+        count = reporting.get("groups") or self._samples
         error = math.sqrt(max(0.0, between * (1 - between)) / max(1, count))
         if before - now <= max(MIN_FALL, ERRORS * error):
             return NO_MESSAGE
@@ -100,5 +105,6 @@ class Course:
 
 
 def _value(figures: Mapping[str, float | None]) -> float:
-    accuracy, loss = figures.get("accuracy"), figures.get("loss")
+    accuracy = figures.get("accuracy")
+    loss = figures.get("loss")
     return accuracy if accuracy is not None else math.nan if loss is None else -loss

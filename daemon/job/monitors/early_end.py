@@ -28,7 +28,8 @@ from gossipd.tasks.withholding import why_withheld
 from learner.job.settings import Training
 
 # A notice passes through the network in this time.
-TOLD_S, MIN_ROUNDS = 3.0, 2
+TOLD_S = 3.0
+MIN_ROUNDS = 2
 OFF = "off at this peer, because {}. The job ends early only if other peers' models get no better"
 
 

@@ -22,8 +22,10 @@ class Evaluations:
 
     def __init__(self, wanted: Training, held_out: int, now: float) -> None:
         """`held_out` is the number of samples to evaluate on."""
-        self._wanted, self._held_out = wanted, held_out
-        self._last_s, self._cost_s = now, 0.0
+        self._wanted = wanted
+        self._held_out = held_out
+        self._last_s = now
+        self._cost_s = 0.0
 
     def worked(self, steps: int, seconds: float) -> None:
         """Local training took `seconds` for `steps` batches. This gives an estimate of the cost of
@@ -43,4 +45,5 @@ class Evaluations:
 
     def took(self, seconds: float, now: float) -> None:
         """A round's evaluations took `seconds`."""
-        self._cost_s, self._last_s = seconds, now
+        self._cost_s = seconds
+        self._last_s = now

@@ -30,17 +30,21 @@ class Evaluator:
     def __init__(
         self, local: LocalPeer, learner: Learner, wanted: Training, ready: Configured
     ) -> None:
-        self._local, self._learner = local, learner
+        self._local = local
+        self._learner = learner
         self._evaluations = Evaluations(wanted, ready.test_samples, trio.current_time())
-        self._is_due = self._judges = False  # in this round
+        self._is_due = False
+        self._judges = False  # in this round
         self._seen: list[Evaluated] = []  # in this round: before and after the mixing
-        self._turn, self._next_at = 0, -math.inf  # whose turn it is to be judged, and when
+        self._turn = 0
+        self._next_at = -math.inf  # whose turn it is to be judged, and when
         local.influence.clear()
 
     def begin(self, number: int, steps: int, seconds: float) -> None:
         """Round `number` has done its local training."""
         self._evaluations.worked(steps, seconds)
-        self._is_due, self._seen = self._evaluations.is_due(number, trio.current_time()), []
+        self._is_due = self._evaluations.is_due(number, trio.current_time())
+        self._seen = []
 
     @property
     def is_due(self) -> bool:

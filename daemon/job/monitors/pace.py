@@ -20,16 +20,21 @@ from learner.job.settings import Job
 
 # Warn after this many successive rounds without another peer's model. If an exchange takes several
 # rounds, warn only after the time of EXCHANGES of them.
-ALONE_ROUNDS, EXCHANGES = 5, 3
+ALONE_ROUNDS = 5
+EXCHANGES = 3
 # Warn after this many successive rounds in which the neighbours waited for this peer.
 LATE_ROUNDS = 5
 # The number of stored rounds that are read after a restart.
 REMEMBERED_ROUNDS = 1000
 # The neighbours wait for this peer if they finish their local work earlier by more than this share
 # of its own local work, and by more than LATE_S.
-LATE_SHARE, LATE_S = 0.5, 2.0
+LATE_SHARE = 0.5
+LATE_S = 2.0
 
-ALONE, LINE, WORK, FEW_STEPS = "alone", "slow line", "slow work", "few steps"
+ALONE = "alone"
+LINE = "slow line"
+WORK = "slow work"
+FEW_STEPS = "few steps"
 TELL_FOUNDER = "Tell the founder, who can change how the study trains"
 
 
@@ -60,7 +65,8 @@ class Pace:
             if result.exchanged:  # it took all rounds since the previous exchange
                 self._exchange_rounds = max(self._exchange_rounds, self._rounds_between)
             return Verdict({ALONE: self._alone_reason(result) if self.is_alone else NO_MESSAGE})
-        local_s, early_s = result.local_s or 0.0, result.early_s
+        local_s = result.local_s or 0.0
+        early_s = result.early_s
         self._exchange_rounds = result.exchange_s / (result.round_s or 1.0)
         # Local work delays a round by at most its own duration; the connection causes the rest.
         late = min(early_s, local_s) > max(LATE_S, LATE_SHARE * local_s)
@@ -82,7 +88,8 @@ class Pace:
     def _count_alone(self, result: RoundResult) -> None:
         self.has_partners |= result.has_others or bool(result.mixed)
         if result.mixed:
-            self._rounds_between, self.alone_rounds = self.alone_rounds, 0
+            self._rounds_between = self.alone_rounds
+            self.alone_rounds = 0
         elif result.mixed is not None:
             self.alone_rounds += 1
 
@@ -129,7 +136,9 @@ class Pace:
         )
 
     def _line_reason(self, result: RoundResult) -> Message:
-        slow, neighbours, exchange_s = result.slow or 0, result.neighbours or 0, result.exchange_s
+        slow = result.slow or 0
+        neighbours = result.neighbours or 0
+        exchange_s = result.exchange_s
         if not slow or 2 * slow <= neighbours:
             return NO_MESSAGE
         duration = f" takes {exchange_s:.0f} s" if exchange_s else " takes longer than a round"

@@ -10,7 +10,8 @@ from daemon.storage.job_store import JobStore
 
 def ancestors(store: JobStore, run: str) -> frozenset[str]:
     """The runs that this one continues at any site of its record, and those that they continue."""
-    found, open_runs = set[str](), [run]
+    found = set[str]()
+    open_runs = [run]
     while open_runs:
         new = _continued(store, open_runs.pop()) - found - {"", run}
         found |= new
@@ -20,7 +21,8 @@ def ancestors(store: JobStore, run: str) -> frozenset[str]:
 
 def _continued(store: JobStore, run: str) -> set[str]:
     """Releases without statements have only noted an event."""
-    tally, events = read_tally(store, run), json.loads(store.get(events_key(run), "{}"))
+    tally = read_tally(store, run)
+    events = json.loads(store.get(events_key(run), "{}"))
     return {
         tally.continues if tally is not None else "",
         *(one.read().continues for one in read_kept(store, run).signed.values()),

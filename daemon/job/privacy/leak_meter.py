@@ -20,7 +20,8 @@ from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import Job
 from learner.protocol.messages import Attack, Attacked, Configured
 
-EVERY, SHARE = 10, 0.01
+EVERY = 10
+SHARE = 0.01
 RESULT = "privacy_meter"  # the key in the store
 
 
@@ -30,11 +31,14 @@ class LeakMeter:
     def __init__(
         self, local: LocalPeer, learner: Learner, *, run: str, job: Job, ready: Configured
     ) -> None:
-        self._local, self._learner, self._run = local, learner, run
+        self._local = local
+        self._learner = learner
+        self._run = run
         trains = not job.trains_script and job.algorithm.name != "consensus"
         self._is_possible = trains and ready.test_samples > 0
         self._omits_gradients = job.algorithm.name == SCAFFOLD
-        self._cost_s, self._last_s = 0.0, trio.current_time()
+        self._cost_s = 0.0
+        self._last_s = trio.current_time()
 
     def is_due(self, number: int) -> bool:
         """Whether to measure round `number`."""

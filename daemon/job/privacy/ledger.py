@@ -35,7 +35,8 @@ from learner.protocol.messages import CountPrivacy, PlanPrivacy, PrivacyCounted,
 # separated by spaces.
 UNCOUNTED = "record uncounted "
 # The causes: steps of a script without `gossipd.private`, and the weights of an imported file.
-SCRIPT, IMPORT = "script", "import"
+SCRIPT = "script"
+IMPORT = "import"
 
 UNSURE = Message(
     "this data directory is from a backup, which does not know what was spent since",
@@ -52,8 +53,12 @@ class Ledger:
     def __init__(
         self, local: LocalPeer, learner: Learner, *, run: str, job: Job, owner: PrivacySettings
     ) -> None:
-        self._local, self._store, self._learner = local, local.store, learner
-        self._run, self._job, self._owner = run, job, owner
+        self._local = local
+        self._store = local.store
+        self._learner = learner
+        self._run = run
+        self._job = job
+        self._owner = owner
         self._plan: PrivacyPlanned | None = None
         self._left = 0  # how many more rounds the limits allow
         self._is_counted = True  # False if this round's steps should be counted but cannot be
@@ -71,7 +76,8 @@ class Ledger:
 
     def replan(self) -> None:
         """The counted steps or the limits have changed."""
-        self._plan, self._replans = None, self._replans + 1
+        self._plan = None
+        self._replans = self._replans + 1
 
     def release(self) -> None:
         """The run has stopped training: other jobs may spend the budget that it had reserved."""
@@ -85,7 +91,8 @@ class Ledger:
         await self._write_uncounted()
 
     async def _write_uncounted(self) -> None:
-        store, new = self._store, set(self._unwritten)
+        store = self._store
+        new = set(self._unwritten)
         with suppress(StoreFailed):
             causes = sorted({*await store.in_thread(uncounted, store, self._run), *new})
             await store.in_thread(store.put, {UNCOUNTED + self._run: " ".join(causes)})
@@ -112,7 +119,8 @@ class Ledger:
         LearnerDied."""
         if not self._job.privacy.active:
             return False
-        counted, self._counted_ahead = self._counted_ahead, 0
+        counted = self._counted_ahead
+        self._counted_ahead = 0
         if counted == number:
             return False
         if has_ended or self._job.rests(number):
@@ -136,9 +144,11 @@ class Ledger:
         store = self._store
         while self._plan is None:
             async with self._local.planned_steps.lock:
-                replans, found = self._replans, await self._make_plan(number)
+                replans = self._replans
+                found = await self._make_plan(number)
                 if replans == self._replans:  # else the owner has changed the ledger meanwhile
-                    self._plan, self._left = found, found.rounds
+                    self._plan = found
+                    self._left = found.rounds
                     self._reserve(found)
         plan = self._plan
         self._is_counted = bool(plan.rate)
@@ -163,7 +173,8 @@ class Ledger:
         self._local.planned_steps[self._run] = PrivateSteps(self._run, plan.noise, plan.rate, steps)
 
     async def _make_plan(self, number: int) -> PrivacyPlanned:
-        store, owner = self._store, self._owner
+        store = self._store
+        owner = self._owner
         # Read the reserved steps before the spent ones. A round that happens in between is then
         # counted twice, instead of being missed.
         others = self._local.planned_steps.values()

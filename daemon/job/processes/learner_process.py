@@ -85,7 +85,8 @@ class LearnerProcess:
 
     def __init__(self, sock: socket.socket, process: trio.Process, loans: Loans) -> None:
         """`sock` does not block. Trio's own sockets would take a task step for each call."""
-        self._socket, self._loans = sock, loans
+        self._socket = sock
+        self._loans = loans
         self._process = process
         self._lock = trio.Lock()
 
@@ -137,7 +138,8 @@ class LearnerProcess:
             self._lock.release()
 
     async def _exchange(self, command: Command, payload: Sequence[Payload]) -> tuple[Reply, Buffer]:
-        parts, loans = as_parts(payload), self._loans
+        parts = as_parts(payload)
+        loans = self._loans
         if loans.has_to_copy(parts):
             frame, descriptors = await trio.to_thread.run_sync(
                 pack, command, parts, loans, self.pid
@@ -152,7 +154,8 @@ class LearnerProcess:
 
     async def _send(self, frame: bytes, descriptors: list[int]) -> None:
         """The learner has read all earlier frames, so the first bytes never wait."""
-        sock, rest = self._socket, memoryview(frame)
+        sock = self._socket
+        rest = memoryview(frame)
         sent = channels.send(sock, frame, descriptors)
         while rest := rest[sent:]:
             await trio.lowlevel.wait_writable(sock)
@@ -165,7 +168,8 @@ class LearnerProcess:
         try:
             data = bytearray(begin)
             await self._read(data, PREFIX.size)
-            prefix, body = data[: PREFIX.size], data[PREFIX.size :]
+            prefix = data[: PREFIX.size]
+            body = data[PREFIX.size :]
             await self._read(body, body_bytes(prefix))
             reply, payload = unpack(prefix, body, descriptors, self._loans)
         finally:

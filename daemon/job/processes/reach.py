@@ -36,7 +36,8 @@ def reach_of(config: Config, job: Job, folder: Path) -> Reach | None:
 
 def features_folder(config: Config, job: Job) -> Path | None:
     """Where the features of a job's frozen base are kept; None if it has none."""
-    model, source = job.model, config.data.source or job.data.source
+    model = job.model
+    source = config.data.source or job.data.source
     if (base := job.base) is None or model.trained != "head" or job.trains_script:
         return None
     return feature_folders.folder_for(

@@ -26,18 +26,24 @@ from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from gossipd.system import shell
 from gossipd.system.processes import Kind, ProcessTree, open_log, popen_arguments
 
-FIRST_RESTART_S, MAX_RESTART_S, STABLE_S = 0.5, 60.0, 120.0
+FIRST_RESTART_S = 0.5
+MAX_RESTART_S = 60.0
+STABLE_S = 120.0
 # How long a script may take to save after it was told to finish, and to end after SIGTERM.
-SAVE_S, TERMINATE_S = 30.0, 5.0
+SAVE_S = 30.0
+TERMINATE_S = 5.0
 
 
 class ScriptProcess:
     """Starts and ends the training script of one peer."""
 
     def __init__(self, local: LocalPeer, board: JobBoard, config: Config) -> None:
-        self._local, self._board, self._config = local, board, config
+        self._local = local
+        self._board = board
+        self._config = config
         self._log = config.data_dir / "script.log"
-        self._problem = self._crash = NO_MESSAGE
+        self._problem = NO_MESSAGE
+        self._crash = NO_MESSAGE
         self._tries = 0  # the number of calls of `retry`
         self._scope = trio.CancelScope()  # of the running process
         self._ended = trio.Event()  # set while none runs
@@ -62,7 +68,8 @@ class ScriptProcess:
 
     def retry(self) -> None:
         """Run the script again even if it has ended by itself or has failed."""
-        self._problem = self._crash = NO_MESSAGE
+        self._problem = NO_MESSAGE
+        self._crash = NO_MESSAGE
         self._tries += 1
         self._local.touch()
 
@@ -72,7 +79,8 @@ class ScriptProcess:
         while self._config.learner.script:
             while self._local.progress.state is not State.NO_SCRIPT or self._problem:
                 await self._local.news()
-            began, tries = trio.current_time(), self._tries
+            began = trio.current_time()
+            tries = self._tries
             code, last_turn = await self._run_once()
             had_turn = last_turn is not None
             has_crashed = code != 0 and last_turn == self._tries  # a script outlives a new job
@@ -166,7 +174,8 @@ class ScriptProcess:
     def _environment(self) -> dict[str, str]:
         """The environment variables that tell the script where its daemon is, and which part of the
         data it has."""
-        part, posted = self._local.progress.part, self._board.posted
+        part = self._local.progress.part
+        posted = self._board.posted
         found = {
             "GOSSIPD_DATA_DIR": str(self._config.data_dir),
             "GOSSIPD_SOCKET": str(self._config.control_socket),

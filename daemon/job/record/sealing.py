@@ -40,10 +40,13 @@ from overlay.identity.keys import is_signed
 from overlay.membership.signatures import Signer
 
 FORMAT = 1
-SEAL, RECORD, METADATA = "gossipd.seal", "gossipd.record", "__metadata__"
+SEAL = "gossipd.seal"
+RECORD = "gossipd.record"
+METADATA = "__metadata__"
 EXPORT = "export"  # what the seal's signature is for
 BEFORE_SEAL = f'{{"{METADATA}":{{"{SEAL}":"'.encode()
-SEAL_AT, SEAL_BYTES = PREFIX_BYTES + len(BEFORE_SEAL), 2 * (32 + SIGNATURE_BYTES)
+SEAL_AT = PREFIX_BYTES + len(BEFORE_SEAL)
+SEAL_BYTES = 2 * (32 + SIGNATURE_BYTES)
 PIECE_BYTES = 1 << 20
 
 NO_RECORD = (
@@ -102,7 +105,8 @@ def seal(path: Path, record: Record, signer: Signer) -> int:
         head += b" " * (-len(head) % 8)  # the values begin at a multiple of 8
         file.write(len(head).to_bytes(PREFIX_BYTES, "little") + head)
         shutil.copyfileobj(source, file, PIECE_BYTES)
-        size, digest = file.tell(), _file_sha256(file)
+        size = file.tell()
+        digest = _file_sha256(file)
         _, signature = signer.word(EXPORT, (digest,))
         file.seek(SEAL_AT)
         file.write((digest + signature.hex()).encode())
@@ -115,7 +119,8 @@ def verify(path: Path) -> Verified:
         beginning = file.read(SEAL_AT + SEAL_BYTES)
         if beginning[PREFIX_BYTES:SEAL_AT] != BEFORE_SEAL:
             raise NotVerified(NO_RECORD)
-        stamp, digest = beginning[SEAL_AT:].decode("latin-1"), _file_sha256(file)
+        stamp = beginning[SEAL_AT:].decode("latin-1")
+        digest = _file_sha256(file)
         if re.fullmatch(f"{digest}[0-9a-f]{{{2 * SIGNATURE_BYTES}}}", stamp) is None:
             raise NotVerified(CHANGED)
         try:

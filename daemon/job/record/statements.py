@@ -21,9 +21,12 @@ from overlay.identity.certificates import Chain, site_of
 from overlay.identity.ids import MAX_CHAIN, short
 
 # A statement is signed as a notice (`daemon.job.posting.notices`) on this topic.
-NOTICE, TOPIC = "notice", "statement"
+NOTICE = "notice"
+TOPIC = "statement"
 MAX_SIGNED_SITES = 64  # overflow rule: further ones are the gap MANY
-OLDER, IMPORTED, MANY = "older", "imported", "many"
+OLDER = "older"
+IMPORTED = "imported"
+MANY = "many"
 GAPS = {
     OLDER: "an earlier version of gossipd trained it at some site, and kept no provenance",
     IMPORTED: "a site imported a model from a file",
@@ -125,7 +128,8 @@ class Signed(msgspec.Struct, frozen=True):
     @property
     def part(self) -> Part:
         """The member's own part, with its certified name if it has one."""
-        said, site = self.read(), site_of(self.chain)
+        said = self.read()
+        site = site_of(self.chain)
         return Part(
             name=site or said.name or short(self.peer),
             peer=self.peer,

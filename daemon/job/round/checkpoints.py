@@ -18,7 +18,8 @@ from learner.protocol.messages import CheckpointSaved, SaveCheckpoint
 
 # If the learner crashes, at most this much training is lost, whatever the job says; or SAVE_FACTOR
 # times the duration of a save, so that saving a large model takes at most 5 % of the time.
-MAX_LOST_S, SAVE_FACTOR = 60.0, 20.0
+MAX_LOST_S = 60.0
+SAVE_FACTOR = 20.0
 
 
 class Checkpoints:

@@ -13,7 +13,8 @@ from learner.job.sizes import are_told, weighs_records
 # The first round waits so long for the sizes of members that are no neighbours. A notice passes
 # through the network in the first time; the second is for sites that the job needs (`min_peers`)
 # and that still read their data. Whoever is later counts from the round after its notice.
-TOLD_S, NEEDED_S = 3.0, 30.0
+TOLD_S = 3.0
+NEEDED_S = 30.0
 UNCOUNTED = "samples"  # a kind of warning
 NO_SAMPLES = (
     "each record counts the same in this job, and the training script does not say how many it has,"

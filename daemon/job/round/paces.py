@@ -23,7 +23,10 @@ class Paces:
     """The paces in one run."""
 
     def __init__(self, local: LocalPeer, notices: Notices, job: Job, run: str) -> None:
-        self._local, self._notices, self._job, self._run = local, notices, job, run
+        self._local = local
+        self._notices = notices
+        self._job = job
+        self._run = run
         self._own = OwnPace(job.training.round_s) if job.training.round_s else None
         self._turns = ScriptTurns()
 
@@ -31,7 +34,9 @@ class Paces:
         """As how many steps round `number` counts; 0 if no pace is known."""
         if self._own is None:
             return 0
-        job, sizes, weighs = self._job, self._local.sizes, weighs_records(self._job)
+        job = self._job
+        sizes = self._local.sizes
+        weighs = weighs_records(self._job)
         paces = [
             (pace.at(number, job.training.round_s), sizes.of(peer) if weighs else 1)
             for peer, pace in self._notices.read(PACE, self._run).items()

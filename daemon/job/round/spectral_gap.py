@@ -9,7 +9,8 @@ from daemon.job.state.group import Graph
 from overlay.topology.contraction import estimated_contraction_gap
 
 # For more peers or matrix entries than this, the estimate would take seconds and is skipped.
-MAX_PEERS, MAX_ENTRIES = 2000, 40_000
+MAX_PEERS = 2000
+MAX_ENTRIES = 40_000
 
 
 class SpectralGap:
@@ -30,7 +31,8 @@ class SpectralGap:
 
     async def _estimate(self, graph: Graph, rule: str, key: object) -> None:
         gap = None
-        learners, period = graph.learners(), graph.topology.period
+        learners = graph.learners()
+        period = graph.topology.period
         if graph.choice.name == "complete":
             gap = 1.0
         elif len(learners) <= MAX_PEERS:

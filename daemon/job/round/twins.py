@@ -35,6 +35,7 @@ class Twins:
 
 
 def _are_equal(one: Payload, other: Payload) -> bool:
-    mine, theirs = memoryview(one).cast("B"), memoryview(other).cast("B")
+    mine = memoryview(one).cast("B")
+    theirs = memoryview(other).cast("B")
     first = mine[:FIRST_BYTES] == theirs[:FIRST_BYTES]
     return first and len(mine) == len(theirs) and mine == theirs

@@ -26,7 +26,8 @@ from daemon.storage.job_store import JobStore
 
 SUMS_SINCE = 18  # the protocol version that added secure aggregation
 # How an approval came about: the owner approved or submitted the job, or was not asked.
-APPROVED, UNASKED = "approved", "unasked"
+APPROVED = "approved"
+UNASKED = "unasked"
 SUMMED = "summed_with"  # in the store: `MemberApprovals.summed`, separated by spaces
 Stored = tuple[frozenset[str], str]  # the members of an approval, and how it came about
 
@@ -60,8 +61,10 @@ class MemberApprovals:
 
     def __init__(self, store: JobStore, present: Callable[[], frozenset[str]]) -> None:
         """`present`: the live members that can train the job now, this peer included."""
-        self._store, self._present = store, present
-        self._run, self._smallest = "", 0
+        self._store = store
+        self._present = present
+        self._run = ""
+        self._smallest = 0
         self.named: frozenset[str] | None = None  # None while the approval is open
         self.aside = frozenset[str]()  # members that do not train the job, or are not its sites
         self.origin = UNASKED
@@ -82,7 +85,9 @@ class MemberApprovals:
     def begin_run(self, run: str, smallest: int, *, otherwise: Stored | None = None) -> None:
         """Take the stored approval of a run; if it has none, that in `otherwise`, or an open
         one."""
-        self._run, self._smallest, self.aside = run, smallest, frozenset()
+        self._run = run
+        self._smallest = smallest
+        self.aside = frozenset()
         self.named, self.origin = self.stored(run) or otherwise or (None, UNASKED)
         self.summed = frozenset(self._store.get(SUMMED).split())
 

@@ -118,7 +118,8 @@ class Contribution:
 
     def __init__(self, store: JobStore, sees_older: Callable[[], bool]) -> None:
         """`sees_older`: whether a neighbour trains the run with a release without statements."""
-        self._store, self._sees_older = store, sees_older
+        self._store = store
+        self._sees_older = sees_older
         self.run = ""
         self.tally: Tally | None = None  # None until a learner has loaded the run
         self._held_out = 0
@@ -126,14 +127,16 @@ class Contribution:
     def begin_run(self, run: str) -> None:
         """Another run is the current one, or the daemon has started."""
         if run != self.run:
-            self.run, self.tally = run, read_tally(self._store, run)
+            self.run = run
+            self.tally = read_tally(self._store, run)
 
     def on_loaded(self, *, is_trained: bool, continues: str, held_out: int, digest: str) -> None:
         """A learner is ready, with a model that `is_trained`: in this run, or in the one that it
         `continues`."""
         if self.tally is None:
             self.tally = Tally(gaps=(OLDER,) if is_trained and not continues else ())
-        self._held_out, self.tally.loaded_digest = held_out, digest
+        self._held_out = held_out
+        self.tally.loaded_digest = digest
         if not continues:
             return
         earlier = read_tally(self._store, continues)
@@ -143,7 +146,8 @@ class Contribution:
         kept = parts[:MAX_SIGNED_SITES]
         while len(msgspec.json.encode(kept)) > MAX_INHERITED_BYTES:
             kept.pop()
-        self.tally.continues, self.tally.inherited = continues, tuple(kept)
+        self.tally.continues = continues
+        self.tally.inherited = tuple(kept)
         more = []
         if earlier is None:
             more.append(OLDER)
@@ -167,14 +171,18 @@ class Contribution:
         """This peer has taken steps in round `number`, on so many records."""
         if (tally := self.tally) is None:
             return
-        tally.records, tally.held_out = records, self._held_out
+        tally.records = records
+        tally.held_out = self._held_out
         tally.data_digest = tally.loaded_digest
         tally.model_sha256 = ""
-        tally.is_taken = tally.is_left_out = tally.is_replaced = False
+        tally.is_taken = False
+        tally.is_left_out = False
+        tally.is_replaced = False
         tally.ended_at = time.time()
         tally.began_at = tally.began_at or tally.ended_at
         if number > tally.last_round:
-            tally.rounds, tally.last_round = tally.rounds + 1, number
+            tally.rounds = tally.rounds + 1
+            tally.last_round = number
 
     def on_round(self, seconds: float, *, has_mixed: bool) -> None:
         """A round or the merge has ended."""
@@ -183,7 +191,8 @@ class Contribution:
         if has_mixed:
             self._on_received(tally)
         if tally.rounds and not tally.model_sha256:
-            tally.seconds, tally.ended_at = tally.seconds + seconds, time.time()
+            tally.seconds = tally.seconds + seconds
+            tally.ended_at = time.time()
             tally.began_at = min(tally.began_at, tally.ended_at - tally.seconds)
 
     def on_replaced(self) -> None:
@@ -199,7 +208,8 @@ class Contribution:
                 loaded_digest=tally.loaded_digest,
                 epsilon=tally.epsilon,
             )
-        tally.is_taken, tally.is_replaced = True, False
+        tally.is_taken = True
+        tally.is_replaced = False
         self._on_received(tally)
 
     def _on_received(self, tally: Tally) -> None:

@@ -71,11 +71,13 @@ class Gate:
         """`is_recipient` says whether a member may get what is about the current run."""
         self._is_recipient = is_recipient
         self._kept_out: set[str] = set()
-        self._run, self._ways = "", ANY_JOB
+        self._run = ""
+        self._ways = ANY_JOB
 
     def begin_run(self, run: str, ways: AllowedMessages) -> None:
         """Open the `ways` of this run's exchange, and close those of the run before."""
-        self._run, self._ways = run, ANY_JOB + ways
+        self._run = run
+        self._ways = ANY_JOB + ways
 
     def passes_blob(self, run: str, stream: str) -> bool:
         """Whether a neighbour may fetch from this stream."""

@@ -105,7 +105,8 @@ class LocalPeer:
         self.added_name = ""  # of an added job, which the commands in its advice need as --job
         self.paused = False  # the owner has paused training
         # Who has paused or stopped the job at all peers, or '' (`daemon.job.posting.orders`).
-        self.paused_for_all = self.stopped_for_all = ""
+        self.paused_for_all = ""
+        self.stopped_for_all = ""
         self.merges_for_all = False  # whether the author wants one model at the end
         self.members = Members()  # what they do in this run (`daemon.job.posting.member_watch`)
         self.sites = Sites(overlay, store, self.remember)
@@ -115,7 +116,8 @@ class LocalPeer:
         self.notice_turns: dict[str, float] = {}
         # Of this job's blobs. One counts as a whole when it is handed to a link, and a received
         # message in the round that it is for, whenever it has travelled.
-        self.bytes_sent = self.bytes_received = 0
+        self.bytes_sent = 0
+        self.bytes_received = 0
         self.influence: dict[str, Judged] = {}  # what each neighbour's model does to this peer's
         self.shares_metrics = False  # with neighbours
         self.least_records = MIN_RECORDS  # behind a figure that others get

@@ -29,8 +29,12 @@ MAX_NOTICE = 32_768
 LENIENT = "~"
 MERGES_SINCE = 15  # the protocol version
 JOBS_SINCE = 17
-PREPARATION_SINCE = FREEZING_SINCE = SIZES_SINCE = JOINT_SINCE = 18
-STATEMENTS_SINCE = LINES_SINCE = 19
+PREPARATION_SINCE = 18
+FREEZING_SINCE = 18
+SIZES_SINCE = 18
+JOINT_SINCE = 18
+STATEMENTS_SINCE = 19
+LINES_SINCE = 19
 IDLE_SINCE = 20
 OFFERS_SINCE = 20
 STATES = tuple(state.value for state in State)
@@ -197,7 +201,9 @@ class TrainState(Packed, frozen=True, tag="train"):
 
 
 # What the receiver of an announcement does with the message.
-MIX, SLOW, NOTHING = "mix", "slow", ""
+MIX = "mix"
+SLOW = "slow"
+NOTHING = ""
 
 
 class Announce(Packed, frozen=True, tag="round"):

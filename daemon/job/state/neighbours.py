@@ -79,7 +79,8 @@ class View:
         clock: Callable[[], float] = lambda: 0.0,
     ) -> None:
         """Reports of blocked peers are recorded, because a block can be removed, but not shown."""
-        self.is_blocked, self._clock = is_blocked, clock
+        self.is_blocked = is_blocked
+        self._clock = clock
         self._reports: dict[str, Neighbour] = {}
 
     @property
@@ -105,7 +106,8 @@ class View:
         has_restarted = another_run or state.state == "starting"
         if has_restarted:
             neighbour = self._reports[peer] = Neighbour(announced_at=now)
-        neighbour.state, neighbour.heard_at = state, now
+        neighbour.state = state
+        neighbour.heard_at = now
         return has_restarted
 
     def on_announce(self, peer: str, note: Announce, now: float = 0.0) -> bool:
@@ -120,8 +122,10 @@ class View:
         if note.round in neighbour.announced:
             raise DuplicateAnnouncement(f"round {note.round} announced again")
         neighbour.announced[note.round] = note
-        neighbour.slow, neighbour.heard_at = note.pair == SLOW, now
-        neighbour.work_s, neighbour.announced_at = now - neighbour.announced_at, now
+        neighbour.slow = note.pair == SLOW
+        neighbour.heard_at = now
+        neighbour.work_s = now - neighbour.announced_at
+        neighbour.announced_at = now
         for old in sorted(neighbour.announced)[:-KEPT_ANNOUNCEMENTS]:
             del neighbour.announced[old]
         return True
@@ -136,7 +140,8 @@ class View:
 
     def on_missing(self, peer: str, number: int) -> None:
         """This peer completes round `number` without the message of a partner."""
-        note, neighbour = self.announced(peer, number), self._of(peer)
+        note = self.announced(peer, number)
+        neighbour = self._of(peer)
         if neighbour is not None and (note is None or note.pair == NOTHING):
             neighbour.left_out = number
 
@@ -226,7 +231,8 @@ class View:
 
     def offers(self, peer: str, number: int) -> bool:
         """Whether a neighbour's message of round `number` is available for this peer to mix."""
-        note, neighbour = self.announced(peer, number), self._of(peer)
+        note = self.announced(peer, number)
+        neighbour = self._of(peer)
         return (
             note is not None
             and note.pair == MIX
@@ -258,7 +264,8 @@ class View:
     def work_s(self, peer: str) -> float:
         """How long a neighbour needs for a round, or has worked on this one so far; 0 if it is
         silent."""
-        neighbour, now = self._of(peer), self._clock()
+        neighbour = self._of(peer)
+        now = self._clock()
         if neighbour is None or now > neighbour.heard_at + SILENT_S:
             return 0.0
         return max(neighbour.work_s, now - neighbour.announced_at)
@@ -344,7 +351,8 @@ class View:
         `rounds`: those of the job."""
         found = {}
         for peer, neighbour in sorted(self._neighbours.items()):
-            state, round = neighbour.state, neighbour.progress(mine.run)
+            state = neighbour.state
+            round = neighbour.progress(mine.run)
             if state is None or state.run != mine.run or not mine.fits(state):
                 continue
             if not state.life.gives_model:

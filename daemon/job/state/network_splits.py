@@ -20,12 +20,14 @@ from daemon.job.state.round_result import RoundResult
 TOGETHER = "together"
 # A group is small if the other one is SMALL times as large. It is far ahead if its lead is more
 # than the share FAR of the job's rounds.
-SMALL, FAR = 1.3, 0.05
+SMALL = 1.3
+FAR = 0.05
 # On a sparse graph, fast and slow peers of one group are a few rounds apart. That is never far.
 MAX_NEAR_ROUNDS = 4
 # The size of a group is a mean over about this time, or over some rounds if they are longer: when
 # groups meet, each still knows how large it was.
-MEAN_S, MAX_OF_A_ROUND = 60.0, 0.3
+MEAN_S = 60.0
+MAX_OF_A_ROUND = 0.3
 
 
 def leads(

@@ -32,12 +32,15 @@ class Sites:
     def __init__(
         self, overlay: Group, store: JobStore, remember: Callable[[dict[str, str]], None]
     ) -> None:
-        self._overlay, self._store, self._remember = overlay, store, remember
+        self._overlay = overlay
+        self._store = store
+        self._remember = remember
         # A site without members has had one, which was revoked.
         self._members: dict[str, list[str]] = {}
         self._sites: dict[str, str] = {}  # the same by member
         self._former: dict[str, str] = {}
-        self._names, self._known_at = Counter[str](), -1  # of the live members
+        self._names = Counter[str]()
+        self._known_at = -1  # of the live members
         self.listed: set[str] = set()  # the names on all rosters so far, in lower case
         # What issuers tell: until when a site's ticket is valid (Unix time), and who has used one.
         self.invited: dict[str, int] = {}
@@ -85,7 +88,8 @@ class Sites:
 
     def name_of(self, peer: str) -> str:
         """See `LocalPeer.name_of`."""
-        table, site = self._overlay.members, self.of(peer)
+        table = self._overlay.members
+        site = self.of(peer)
         name = site if (record := table.get(peer)) is None else self.name_in(record)
         if site:
             return site if self._members.get(site) in ([peer], []) else short(peer)
@@ -126,8 +130,10 @@ class Sites:
             return
         if self._known_at < 0:
             self._members = json.loads(self._store.get(STORED, "{}"))
-            self._sites, self._former = self._by_member(), json.loads(self._store.get(FORMER, "{}"))
-        self._known_at, self._names = table.version, Counter(r.name for r in table.live())
+            self._sites = self._by_member()
+            self._former = json.loads(self._store.get(FORMER, "{}"))
+        self._known_at = table.version
+        self._names = Counter(r.name for r in table.live())
         records = (row.record for row in table.members())
         certified = {r.peer_id: site for r in records if (site := site_of(r.chain))}
         self._keep(certified | {p: s for p, s in self._sites.items() if not certified.get(p)})
@@ -136,7 +142,8 @@ class Sites:
         """Store the sites of these members, after all changes of keys and revocations."""
         found: dict[str, list[str]] = {site: [] for site, ids in self._members.items() if not ids}
         for peer, site in claims.items():
-            now, members = self._overlay.members.revocations.successor(peer), found.get(site, [])
+            now = self._overlay.members.revocations.successor(peer)
+            members = found.get(site, [])
             stays = now and claims.get(now, site) == site
             found[site] = sorted({*members, now}) if stays else members
         found = dict([*found.items()][-MAX_KNOWN:])

@@ -15,7 +15,8 @@ from learner.protocol.sums import KEY_BYTES
 from overlay.wire.codec import Packed
 
 MAX_HEARD = 32  # the members from which a peer chooses a group
-MAX_EXPONENTS, MAX_EXPONENT = 16, 2048  # beyond those of float64
+MAX_EXPONENTS = 16
+MAX_EXPONENT = 2048  # beyond those of float64
 MAX_TEXT = 128
 
 Ids = Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_HEARD)]

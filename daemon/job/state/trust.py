@@ -23,9 +23,11 @@ from learner.job.byzantine.tolerance import advice
 Report = Callable[[str, dict[str, Any]], None]
 
 # Why a message is refused before mixing.
-NOT_FINITE, LAYOUT, SIZE, WRONG_ROUND, DUPLICATE = (
-    "not finite", "layout", "size", "wrong round", "duplicate",
-)  # fmt: skip
+NOT_FINITE = "not finite"
+LAYOUT = "layout"
+SIZE = "size"
+WRONG_ROUND = "wrong round"
+DUPLICATE = "duplicate"
 # A peer that the robust rule rejects in this many successive rounds is reported, and again after
 # ten times as many. If the rule rejects b of k neighbours, this happens by chance with probability
 # (b/k)^20 per round.
@@ -42,7 +44,8 @@ class Trust:
     """The counts and blocks of this peer, by peer id."""
 
     def __init__(self, store: JobStore, report: Report) -> None:
-        self._store, self._report = store, report
+        self._store = store
+        self._report = report
         self._refused: dict[str, dict[str, int]] = {}
         self._dropped: dict[str, int] = {}
         self._blocked: set[str] = set()

@@ -20,7 +20,8 @@ from learner.job.settings import Job
 
 # In long rounds, peers report every REPORT_S that they are working. Others wait for a peer until
 # they have heard nothing from it for SILENT_S, so that two reports may be late.
-REPORT_S, SILENT_S = 5.0, 15.0
+REPORT_S = 5.0
+SILENT_S = 15.0
 # A step of the merge waits for a partner as long as PATIENCE_ROUNDS rounds, and at least
 # MIN_PATIENCE_S. A member that may return is awaited for RUN_SHARE of the run, if that is longer.
 PATIENCE_ROUNDS = 10
@@ -29,7 +30,9 @@ RUN_SHARE = 0.1
 # A transfer has stalled after STALL_S without data, but not before STALL_GAPS times its longest
 # gap: if several transfers share a slow connection, data arrives rarely. FIRST_GAP_S is assumed
 # until the first data arrive.
-STALL_S, STALL_GAPS, FIRST_GAP_S = 5.0, 4.0, 7.5
+STALL_S = 5.0
+STALL_GAPS = 4.0
+FIRST_GAP_S = 7.5
 # A connection is too slow for a round if a message takes more than SLACK times as long as those of
 # the faster half of the partners, plus this peer's own local work. Transfers that share equal
 # connections differ by less than a factor of 2.
@@ -55,7 +58,8 @@ class Transfer:
         """`received` of `size` bytes have arrived at `now`."""
         gap_s = now - self.progress_s
         self.longest_gap_s = max(self.longest_gap_s, gap_s) if self.fraction else gap_s
-        self.progress_s, self.fraction = now, received / size if size else 1.0
+        self.progress_s = now
+        self.fraction = received / size if size else 1.0
 
     def duration_s(self, now: float) -> float:
         """The transfer's total duration. Until it ends, it is estimated from the progress, but not

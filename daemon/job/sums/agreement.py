@@ -65,8 +65,13 @@ class Agreement:
         self, me: str, *, run: str, rounds: int, session: int, approved: ApprovedMembers
     ) -> None:
         """`rounds`: those of the job. `session` is a random number below 2**53."""
-        self._me, self._run, self._rounds, self._session = me, run, rounds, session
-        self._approved, self._repeats, self._takes_part = approved, False, False
+        self._me = me
+        self._run = run
+        self._rounds = rounds
+        self._session = session
+        self._approved = approved
+        self._repeats = False
+        self._takes_part = False
         self._works = True
         self._members: dict[str, Member] = {}
         self._expected: dict[str, float] = {}  # until when they may take to get into a group
@@ -81,7 +86,8 @@ class Agreement:
         self._terms = GroupTerms(run, session, (), (), (), 0)
         self._told: tuple[GroupTerms | None, SumState | None] = None, None
         self._chosen_from: object = None
-        self._now, self._report_at = 0.0, -math.inf
+        self._now = 0.0
+        self._report_at = -math.inf
 
     def handle(self, event: Event, now: float) -> list[Effect]:
         """The effects of an event, in the order in which they are to be performed."""
@@ -132,7 +138,8 @@ class Agreement:
         if not self.proposed:
             reason, missing = why_no_group(self._me, self._approved, terms, idle)
             return Waiting(awaited, reason, missing, is_in_vain=not idle)
-        members, standings = _digest(self.proposed), self._standings(self.proposed)
+        members = _digest(self.proposed)
+        standings = self._standings(self.proposed)
         elsewhere = [  # not those that only still count on a member that this peer has lost
             peer
             for peer, standing in standings.items()
@@ -168,7 +175,9 @@ class Agreement:
                 self._approved = approved
             case events.Offered(joint, ready, repeats):
                 assert self._ready is None, "the last update is neither summed nor given up"
-                self.joint, self._ready, self._repeats = joint, ready, repeats
+                self.joint = joint
+                self._ready = ready
+                self._repeats = repeats
                 self._works = True
             case events.Summed(joint):
                 if self._sum is not None:
@@ -221,7 +230,10 @@ class Agreement:
 
     def _hold(self, joint: Joint) -> None:
         self._judge_failure()
-        self.joint, self._ready, self._sum, self._proposals = joint, None, None, {}
+        self.joint = joint
+        self._ready = None
+        self._sum = None
+        self._proposals = {}
 
     # Giving up.
 
@@ -241,7 +253,8 @@ class Agreement:
 
     def _why_failed(self, peer: str, current: _Sum) -> Cause | None:
         """Why a member's slice will not come; None if it may."""
-        member, mask = self._members.get(peer), current.mask
+        member = self._members.get(peer)
+        mask = current.mask
         if member is None or member.standing is None:
             return Cause.GONE
         standing = member.standing
@@ -259,7 +272,10 @@ class Agreement:
         return None if can_follow and self._now < current.began_s + FOLLOW_S else Cause.DISAGREED
 
     def _give_up(self, cause: Cause, peers: tuple[str, ...]) -> list[Effect]:
-        failed, self._sum, self._ready, self._proposals = self._sum, None, None, {}
+        failed = self._sum
+        self._sum = None
+        self._ready = None
+        self._proposals = {}
         self._failed = failed or self._failed
         return [GiveUp(cause, peers, was_masked=failed is not None)]
 
@@ -287,7 +303,8 @@ class Agreement:
 
     def _propose(self) -> None:
         """Renew this peer's terms, and choose again if any member's terms have changed."""
-        approved, now = self._approved, self._now
+        approved = self._approved
+        now = self._now
         heard = [
             peer
             for peer, member in self._members.items()
@@ -307,12 +324,14 @@ class Agreement:
         if terms != msgspec.structs.astuple(self._terms)[2:]:
             self._terms = GroupTerms(self._run, self._session, *terms)
         if (candidates := self._candidates()) != self._chosen_from:
-            self._chosen_from, self.proposed = candidates, best_group(self._me, *candidates)
+            self._chosen_from = candidates
+            self.proposed = best_group(self._me, *candidates)
         self._expected.update(dict.fromkeys(self.proposed, now))
 
     def _candidates(self) -> tuple[dict[str, GroupTerms], set[str]]:
         """The terms of this peer and those that it hears, and which of them add zeros."""
-        terms, idle = {self._me: self._terms}, set()
+        terms = {self._me: self._terms}
+        idle = set()
         if self._ready is not None and not self._ready.counts:
             idle.add(self._me)
         for peer, standing in self._standings(self._terms.hears).items():
@@ -384,7 +403,8 @@ class Agreement:
         """The notes that have changed."""
         mask: Mask | None
         if self._sum is not None:
-            ids, mask = tuple(self._sum.mask.members), self._sum.mask
+            ids = tuple(self._sum.mask.members)
+            mask = self._sum.mask
         else:
             ids = () if self._starting() else self.proposed
             mask = self._admitted(ids)
@@ -403,7 +423,8 @@ class Agreement:
             has_masked=self._sum is not None,
             summed=self._summed,
         )
-        told, self._told = self._told, (self._terms, standing)
+        told = self._told
+        self._told = (self._terms, standing)
         notes = [note for note in self._told if note is not None and note not in told]
         if told[1] is not None and told[1].joint != self.joint:
             notes.reverse()  # or a member that has sat out would begin to train the old model

@@ -77,7 +77,8 @@ def _cliques(
     pivot = max(sorted(left | tried), key=lambda peer: len(left & links[peer]))
     for peer in sorted(left - links[pivot]):
         yield from _cliques(chosen | {peer}, left & links[peer], tried & links[peer], links)
-        left, tried = left - {peer}, tried | {peer}
+        left = left - {peer}
+        tried = tried | {peer}
 
 
 def _groups(

@@ -50,7 +50,8 @@ class Driver:
         self.mask: Mask | None = None
         self.given_up: GiveUp | None = None
         self.has_rounds = False  # whether this peer has a model, and will train it
-        self._takes_part = self._is_summing = False
+        self._takes_part = False
+        self._is_summing = False
         self._terms: dict[str, GroupTerms] = {}
         self._standings: dict[str, tuple[SumState, float]] = {}  # and when each arrived
         self._ready_at: dict[str, float] = {}  # when each member's newest key arrived

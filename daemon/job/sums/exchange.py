@@ -52,7 +52,8 @@ SHOWN_S = 1.0
 STATE_S = 1.0
 # If this peer finds a problem in successive sums, it waits twice as long after each. Otherwise all
 # members would train in vain as fast as they can.
-FIRST_DELAY_S, MAX_DELAY_S = 0.5, 60.0
+FIRST_DELAY_S = 0.5
+MAX_DELAY_S = 60.0
 
 
 class SumExchange:
@@ -73,7 +74,8 @@ class SumExchange:
         self._models = self._new_outbox()
         self._has_model = False
         self._last: Mask | None = None  # the last complete sum
-        self._delay_s = self._state_at = 0.0
+        self._delay_s = 0.0
+        self._state_at = 0.0
         self.epoch = 0  # a digest of the last group
         if not setup.ready.trained:  # sums from new weights tell nothing about the earlier ones
             with suppress(StoreFailed):  # then the owner is asked
@@ -296,7 +298,9 @@ class SumExchange:
         joint = await self._describe(trained.round)
         driver.handle(events.Summed(joint))
         driver.follow()
-        self._last, self._delay_s, self.epoch = mask, 0.0, 1 + hash(others) % 2**48
+        self._last = mask
+        self._delay_s = 0.0
+        self.epoch = 1 + hash(others) % 2**48
         return averaged
 
     async def _discard(

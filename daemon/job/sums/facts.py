@@ -22,7 +22,8 @@ class Facts:
     """Keeps `Progress.sums` of one run."""
 
     def __init__(self, local: LocalPeer, run: str) -> None:
-        self._local, self._run = local, run
+        self._local = local
+        self._run = run
         self.sums = local.progress.sums = Sums()
         stored_run, *lost = json.loads(local.store.get(STORED, "[null]"))
         if stored_run == run:
@@ -34,15 +35,18 @@ class Facts:
     def on_summed(self, mask: Mask, slow: tuple[str, ...]) -> None:
         """A sum is complete."""
         counting = [peer for peer, ready in mask.members.items() if ready.counts]
-        self.sums.group, self.sums.slow = tuple(mask.members), slow
+        self.sums.group = tuple(mask.members)
+        self.sums.slow = slow
         self.sums.counting = len(self._local.approvals.current.counted(counting))
 
     def on_discarded(self, number: int, given_up: GiveUp, problem: str) -> None:
         """The work of round `number` is lost. `problem`: what this peer has found wrong, or ''.
         No sum has failed if this peer gave up before it masked: it has paused, or was behind."""
-        local, sums = self._local, self.sums
+        local = self._local
+        sums = self.sums
         reason = problem or self._with_names(given_up.cause.value, given_up.peers)
-        sums.discarded, sums.last_failure = sums.discarded + 1, reason
+        sums.discarded = sums.discarded + 1
+        sums.last_failure = reason
         local.remember({STORED: json.dumps([self._run, sums.discarded, reason])})
         if given_up.was_masked:
             data = {"round": number, "reason": reason, "peers": list(given_up.peers)}

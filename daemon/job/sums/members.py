@@ -30,7 +30,9 @@ class Member:
 
     def on_standing(self, standing: SumState, now: float) -> None:
         """It tells where it is."""
-        self.standing, self.is_linked, self.heard_until = standing, True, now + SILENT_S
+        self.standing = standing
+        self.is_linked = True
+        self.heard_until = now + SILENT_S
 
     def take_report(self, note: GroupTerms | SumState, now: float) -> bool:
         """Whether a note only says again what is known, as most notes of a long round do. If so, it
@@ -43,7 +45,8 @@ class Member:
 
     def on_unlinked(self, now: float) -> None:
         """Its link is lost."""
-        self.is_linked, self.heard_until = False, min(self.heard_until, now + RETURN_S)
+        self.is_linked = False
+        self.heard_until = min(self.heard_until, now + RETURN_S)
 
     def avoid(self, now: float) -> None:
         """It did not give its model."""

@@ -13,7 +13,8 @@ from collections import Counter
 from collections.abc import Collection
 
 # Both are guesses. A member that fails once in FORGIVEN_AFTER rounds costs the others 3 %.
-MAX_ROUNDS, FORGIVEN_AFTER = 64, 32
+MAX_ROUNDS = 64
+FORGIVEN_AFTER = 32
 
 
 class SittingOut:

@@ -36,7 +36,8 @@ from overlay.wire.messages import Offer, Want
 
 log = logging.getLogger("gossipd.train")
 
-SHARE, SLICE = "share", "slice"
+SHARE = "share"
+SLICE = "slice"
 RETRY_S = 0.5  # after a failed request
 # A transfer resumes after a lost link. If the link is away for longer, it begins anew, so often.
 MAX_STARTS = 3
@@ -57,7 +58,8 @@ class Served:
 
     def put_shares(self, mask: Mask, shares: Buffer) -> None:
         """`shares`: one for each member, in the group's order. They are not copied."""
-        view, size = memoryview(shares), len(shares) // len(mask.members)
+        view = memoryview(shares)
+        size = len(shares) // len(mask.members)
         for at, peer in enumerate(mask.members):
             self._put(mask, SHARE, peer, view[at * size : (at + 1) * size])
 
@@ -122,8 +124,12 @@ class Incoming:
         """`number`: the round. `sizes`: of a slice in bytes, by the possible numbers of members.
         `tell` gets `Arrived` and `Failed`, once the group is known. `wake` is called when all
         shares or all slices are here."""
-        self._local, self._nursery, self._tell = local, nursery, tell
-        self._run, self._number, self._key = run, number, key
+        self._local = local
+        self._nursery = nursery
+        self._tell = tell
+        self._run = run
+        self._number = number
+        self._key = key
         self._sizes = sizes
         self._wake = wake
         self.received_bytes = 0  # complete after `close`
@@ -169,7 +175,8 @@ class Incoming:
         """After a complete sum: the members whose connections took much longer than most others. A
         slow sender shows by its share, and then delays all slices. A slow receiver shows by its
         late slice. `local_s`: the duration of this peer's local work."""
-        shares, slices = self._pieces[SHARE], self._pieces[SLICE]
+        shares = self._pieces[SHARE]
+        slices = self._pieces[SLICE]
         sending_s = {peer: share.ended_at - share.began_at for peer, share in shares.items()}
         last_at = max(share.ended_at for share in shares.values())
         late_s = {peer: max(0.0, one.ended_at - last_at) for peer, one in slices.items()}
@@ -188,14 +195,16 @@ class Incoming:
             pieces.clear()
 
     async def _fetch(self, peer: str, kind: str, piece: Piece) -> None:
-        local, stream = self._local, stream_of(kind, self._key)
+        local = self._local
+        stream = stream_of(kind, self._key)
 
         def check(offer: Offer) -> None:
             self._check(offer)
             piece.began_at = min(piece.began_at, trio.current_time())
 
         def progress(received: int, size: int) -> None:
-            piece.received_bytes, piece.failing_since = received, trio.current_time()
+            piece.received_bytes = received
+            piece.failing_since = trio.current_time()
 
         with piece.scope:
             while piece.offer is None:
@@ -239,7 +248,8 @@ class Incoming:
             return True
         piece.starts += bool(piece.received_bytes)
         self.received_bytes += piece.received_bytes
-        piece.received_bytes, piece.failing_since = 0, min(piece.failing_since, now)
+        piece.received_bytes = 0
+        piece.failing_since = min(piece.failing_since, now)
         return piece.starts >= MAX_STARTS or now >= piece.failing_since + STALLED_S
 
     def _judge(self, peer: str) -> None:

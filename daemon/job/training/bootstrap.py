@@ -83,9 +83,11 @@ class Bootstrapper:
         self._ready = ready
         self._tensors = tensors
         self._liars = job.robust.liars if job.robust.active else 0
-        self._rounds, self._parts = job.training.rounds, model_parts(job)
+        self._rounds = job.training.rounds
+        self._parts = model_parts(job)
         self._names_preparation = bool(job.data.preparation) or job.trains_script
-        self._is_lockstep, self._is_joint = exchange_of(job).lockstep, exchange_of(job).is_joint
+        self._is_lockstep = exchange_of(job).lockstep
+        self._is_joint = exchange_of(job).is_joint
 
     async def wait_for_neighbours(self, mine: TrainState) -> None:
         """Wait a limited time until the neighbours have sent their states of training. A peer

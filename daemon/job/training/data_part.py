@@ -64,7 +64,8 @@ async def claim_part(
     if own is not None:
         _claim(overlay, own)
         return own
-    table, me = overlay.members, overlay.my_id
+    table = overlay.members
+    me = overlay.my_id
     while True:
         part = free_part(partition.parts, me, table.live(), remembered)
         if part is None:

@@ -50,7 +50,8 @@ class Failures:
         progress = self._local.progress
         if run != self._run:
             self.forget()
-        self._run, self._count = run, self._count + 1
+        self._run = run
+        self._count = self._count + 1
         self._last.append((lived_s, progress.position.round))
         if self._count < REPEATS:
             return
@@ -70,7 +71,8 @@ class Failures:
         """Runs beside a learner, and forgets the failures once it has recovered."""
         if not self._last:
             return
-        progress, (lives_s, rounds) = self._local.progress, zip(*self._last, strict=True)
+        progress = self._local.progress
+        (lives_s, rounds) = zip(*self._last, strict=True)
         await trio.sleep(min(2 * max(lives_s), LONGEST_PROOF_S))
         while not progress.is_ready or (  # noqa: ASYNC110 (the end of a round wakes no task)
             progress.state in WORKING and progress.position.round <= max(rounds)

@@ -77,7 +77,9 @@ class FirstRound:
     answer may change by itself, in Trio's time."""
 
     def __init__(self, local: LocalPeer, run: str, job: Job) -> None:
-        self._local, self._run, self._has_roster = local, run, bool(job.study.sites)
+        self._local = local
+        self._run = run
+        self._has_roster = bool(job.study.sites)
         self._liars = job.robust.liars if job.robust.active else 0
         self._began = trio.current_time()
         self._preparing_until = math.inf

@@ -160,7 +160,8 @@ class Launcher:
                     self.is_configured = False
                     await learner.call(ReadRows(command.job, command.source, command.own), RowsRead)
                     await self._extension.check_records(learner)
-                    progress.is_ready = self.is_configured = True
+                    progress.is_ready = True
+                    self.is_configured = True
                     stage.change(FOR_TOTALS)
                     await self._extension.compute(learner)
             self._failures.forget()

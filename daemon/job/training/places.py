@@ -30,8 +30,10 @@ class Places:
         touch: Callable[[], None],
     ) -> None:
         """`order` gives all jobs as all peers know them; `touch` wakes the tasks of all jobs."""
-        self._order, self._touch = order, touch
-        self._count, self._clock = count, clock
+        self._order = order
+        self._touch = touch
+        self._count = count
+        self._clock = clock
         self._wanting: dict[str, int] = {}  # and the priority
 
     def want(self, job: str, priority: int | None) -> None:
@@ -49,7 +51,8 @@ class Places:
 
     def _in_turn(self) -> list[str]:
         """The jobs that want a place, in the order of this turn."""
-        known, turn = self._order(), int(self._clock() // TURN_S)
+        known = self._order()
+        turn = int(self._clock() // TURN_S)
         places = {job: (place - turn) % len(known) for place, job in enumerate(known)}
         return sorted(self._wanting, key=lambda job: (-self._wanting[job], places.get(job, 0)))
 

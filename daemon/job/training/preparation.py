@@ -48,7 +48,8 @@ class Choice:
 
     def __init__(self, store: JobStore, posted: PostedJob, runs: Sequence[SavedRun]) -> None:
         """`runs`: those that the job may go on with, the last saved first. Reads the disk."""
-        self._store, self._posted = store, posted
+        self._store = store
+        self._posted = posted
         self._runs = {saved.run: saved for saved in runs if saved.facts and saved.facts.trained}
         self._fixed = posted.job.data.preparation or remembered(store, posted.run)
         earlier = earlier_runs(posted.job, self._runs.values(), run=posted.run)
