@@ -180,9 +180,14 @@ class Catalogue:
             self._nursery.start_soon(self._work, self.first)
             for job, added in self._added.items():
                 if added.job.config.learner.enabled and not added.job.is_trained:
-                    self._participation.tell(job, Part())  # under another key than before
+                    self._participation.announce(job, Part())  # under another key than before
                 self._nursery.start_soon(self._run, added)
-            for task in (self.sent.run, self.versions.tell, self._places.run, self.averages.run):
+            for task in (
+                self.sent.run,
+                self.versions.announce,
+                self._places.run,
+                self.averages.run,
+            ):
                 self._nursery.start_soon(task)
             while True:
                 self._follow()
@@ -245,7 +250,7 @@ class Catalogue:
         """Want links to the partners in each job, and greet new ones."""
         for job, added in self._added.items():
             if added.job.is_removed:
-                self._participation.tell(job, None)
+                self._participation.announce(job, None)
             group = added.peer.group
             group.follow()
             now = set(filter(group.has_both, group.links))
@@ -326,7 +331,7 @@ class Catalogue:
     async def _begin(self, added: _Added) -> None:
         job = added.job
         self._added[job.id] = added
-        self._participation.tell(job.id, Part() if job.config.learner.enabled else None)
+        self._participation.announce(job.id, Part() if job.config.learner.enabled else None)
         assert self._nursery is not None
         self._nursery.start_soon(self._run, added)
         self._follow()

@@ -64,7 +64,7 @@ from gossipd.messages import Message
 from gossipd.system.console import wait_for_input
 from gossipd.system.files import link_or_copy
 from learner.job.data_sources import DOWNLOAD
-from learner.metadata.checkpoint_facts import read_meaning
+from learner.metadata.checkpoint_metadata import read_meaning
 from learner.schema import SchemaError
 from overlay.identity.keys import KeyUnusable
 from overlay.machine.machine import OverlayMachine
@@ -278,11 +278,11 @@ async def _restore_position(job: LocalJob, rounds: int) -> None:
     progress = job.local.progress
     RoundCounter.restore(progress.position, round=0, trained=0, rounds=rounds)
     for saved in await StoredRuns(job).all():
-        if saved.run == job.run and (facts := saved.facts) is not None:
+        if saved.run == job.run and (metadata := saved.metadata) is not None:
             RoundCounter.restore(
-                progress.position, round=facts.round, trained=facts.trained, rounds=rounds
+                progress.position, round=metadata.round, trained=metadata.trained, rounds=rounds
             )
-            Checkpoints.restore(progress, facts.round)
+            Checkpoints.restore(progress, metadata.round)
 
 
 def _stored_state(job: LocalJob) -> State:

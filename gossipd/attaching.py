@@ -23,7 +23,7 @@ from gossipd.script.handshake import Hello, to_properties
 from gossipd.script.momentum import has_nesterov_momentum
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.plan import IS_FLOWER, Planner
-from gossipd.script.private_steps import Privately
+from gossipd.script.private_steps import PrivateTraining
 from gossipd.script.process_peers import is_alone, remember, take_place
 from gossipd.script.protocol import (
     ChannelClosed,
@@ -48,7 +48,7 @@ def attach(
     tokenizer: Any = None,
     data_dir: str | os.PathLike[str] | None = None,
     alone: bool = False,
-    privately: Privately | None = None,
+    privately: PrivateTraining | None = None,
     in_trainer: bool = False,
     found_samples: int = 1,
     has_trained: bool = False,
@@ -166,7 +166,7 @@ class _Script:
     agree: Mapping[str, Any] | None
     tokenizer: Any
     whole_turns: bool
-    privately: Privately | None
+    privately: PrivateTraining | None
 
     def connect(self, target: Target) -> Attachment:
         """Attach to the daemon's learner. Raises NotRunning or Refused."""

@@ -21,7 +21,7 @@ from gossipd.script.end_warnings import EndWarnings
 from gossipd.script.evaluations import Evaluations, Metrics
 from gossipd.script.handover import Handover
 from gossipd.script.optimizers import Optimizers
-from gossipd.script.private_steps import Privately
+from gossipd.script.private_steps import PrivateTraining
 from gossipd.script.protocol import Refused
 from gossipd.script.ranks import Ranks
 from gossipd.script.terminal import say
@@ -53,7 +53,7 @@ class Peer:
         optimizers: Optimizers | None = None,
         steps: int = 0,
         evaluate: Callable[[], Metrics] | None = None,
-        privately: Privately | None = None,
+        privately: PrivateTraining | None = None,
         in_trainer: bool = False,
     ) -> None:
         """`attach` connects to the learner, and raises NotRunning if there is no daemon; None to

@@ -29,7 +29,7 @@ from torch.utils.data import DataLoader, Sampler
 
 from gossipd.attaching import attach as attach_plain
 from gossipd.peer import Peer
-from gossipd.script.private_steps import Privately, PrivateSteps, UnusedBatches
+from gossipd.script.private_steps import PrivateSteps, PrivateTraining, UnusedBatches
 from gossipd.script.protocol import Message, Refused
 
 # Normal numbers that are made at a time: 16 MB.
@@ -176,7 +176,7 @@ def attach(
 
     private.add_noise = add_secret_noise
     options.setdefault("found_samples", len(records))
-    privately = Privately(1 / len(batches), on_turn, steps.check)
+    privately = PrivateTraining(1 / len(batches), on_turn, steps.check)
     peer = attach_plain(model, private, privately=privately, **options)
     steps.guard(peer)
     return peer, module, private, loader

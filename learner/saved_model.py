@@ -26,7 +26,7 @@ from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import AS_RELEASED, Job
-from learner.metadata.checkpoint_facts import FREEZING
+from learner.metadata.checkpoint_metadata import FREEZING
 from learner.metadata.model_figures import LAST
 from learner.model import checkpoint, model_file, networks
 from learner.model.checkpoint import Checkpoint
@@ -60,7 +60,7 @@ def answer(question: SavedModel) -> dict[str, Any]:
             meaning, module = found.meaning, _script_model(folder, found)
         else:
             meaning = _meaning(job, found) or meaning_of(job, _data(job, question)) | origin(
-                job, run=folder.name, round=found.facts.round, trained=found.facts.trained,
+                job, run=folder.name, round=found.metadata.round, trained=found.metadata.trained,
                 figures={},
             )  # fmt: skip
             module = _model(job, found, meaning, question.bases)
@@ -81,10 +81,10 @@ def answer(question: SavedModel) -> dict[str, Any]:
     seen = scored(seen, scoring_of(job, held_out), held_out)
     chosen_on = last_chosen_on(seen, job.training)
     return {
-        "round": found.facts.round, "accuracy": seen.accuracy, "test_loss": seen.loss,
+        "round": found.metadata.round, "accuracy": seen.accuracy, "test_loss": seen.loss,
         "samples": seen.samples, "seconds": time.perf_counter() - began, "figures": seen.figures,
         "scores": seen.scores and dataclasses.asdict(seen.scores),
-        "last": figures_of(seen, found.facts.round, chosen_on, is_script=False),
+        "last": figures_of(seen, found.metadata.round, chosen_on, is_script=False),
         "not_chosen": why_not_chosen(seen, job.training.best_by),
         "fingerprint": held_out.fingerprint,
     }  # fmt: skip
@@ -124,7 +124,7 @@ def _model(job: Job, found: Checkpoint, meaning: dict[str, Any], bases_dir: str)
         job.model, shape, outputs, job.seed, columns=job.data.columns, bases_dir=bases_dir
     )
     layout = networks.layout_of(model, job.model, shape)
-    if layout.digest != found.facts.layout:
+    if layout.digest != found.metadata.layout:
         raise LearnerError(
             "checkpoint",
             Message(

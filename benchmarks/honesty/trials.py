@@ -119,7 +119,7 @@ class _Site:
 
     def keep_best(self, number: int, file: Path) -> None:
         seen, _ = self.ask(messages.Evaluate())
-        result = RoundResult(number, seen=seen).with_halves(self._by)
+        result = RoundResult(number, evaluation=seen).with_halves(self._by)
         self._choice.see(result)
         score = self._choice.score(result)
         if score is not None and score > self._best:

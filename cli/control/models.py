@@ -27,7 +27,7 @@ from cli.without_daemon import also_without_daemon
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
 from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES
 from gossipd.tasks import metrics
-from learner.metadata.checkpoint_facts import PREFIX_BYTES, read_metadata
+from learner.metadata.checkpoint_metadata import PREFIX_BYTES, read_metadata
 from learner.metadata.model_figures import BEST, EXPORTED, LAST, about_export
 
 if TYPE_CHECKING:

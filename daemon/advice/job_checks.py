@@ -15,7 +15,7 @@ from daemon.advice.withdrawals import own_withdrawal
 from daemon.job.bases.job_base import progress_of
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.member_versions import EARLIER_RELEASES
-from daemon.job.state.falls import FALLS, decode_falls, described, figures_of
+from daemon.job.state.metric_drops import DROPS_KEY, collapse_warning, decode_drops, metrics_of
 from daemon.job.state.progress import Progress
 from daemon.job.training.preparation import difference
 from daemon.job_commands import with_job
@@ -195,12 +195,12 @@ def _base(job: LocalJob) -> Iterator[Finding]:
 def collapsed(job: LocalJob) -> Iterator[Finding]:
     """Report a collapse of the model, also while no learner runs."""
     progress = job.local.progress
-    falls = progress.health.falls
-    if falls is None:
-        falls = decode_falls(job.local.store.get(FALLS), progress.run)
-    newest = figures_of(progress.results.figures)  # an import changes them without a round
-    if lasting := [fall for fall in falls if fall.lasts_at(newest.get(fall.name, fall.after))]:
-        yield Finding("model", "problem", described(lasting))
+    drops = progress.health.drops
+    if drops is None:
+        drops = decode_drops(job.local.store.get(DROPS_KEY), progress.run)
+    newest = metrics_of(progress.results.metrics)  # an import changes them without a round
+    if lasting := [drop for drop in drops if drop.lasts_at(newest.get(drop.name, drop.after))]:
+        yield Finding("model", "problem", collapse_warning(lasting))
 
 
 def no_better(job: LocalJob) -> Iterator[Finding]:

@@ -7,7 +7,7 @@ from the member's version (`daemon.job.posting.member_versions`).
 from __future__ import annotations
 
 from daemon.job.local_job import LocalJob
-from daemon.job.posting.member_versions import PROTOCOLS, TOLD_SINCE
+from daemon.job.posting.member_versions import ANNOUNCED_SINCE, PROTOCOLS
 from daemon.job.posting.older_peers import unknown_to
 from daemon.job.state.messages import JOBS_SINCE
 from daemon.node import Node
@@ -27,7 +27,7 @@ def perhaps_too_old(node: Node, job: LocalJob) -> dict[str, str]:
     """The same of the members that have not told their version, if no release that keeps silent
     about it can read the job."""
     silent = node.catalogue.versions.silent()
-    if not silent or not (reason := _reason(job, TOLD_SINCE - 1)):
+    if not silent or not (reason := _reason(job, ANNOUNCED_SINCE - 1)):
         return {}
     return {peer: reason for peer in _learners(node, job) if peer in silent}
 

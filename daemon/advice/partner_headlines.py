@@ -89,7 +89,7 @@ def _other_meaning(job: LocalJob) -> Message | None:
         if state.run != mine.run or not mine.fits(state):
             continue
         name = job.local.name_of(peer)
-        if not mine.has_facts_of(state):
+        if not mine.has_inputs_of(state):
             return Message(
                 f"{name} trains on other columns than this peer, or in another order.",
                 "Their models are mixed all the same, because the job is older than this check.",

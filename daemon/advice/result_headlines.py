@@ -118,7 +118,7 @@ def _of_model(progress: Progress) -> Headline:
 
 def _missed_events(progress: Progress) -> Remedy | None:
     """Point to the threshold: a good model seldom gives a rare event more than 50 %."""
-    sensitivity = (progress.results.figures.get("reported") or {}).get("sensitivity")
+    sensitivity = (progress.results.metrics.get("reported") or {}).get("sensitivity")
     if sensitivity is None or sensitivity >= FEW_FOUND or progress.standing != "ahead":
         return None
     finds = f"At the threshold of 50 % it finds only {100 * sensitivity:.0f} % of the events"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from daemon.job.local_job import LocalJob
-from daemon.job.state.roster import Site, Standing, fewest_sites, in_words, missing
+from daemon.job.state.roster import Site, Standing, in_words, min_sites, missing
 from gossipd.messages import Message, Remedy
 from gossipd.system import shell
 
@@ -77,7 +77,7 @@ def could_begin(job: LocalJob, without: list[Site]) -> bool:
     posted = job.posted
     if posted is None or any(site.peer == me or site.state in MOMENTARY for site in without):
         return False
-    return len(posted.job.study.expected) - len(without) >= fewest_sites(posted.job)
+    return len(posted.job.study.expected) - len(without) >= min_sites(posted.job)
 
 
 def remedy_for(site: Site, *, is_certified: bool = True) -> Remedy | str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from daemon.job.local_job import LocalJob
-from daemon.job.state.roster import fewest_sites
+from daemon.job.state.roster import min_sites
 from gossipd.messages import Message, Remedy
 from gossipd.system import shell
 from learner.job.reasons import DECLINED, WITHDRAWN
@@ -49,7 +49,7 @@ def withdrawn_sites(job: LocalJob) -> Message | None:
     settings = job.posted.job
     who = "The founder" if progress.author else "You"
     without = f"without {', '.join(kinds)}"
-    if len(settings.study.expected) - len(kinds) < fewest_sites(settings):
+    if len(settings.study.expected) - len(kinds) < min_sites(settings):
         remedy = TOO_FEW
     elif progress.start.has_begun:
         step = f"{who} can repeat the study {without}"

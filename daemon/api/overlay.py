@@ -165,7 +165,7 @@ def _accuracy(job: LocalJob, peer: str) -> float | None:
     """This peer's, or that of a neighbour that tells it."""
     local = job.local
     if peer == local.overlay.my_id:
-        return local.progress.results.figures.get("accuracy_after")
+        return local.progress.results.metrics.get("accuracy_after")
     return local.view.shared(peer)["accuracy"]
 
 

@@ -66,11 +66,11 @@ class Figure(Generic[Subject]):
 
 def _of_round(key: str) -> Callable[[LocalJob], Value]:
     """A figure of the last round."""
-    return lambda job: job.local.progress.results.figures.get(key)
+    return lambda job: job.local.progress.results.metrics.get(key)
 
 
 def _accuracy(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
-    figures = job.local.progress.results.figures
+    figures = job.local.progress.results.metrics
     return {(when,): figures.get(f"accuracy_{when}") for when in ("before", "after")}
 
 
@@ -87,7 +87,7 @@ def _refused_by_peer(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
 
 
 def _reported(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
-    found = job.local.progress.results.figures.get("reported") or {}
+    found = job.local.progress.results.metrics.get("reported") or {}
     return {(name,): value for name, value in sorted(found.items())[:MAX_REPORTED]}
 
 

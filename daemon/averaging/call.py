@@ -142,7 +142,7 @@ class Call:
             number=1,
             key=key,
             sizes={len(mask.members): self._slice_bytes(mask)},
-            tell=callers.handle,
+            on_event=callers.handle,
             wake=callers.wake,
         )
         try:

@@ -178,7 +178,7 @@ class Callers:
             self.given_up = None
         for effect in self.agreement.handle(event, trio.current_time()):
             match effect:
-                case events.Tell(note, to):
+                case events.Send(note, to):
                     for peer in sorted(self._linked) if to is None else [to]:
                         self._unsent.setdefault(peer, {})[type(note)] = note
                 case events.Mask():

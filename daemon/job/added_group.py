@@ -1,4 +1,9 @@
-"""The network, the store and the events as one added job sees them: as if it was alone there."""
+"""Gives an added job its own view of the network, the store and the events.
+
+A network has a *first* job, which uses the overlay directly. Further jobs are *added*, and each
+owner chooses whether to join them (`posting.participation`). The classes here hide the other jobs,
+so that all code in `daemon.job` works for both kinds.
+"""
 
 from __future__ import annotations
 
@@ -32,9 +37,9 @@ from overlay.membership.job_graph import JobGraph
 from overlay.runtime import Overlay
 from overlay.topology.mixing_graph import Choice
 
-# What every member passes on, so that all members know all jobs.
+# The messages that every member passes on, so that all members know all jobs.
 FOR_ALL = (JobState, JobRequest, JobOffer, Notice, NoticeOffer, NoticeRequest, NoticePage)
-# Values in the store that are the owner's, whatever is trained.
+# The store's keys that all jobs share, because they belong to the owner and not to one job.
 COMMON = (
     PERMITTED,
     BLOCKED,
@@ -50,7 +55,7 @@ COMMON = (
 class AddedPeer(LocalPeer):
     """This peer in one added job."""
 
-    told_within_s = 2.0  # notices wait a little at each hop
+    claim_spread_s = 2.0  # notices wait a little at each hop
 
     def __init__(self, group: AddedGroup, store: Store, first: LocalPeer) -> None:
         """`first`: this peer in the network's first job."""
@@ -62,8 +67,8 @@ class AddedPeer(LocalPeer):
         self.notice_turns = first.notice_turns
 
     def send(self, peer: str, note: Note) -> None:
-        """What is about training goes only to those who train this job too."""
-        if isinstance(note, FOR_ALL) or self.group.has_both(peer):
+        """Send a note. Notes about training go only to members that train this job too."""
+        if isinstance(note, FOR_ALL) or self.group.is_trained_with(peer):
             super().send(peer, note)
 
 
@@ -89,7 +94,7 @@ class AddedGroup:
 
     @property
     def links(self) -> dict[str, Link]:
-        """Those to peers that know of several jobs."""
+        """The links to neighbours whose protocol version supports several jobs."""
         links = self._overlay.links.items()
         return {peer: link for peer, link in links if link.version >= JOBS_SINCE}
 
@@ -98,8 +103,8 @@ class AddedGroup:
         """The mixing graph."""
         return self._overlay.graph.graph(self.job)
 
-    def has_both(self, peer: str) -> bool:
-        """Whether this peer and another one train the job."""
+    def is_trained_with(self, peer: str) -> bool:
+        """Return whether both this peer and `peer` train the job."""
         return {peer, self._overlay.my_id} <= self._parts().keys()
 
     def send_note(self, peer: str, body: bytes) -> None:
@@ -112,7 +117,7 @@ class AddedGroup:
         self.follow()
 
     def follow(self) -> None:
-        """Want links to those who train the job now, if this peer does."""
+        """Ask the overlay for links to the job's current members, if this peer trains the job."""
         members = frozenset(self._parts())
         wanted = self._choice, members if self._overlay.my_id in members else frozenset()
         if wanted != self._wanted:
@@ -129,9 +134,9 @@ class AddedGroup:
 
     def describe_me(self, *, part: int | None = None) -> None:
         """Tell all members this peer's part of the data, or that it begins anew."""
-        mine = self._parts().get(self._overlay.my_id)
-        if mine is not None:
-            changed = replace(mine, restarts=mine.restarts + 1)
-            self._participation.tell(
+        own_part = self._parts().get(self._overlay.my_id)
+        if own_part is not None:
+            changed = replace(own_part, restarts=own_part.restarts + 1)
+            self._participation.announce(
                 self.job, changed if part is None else replace(changed, number=part)
             )

@@ -1,4 +1,8 @@
-"""Pass the overlay's events and the neighbours' messages to the parts of one job."""
+"""Pass the overlay's events and the neighbours' messages to the parts of one job.
+
+A *note* is a small message between neighbours (`state.messages`). A *notice* is a signed note that
+reaches all members (`posting.notices`).
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,9 @@
 """One job at this peer: its posting, its learner and its current run.
 
+Terms of this package: a job is *posted* when it has been submitted, signed and made the current one
+(`posting.posted_job`). Each submission starts a new *run*. A *blob* is a large payload, such as a
+model, that a neighbour fetches from a named *stream*.
+
 Every job of the network is a `LocalJob`, the first one too. It builds the job's parts, executes
 the owner's commands, and serves the blobs that neighbours request.
 """
@@ -46,7 +50,7 @@ from daemon.job.training.run import Run
 from daemon.job.training.supervisor import Supervisor
 from daemon.storage.sent import GRADIENT
 from gossipd.messages import Message, Remedy
-from learner.job.defaults import ScriptFacts
+from learner.job.defaults import ScriptTraits
 from learner.job.settings import Job
 from learner.job.wires import with_wire
 from overlay.transfer.data_link import Blob, FetchFailed
@@ -83,7 +87,8 @@ class LocalJob:
         self.checkpoint_reader = trio.Lock()  # one process at a time reads a stored run
         self.attachments = Attachments(local, config.data_dir)
         self.notices = Notices(local)
-        self.authors = authors = Authors(config.learner.jobs_from, local.overlay, self.id)
+        authors = Authors(config.learner.jobs_from, local.overlay, self.id)
+        self.authors = authors
         self.orders = Orders(local, self.notices, authors)
         self.spreader = JobSpreader(
             local,
@@ -137,7 +142,7 @@ class LocalJob:
         )
         self._has_learner = config.learner.enabled
         local.limit_sharing(
-            shares_metrics=config.share.metrics, least_records=config.share.least_records
+            shares_metrics=config.share.metrics, min_records=config.share.least_records
         )
         self._supervises_script = bool(config.learner.script)
         if not self._has_learner:
@@ -145,27 +150,27 @@ class LocalJob:
 
     @property
     def posted(self) -> PostedJob | None:
-        """The job itself, None while there is none."""
+        """The current job as it was submitted and signed; None while there is none."""
         return self.board.posted
 
     @property
     def name(self) -> str:
-        """The job's name."""
+        """The job's name; '' while there is no job."""
         return self.posted.job.name if self.posted is not None else ""
 
     @property
     def run(self) -> str:
-        """The name of its current run."""
+        """The name of the job's current run; '' while there is no job."""
         return self.posted.run if self.posted is not None else ""
 
     @property
     def is_trained(self) -> bool:
-        """Whether this peer takes part in it."""
+        """Whether this peer takes part in the job."""
         return self._has_learner and self.local.overlay.members.me.learner
 
     @property
     def is_removed(self) -> bool:
-        """Whether it was taken out of the catalogue for good."""
+        """Whether an order has removed the job permanently."""
         return self.orders.is_removed
 
     @property
@@ -200,7 +205,7 @@ class LocalJob:
             nursery.start_soon(features.tidy, self.config, self._trained_job)
             if self._has_learner:
                 nursery.start_soon(self.local.rounds.run)
-                nursery.start_soon(self.left_out.tell)
+                nursery.start_soon(self.left_out.announce)
                 nursery.start_soon(self.record.keep)
                 nursery.start_soon(self._early_end.agree)
                 nursery.start_soon(self._supervisor.obey)
@@ -223,7 +228,7 @@ class LocalJob:
     # The owner's commands.
 
     async def submit(
-        self, job: Job, *, is_repeat: bool = False, script: ScriptFacts | None = None
+        self, job: Job, *, is_repeat: bool = False, script: ScriptTraits | None = None
     ) -> PostedJob:
         """Make `job` the network's job. It gets a wire format and an algorithm if it leaves the
         choice to gossipd. If this peer's training `script` submits it, and it comes out as the
@@ -306,7 +311,7 @@ class LocalJob:
         self.board.limits.max_base_gb = config.bases.max_gb
         self.base.reconfigure(config)
         self.local.limit_sharing(
-            shares_metrics=config.share.metrics, least_records=config.share.least_records
+            shares_metrics=config.share.metrics, min_records=config.share.least_records
         )
         self.local.touch()
         self.spreader.allow(config.learner.allow, config.learner.jobs_from)
@@ -365,15 +370,17 @@ class LocalJob:
         return blob
 
     def _on_posted(self) -> None:
-        """The current job has changed."""
+        """Switch all parts to the new current job, and restart the learner."""
         local = self.local
         self.base.on_posted()
         self.record.on_posted()
         if (posted := self.board.posted) is not None:
             local.added_name = posted.job.name if self.id else ""
             local.closed_group.begin_run(posted.job.study)
-            ways = exchange_of(posted.job).ways if posted.job.trains else AllowedMessages()
-            local.gate.begin_run(posted.run, ways + self.extension.begin_run())
+            allowed_messages = (
+                exchange_of(posted.job).allowed_messages if posted.job.trains else AllowedMessages()
+            )
+            local.gate.begin_run(posted.run, allowed_messages + self.extension.begin_run())
             choice = topology_of(posted.job.gossip, may_call=not posted.refused)
             local.overlay.set_topology(choice)
             author = posted.brief()["author"]

@@ -29,7 +29,7 @@ from learner.job.analysis import MAX_TERMS
 from learner.job.sections.study import MAX_SITE_NAME, MAX_SITES, MAX_TEXTS
 from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 from learner.lab import experiment, weights
-from learner.metadata import checkpoint_facts
+from learner.metadata import checkpoint_metadata
 from overlay.enrolment import preview, tickets
 from overlay.links import forwarding, relays
 
@@ -260,7 +260,7 @@ def _others() -> dict[str, dict[str, str]]:
     return {
         "model file": {
             "header, for `predict` and `gossipd.load`": amount(limits.MAX_MODEL_HEADER_BYTES),
-            "header, for `model import`": amount(checkpoint_facts.MAX_HEADER_BYTES),
+            "header, for `model import`": amount(checkpoint_metadata.MAX_HEADER_BYTES),
             "size, for `model import`": "see [Uploads](#uploads)",
             "weights, for `model import`": "those of the job's model",
         },

@@ -24,7 +24,7 @@ from gossipd.script.segments import Segments
 from gossipd.script.terminal import say
 
 # The time between two reports of progress, and between a private script's attempts to attach.
-TELL_S = 1.0
+REPORT_INTERVAL_S = 1.0
 # A script that has waited this long for the learner says so in its terminal.
 QUIET_S = 10.0
 # Set by a daemon for the script that it started.
@@ -63,7 +63,7 @@ class Connection:
                 self._report_absence(error, waits=waits)
                 if not waits:
                     return None
-                time.sleep(TELL_S)
+                time.sleep(REPORT_INTERVAL_S)
             else:
                 self._has_reported_absence = False
                 return attachment
@@ -112,8 +112,9 @@ class Connection:
                 self._channel.send(kind, **fields)
 
     def send_progress(self, steps: int) -> None:
-        """Tell the learner how many steps of the turn are done, at most once in TELL_S."""
-        if time.monotonic() - self._last_sent_at > TELL_S:
+        """Tell the learner how many steps of the turn are done, at most once in
+        REPORT_INTERVAL_S."""
+        if time.monotonic() - self._last_sent_at > REPORT_INTERVAL_S:
             self.send("step", steps=steps)
 
     @property

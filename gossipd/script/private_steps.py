@@ -50,7 +50,7 @@ NO_MORE_STEPS = (
 
 
 @dataclass(frozen=True)
-class Privately:
+class PrivateTraining:
     """What `gossipd.private` passes to `attach` as `privately`."""
 
     rate: float

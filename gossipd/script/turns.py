@@ -27,7 +27,7 @@ from gossipd.script.losses import Losses, ReportedMetrics
 from gossipd.script.momentum import QuasiGlobalMomentum
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.preemption import is_preempted
-from gossipd.script.private_steps import Privately
+from gossipd.script.private_steps import PrivateTraining
 from gossipd.script.process_peers import AttachedPeer, forget
 from gossipd.script.protocol import Message, Refused
 from gossipd.script.ranks import Ranks
@@ -66,7 +66,7 @@ class Turns:
         handover: Handover,
         ranks: Ranks,
         optimizers: Optimizers | None,
-        privately: Privately | None,
+        privately: PrivateTraining | None,
         end_warnings: EndWarnings,
     ) -> None:
         self.steps = StepCounter(optimizers, ranks)
@@ -384,7 +384,7 @@ class Turns:
         self._handover.take_in(self._attachment, changed, keeps_steps=keeps_steps)
         self.model_version = model
 
-    def _begin_private_turn(self, privately: Privately, turn: Message) -> None:
+    def _begin_private_turn(self, privately: PrivateTraining, turn: Message) -> None:
         """Leave the job and raise Refused if the job has no privacy."""
         self._delay = 0  # daemons of release 0.1.0 give private scripts a delay, too
         try:

@@ -36,7 +36,7 @@ async def runs(node: Node, job: LocalJob, /) -> DescribedRuns:
     """The job's runs at this site, each with its date, what has changed, and its answer."""
     store = job.local.store
     checkpoints = await StoredRuns(job).all()
-    trained = {saved.run: saved for saved in checkpoints if saved.facts and saved.facts.round}
+    trained = {saved.run: saved for saved in checkpoints if saved.metadata and saved.metadata.round}
     names = {job.run, *trained, *await _answered(node, job)} - {""}
     described: list[DescribedRun] = []
     before = None

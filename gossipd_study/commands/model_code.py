@@ -25,7 +25,7 @@ from gossipd.client import REFUSED, USAGE, ControlError
 from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES
 from learner.job.brought_code import check_code, code_hash, is_brought
 from learner.job.data_sources import file_and_part
-from learner.metadata.checkpoint_facts import read_metadata
+from learner.metadata.checkpoint_metadata import read_metadata
 from learner.sandbox.confinement import Reach, not_prevented, readable_places, unconfined_refusal
 
 if TYPE_CHECKING:

@@ -27,7 +27,7 @@ from learner.job.brought_code import is_brought
 from learner.job.columns import OwnTable, read
 from learner.job.references import is_code_reference
 from learner.job.settings import Data, Job
-from learner.metadata.checkpoint_facts import read_metadata
+from learner.metadata.checkpoint_metadata import read_metadata
 from learner.metadata.model_figures import EXPORTED
 
 NO_MODEL = Message(

@@ -155,7 +155,7 @@ def newest(job: LocalJob) -> Kept | None:
 def why_not_shown(job: LocalJob) -> str:
     """Why this site's figures must stay here, '' if the owner may show them."""
     kept = newest(job)
-    least = job.local.least_records
+    least = job.local.min_records
     if job.posted is not None and job.posted.job.privacy.active:
         return PRIVATE
     if kept is None or kept.is_outdated:
@@ -202,7 +202,7 @@ def post(job: LocalJob, *, shown: bool) -> None:
     kept = newest(job)
     text = ""
     if shown and kept is not None and not why_not_shown(job):
-        text = _text(_for_others(kept, job.local.least_records))
+        text = _text(_for_others(kept, job.local.min_records))
         before = _shown_before(job)
         entry = [_split(job), kept.fingerprint, kept.groups]
         if kept.fingerprint and entry not in before:
@@ -232,7 +232,7 @@ async def follow_changes(job: LocalJob) -> None:
     seen = None
     while True:
         progress = local.progress
-        now = progress.run, progress.data.fingerprint, progress.data.since, local.least_records
+        now = progress.run, progress.data.fingerprint, progress.data.since, local.min_records
         if now != seen and job.posted is not None:
             seen = now
             if (kept := newest(job)) is not None and kept.is_outdated:

@@ -155,7 +155,7 @@ class ApprovedRecords:
         if self._posted.job.brings_code:  # it must not see the hashes of other jobs' records
             states = [state for state in states if state.is_own]
         earlier = [await trio.Path(state.path).read_bytes() for state in states]
-        least_records = self._local.least_records
+        least_records = self._local.min_records
         command = CompareRecords(tuple(map(len, earlier)), least_records)
         reply, payload = await learner.call(command, RecordsCompared, earlier)
         if self._is_owners_repeat and not self._repeated_digest:

@@ -20,7 +20,7 @@ from typing import Annotated, Any
 import msgspec
 
 from daemon.job.record.sealing import CHANGED, UNSIGNED, NotVerified, author_of
-from daemon.job.record.statements import NOTICE, Signed, Word
+from daemon.job.record.statements import NOTICE, ShortText, Signed
 from daemon.job.state.topics import TOTALS
 from gossipd.api.study import AnswerSignatures
 from gossipd_study.answer.stored import PAGE_WORDING
@@ -56,9 +56,9 @@ NO_SIGNATURES = (
 class Fingerprint(msgspec.Struct, frozen=True):
     """The hashes of the answer at one `site`: the `exact` one, and one for each grid."""
 
-    site: Word
-    exact: Word
-    rounded: Annotated[tuple[Word, ...], msgspec.Meta(max_length=GRIDS)]
+    site: ShortText
+    exact: ShortText
+    rounded: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=GRIDS)]
 
 
 class _Ending(msgspec.Struct, frozen=True):

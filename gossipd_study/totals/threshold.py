@@ -36,15 +36,15 @@ async def threshold_for_totals(local: LocalPeer, job: Job, run: str) -> int:
     """Fix and return this site's threshold for a run. Raises TotalFailed or StoreFailed."""
     asked = asked_threshold(job)
     if not asked:
-        return local.least_records
+        return local.min_records
     store = local.store
     is_approved = store.get(LOWERED_KEY) == run
     decision = _fixed(local, run)
     if not decision:
         decision = LOWER if is_approved else OWN
         await store.in_thread(store.put, {FIXED_KEY: f"{run} {decision}"})
-    if decision == OWN or local.least_records <= asked:
-        return local.least_records
+    if decision == OWN or local.min_records <= asked:
+        return local.min_records
     if not is_approved:
         raise TotalFailed(TAKEN_BACK)
     return asked
@@ -53,12 +53,12 @@ async def threshold_for_totals(local: LocalPeer, job: Job, run: str) -> int:
 def request(local: LocalPeer, posted: PostedJob) -> LowerThreshold | None:
     """Return the `lower_threshold` of job.show."""
     asked = asked_threshold(posted.job)
-    if not 0 < asked < local.least_records:
+    if not 0 < asked < local.min_records:
         return None
     return {
         "asked": asked,
-        "own": local.least_records,
-        "text": revealed_by_threshold(posted.job, local.least_records),
+        "own": local.min_records,
+        "text": revealed_by_threshold(posted.job, local.min_records),
         "is_approved": local.store.get(LOWERED_KEY) == posted.run,
         "is_too_late": _fixed(local, posted.run) == OWN,
     }

@@ -36,7 +36,7 @@ TOO_OLD = "the gossipd of {} is too old for scaffold"
 
 
 @dataclass(frozen=True, slots=True)
-class ScriptFacts:
+class ScriptTraits:
     """What the submitter's script has said: why it cannot correct its gradients ('' if it can), and
     whether it passes `samples`."""
 
@@ -56,7 +56,7 @@ def choose(
     job: Job,
     keys: Collection[str],
     *,
-    script: ScriptFacts,
+    script: ScriptTraits,
     earlier: Job | None = None,
     older_member: str = "",
 ) -> tuple[Job, str]:

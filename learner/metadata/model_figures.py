@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.tasks.metrics import shown, title_of
 from gossipd.tasks.withholding import SETTING
-from learner.metadata.checkpoint_facts import read_metadata
+from learner.metadata.checkpoint_metadata import read_metadata
 
 if TYPE_CHECKING:
     from gossipd.api.models import ExportNotes

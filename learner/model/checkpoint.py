@@ -34,13 +34,13 @@ from gossipd.messages import Message, Remedy
 from gossipd.system.files import MAPPING_HOLDS_FILE, system_error, whole_path
 from gossipd.system.private import open_private
 from learner.errors import LearnerError
-from learner.metadata.checkpoint_facts import (
+from learner.metadata.checkpoint_metadata import (
     MEANING,
     PREFIX_BYTES,
-    Facts,
+    CheckpointMetadata,
     checkpoint_files,
-    facts_from,
     number,
+    parse_checkpoint_metadata,
 )
 from learner.metadata.model_hash import model_sha256
 from learner.model.trained_part import own_state
@@ -55,7 +55,7 @@ class Checkpoint:
     """One peer's training; `tensors` are an algorithm's state. `meaning`: what its model's inputs
     and outputs mean, {} in files of earlier releases."""
 
-    facts: Facts
+    metadata: CheckpointMetadata
     tensors: dict[str, Tensor]
     meaning: dict[str, Any] = field(default_factory=dict)
 
@@ -68,7 +68,7 @@ def save(directory: Path, checkpoint: Checkpoint) -> Path:
     try:
         directory.mkdir(parents=True, exist_ok=True)
         path = directory / f"checkpoint-{_newest_number(directory) + 1:08d}.safetensors"
-        text = checkpoint.facts.to_json()
+        text = checkpoint.metadata.to_json()
         tensors = {name: tensor.cpu() for name, tensor in checkpoint.tensors.items()}
         metadata = {"gossipd": text, "digest": _digest(text, tensors)}
         if checkpoint.meaning:
@@ -160,7 +160,9 @@ def _read(path: Path, into: Mapping[str, Tensor]) -> Checkpoint:
         for name, tensor in tensors.items():
             if tensor is not into.get(name):
                 tensors[name] = tensor.clone()
-    return Checkpoint(facts_from(metadata), tensors, json.loads(metadata.get(MEANING, "{}")))
+    return Checkpoint(
+        parse_checkpoint_metadata(metadata), tensors, json.loads(metadata.get(MEANING, "{}"))
+    )
 
 
 def _read_tensor(path: Path, name: str, out: Tensor) -> None:
@@ -174,7 +176,7 @@ def _read_tensor(path: Path, name: str, out: Tensor) -> None:
 
 
 def _digest(text: str, tensors: dict[str, Tensor]) -> str:
-    """SHA-256 over the facts and every tensor's name, type, shape and bytes."""
+    """SHA-256 over the metadata and every tensor's name, type, shape and bytes."""
     digest = hashlib.sha256(text.encode())
     for name, tensor in sorted(tensors.items()):
         digest.update(f"\n{name} {tensor.dtype} {tuple(tensor.shape)}\n".encode())

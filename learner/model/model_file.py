@@ -28,13 +28,13 @@ from gossipd.inputs.metadata_keys import CHECKPOINT, METADATA
 from gossipd.messages import Message, Remedy
 from gossipd.system.files import open_no_link
 from learner.errors import LearnerError
-from learner.metadata.checkpoint_facts import (
+from learner.metadata.checkpoint_metadata import (
     MAX_HEADER_BYTES,
     MEANING,
     PREFIX_BYTES,
-    Facts,
+    CheckpointMetadata,
     NoCheckpoint,
-    facts_from,
+    parse_checkpoint_metadata,
 )
 from learner.model.state_names import COUNTER, names_in_file
 from learner.model.trained_part import (
@@ -76,15 +76,15 @@ class Found:
 def read(path: Path, model: nn.Module, layout: Layout) -> Found:
     """The model in a checkpoint or in a safetensors file of a state_dict, if it is one like `model`
     with this `layout`. Raises LearnerError as `load` does."""
-    facts = checkpoint_facts(path)
-    if facts is None:
+    stored_metadata = checkpoint_metadata(path)
+    if stored_metadata is None:
         tensors = with_additions(model, _own_state(path, model, layout))
         kept = {name: tensors.get(name, own) for name, own in layout.kept(model).items()}
         return Found(layout.gather(tensors), kept, trained=1)
     wanted = {KEPT + name: own for name, own in layout.kept(model).items()}
     wanted[VECTOR] = torch.empty(1, layout.dimension)
     tensors = load_checkpoint(path, wanted, layout=layout.digest)
-    return Found(tensors[VECTOR][0], kept_in(tensors, model, layout), facts.trained)
+    return Found(tensors[VECTOR][0], kept_in(tensors, model, layout), stored_metadata.trained)
 
 
 def _own_state(path: Path, model: nn.Module, layout: Layout) -> dict[str, Tensor]:
@@ -137,7 +137,7 @@ def load(
     return tensors
 
 
-def checkpoint_facts(path: Path) -> Facts | None:
+def checkpoint_metadata(path: Path) -> CheckpointMetadata | None:
     """The checkpoint's metadata, or None if the file is not a checkpoint of gossipd.
     Raises LearnerError as `load` does."""
     with _reading(path) as file:
@@ -145,7 +145,7 @@ def checkpoint_facts(path: Path) -> Facts | None:
     if not isinstance(metadata, dict) or "gossipd" not in metadata:
         return None
     try:
-        return facts_from(metadata)
+        return parse_checkpoint_metadata(metadata)
     except NoCheckpoint as error:
         raise _no_checkpoint(path, str(error)) from None
 
@@ -157,7 +157,7 @@ def is_without_privacy(path: Path) -> bool:
         metadata: Any = _header(_head(file, path), path).get("__metadata__")
     try:
         if CHECKPOINT in metadata:
-            job = json.loads(facts_from(metadata).job)
+            job = json.loads(parse_checkpoint_metadata(metadata).job)
         else:
             job = json.loads(metadata[METADATA])["job"]
         return bool(job.get("privacy", {}).get("mechanism", "none") == "none")
@@ -180,9 +180,13 @@ def load_checkpoint(
 ) -> dict[str, Tensor]:
     """Of the checkpoint `path` the tensors in `expected`, with their shapes and dtypes; the model's
     layout must have the digest `layout`. Raises LearnerError as `load` does."""
-    facts = checkpoint_facts(path)
-    if facts is None or facts.layout != layout:
-        found = "no checkpoint" if facts is None else f"a checkpoint of layout {facts.layout}"
+    stored_metadata = checkpoint_metadata(path)
+    if stored_metadata is None or stored_metadata.layout != layout:
+        found = (
+            "no checkpoint"
+            if stored_metadata is None
+            else f"a checkpoint of layout {stored_metadata.layout}"
+        )
         raise LearnerError(
             "layout",
             Message(

@@ -17,7 +17,7 @@ from gossipd.script.segments import BYTES_PER_VALUE, Segments
 from gossipd.script.tensors import compared_name
 from gossipd.system.shared_memory import new_segment
 from learner.errors import LearnerError
-from learner.metadata.checkpoint_facts import checkpoint_files
+from learner.metadata.checkpoint_metadata import checkpoint_files
 from learner.model.vector import Entry, Layout
 from learner.protocol import tensors
 

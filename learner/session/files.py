@@ -18,7 +18,7 @@ from learner.data.dataset import Dataset
 from learner.errors import LearnerError, on_error
 from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import AS_RELEASED, BY_OUTPUTS, Job
-from learner.metadata.checkpoint_facts import FREEZING, Facts
+from learner.metadata.checkpoint_metadata import FREEZING, CheckpointMetadata
 from learner.metadata.model_figures import BEST, LAST
 from learner.model import checkpoint, fragments, model_file
 from learner.model.origin import origin
@@ -100,7 +100,9 @@ class ModelFiles:
         path = checkpoint.save(
             self._folder,
             checkpoint.Checkpoint(
-                Facts(model.round, self._posted_job, model.layout.digest, model.trained),
+                CheckpointMetadata(
+                    model.round, self._posted_job, model.layout.digest, model.trained
+                ),
                 model.exchange.state() | mark,
                 meaning,
             ),
@@ -114,7 +116,7 @@ class ModelFiles:
         that earlier run, or ''."""
         digest = self._model.layout.digest
         if (found := self._newest(self._folder)) is not None and not self._is_outdated(found):
-            if found.facts.layout != digest:
+            if found.metadata.layout != digest:
                 raise LearnerError(
                     "checkpoint",
                     Message(
@@ -144,16 +146,16 @@ class ModelFiles:
         job = self._model.job
         if not job.trains_script or job.algorithm.name == SCAFFOLD:
             return
-        if json.loads(found.facts.job)["algorithm"]["name"] == SCAFFOLD:
+        if json.loads(found.metadata.job)["algorithm"]["name"] == SCAFFOLD:
             self._model.algorithm.memory = {}
 
     def _is_outdated(self, found: checkpoint.Checkpoint) -> bool:
         """Whether it has no trained model, and another body than the job's code makes now. Its
         owner has mended the body after the neighbours refused it."""
         model, layout = self._model, self._model.layout
-        if found.facts.trained or not layout.fixed:
+        if found.metadata.trained or not layout.fixed:
             return False
-        if found.facts.layout != layout.digest:
+        if found.metadata.layout != layout.digest:
             return True
         fixed = slice(layout.trained - layout.fixed, layout.trained)
         return not torch.equal(found.tensors["x"][0, fixed], model.trainer.x[0, fixed].cpu())
@@ -174,8 +176,8 @@ class ModelFiles:
         model.exchange.restore(found.tensors)
         model.awaits_finish = AWAITS_FINISH in found.tensors
         # An earlier run with the same settings may have had more rounds than this job.
-        model.round = min(found.facts.round, model.job.training.rounds)
-        model.earlier_rounds = found.facts.trained - model.round
+        model.round = min(found.metadata.round, model.job.training.rounds)
+        model.earlier_rounds = found.metadata.trained - model.round
 
     def _take_weights(self, found: checkpoint.Checkpoint) -> None:
         """Take only the checkpoint's model, without the frozen weights that no peer sends."""
@@ -184,7 +186,7 @@ class ModelFiles:
         layout.put_kept(module, model_file.kept_in(found.tensors, module, layout))
         unfrozen = slice(0, layout.trained - layout.fixed), slice(layout.trained, layout.dimension)
         trainer.put(fragments.take(found.tensors["x"], unfrozen), unfrozen)
-        self._model.earlier_rounds = found.facts.trained
+        self._model.earlier_rounds = found.metadata.trained
 
     def _metadata(self, seen: Evaluation | None, chosen_on: str = "") -> dict[str, Any]:
         """What a file says of the model in it: its inputs and outputs, and where it comes from."""

@@ -2,7 +2,7 @@ import pytest
 from packaging.version import Version
 
 from cli import gossipctl, gossipd
-from daemon.job.posting.member_versions import PROTOCOLS, TOLD_SINCE
+from daemon.job.posting.member_versions import ANNOUNCED_SINCE, PROTOCOLS
 from daemon.version import VERSION
 from overlay.wire.messages import PROTOCOL_VERSION
 from tests.releases.programs import RELEASES
@@ -24,5 +24,5 @@ def test_the_version_is_higher_than_that_of_each_release(release):
 
 
 def test_the_daemon_knows_the_protocol_of_each_release_that_tells_its_version():
-    told = {r.version: r.protocol for r in RELEASES if r.protocol >= TOLD_SINCE}
+    told = {r.version: r.protocol for r in RELEASES if r.protocol >= ANNOUNCED_SINCE}
     assert told | {VERSION: PROTOCOL_VERSION} == PROTOCOLS

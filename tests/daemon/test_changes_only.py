@@ -38,7 +38,7 @@ async def test_peers_fetch_whole_copies_once_and_then_changes(peers, job):
         await three[0].job.spreader.submit(training(job, rounds=15, min_peers=3))
         for peer in three:
             await peer.until_state("finished")
-            assert peer.progress.results.figures["accuracy_after"] > 0.85
+            assert peer.progress.results.metrics["accuracy_after"] > 0.85
             assert all(row["mixed"] == 2 for row in rows_of(peer))
         whole, *changes = sizes(three[0], three[1])
         assert len(changes) == 14
@@ -56,7 +56,7 @@ async def test_with_sparse_messages_only_a_joining_peer_needs_whole_copies(peers
         new = await start("c")
         for peer in (*old, new):
             await peer.until_state("finished")
-            assert peer.progress.results.figures["accuracy_after"] > 0.85
+            assert peer.progress.results.metrics["accuracy_after"] > 0.85
         first, *changes = sizes(old[0], old[1])
         assert {first, *changes} == {first}
         assert first < 0.03 * 4 * 650

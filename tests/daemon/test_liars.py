@@ -127,7 +127,7 @@ async def test_invalid_messages_are_refused_and_counted_and_the_others_continue(
         )
         for peer in honest:
             await peer.until_state("finished")
-            assert peer.progress.results.figures["accuracy_after"] > 0.8
+            assert peer.progress.results.metrics["accuracy_after"] > 0.8
             assert peer.local.trust.to_json()["refused"] == {attacker.id: dict.fromkeys(KINDS, 2)}
             told = peer.saw("peer.refused")
             assert {data["peer"] for data in told} == {attacker.id}
@@ -197,7 +197,7 @@ async def test_a_peer_rejected_in_20_successive_rounds_is_reported_once_and_not_
         for peer in [*honest, attacker]:
             await peer.until_state("finished")
         for peer in honest:
-            assert peer.progress.results.figures["accuracy_after"] > 0.85
+            assert peer.progress.results.metrics["accuracy_after"] > 0.85
             (told,) = peer.saw("peer.suspicious")
             assert (told["peer"], told["rounds"]) == (attacker.id, 20)
             assert peer.local.trust.to_json()["suspicious"] == {attacker.id: 21}
@@ -207,7 +207,7 @@ async def test_a_peer_rejected_in_20_successive_rounds_is_reported_once_and_not_
             assert all((row["neighbours"], row["missing"]) == (3, 0) for row in rows)
             assert all(row["dropped"] == 1 and row["weights"][attacker.id] == 0 for row in rows)
         # The attacker itself mixes normally.
-        assert attacker.progress.results.figures["accuracy_after"] > 0.8
+        assert attacker.progress.results.metrics["accuracy_after"] > 0.8
 
 
 @pytest.mark.long
@@ -302,7 +302,7 @@ async def test_without_waiting_a_rule_protects_as_well(peers, small_job):
         for peer in [*honest, attacker]:
             await peer.until_state("finished")
         for peer in honest:
-            assert peer.progress.results.figures["accuracy_after"] > 0.85
+            assert peer.progress.results.metrics["accuracy_after"] > 0.85
             rows = [row for row in rows_of(peer) if attacker.id in row["weights"]]
             assert len(rows) > 20
             assert not any(row["weights"][attacker.id] for row in rows)

@@ -69,7 +69,7 @@ async def test_status_and_metrics_say_that_all_have_one_model(peers, merging_job
             last, merged = peer.saw("train.round")[-2:]
             assert last["round"] == merged["round"] == 3
             assert merged["merged"] == exchanges
-            assert merged["accuracy_after"] == peer.progress.results.figures["accuracy_after"]
+            assert merged["accuracy_after"] == peer.progress.results.metrics["accuracy_after"]
             assert last["consensus_distance"] > 0.01
             # Up to as many again make the last bits equal.
             assert exchanges * 2600 <= merged["bytes_sent"] < (2 * exchanges + 1) * 2600

@@ -15,7 +15,7 @@ from sklearn.datasets import load_digits
 from daemon.job.state.messages import TrainState
 from daemon.job.training import preparation
 from learner.job.settings import Data, Optimizer, Partition
-from learner.metadata.checkpoint_facts import MEANING, checkpoint_files
+from learner.metadata.checkpoint_metadata import MEANING, checkpoint_files
 from learner.protocol.messages import Configure
 
 
@@ -127,7 +127,7 @@ async def test_a_joiner_takes_the_version_of_the_run_and_another_one_is_not_mixe
         await a.job.spreader.submit(long)
         await a.until(lambda: a.progress.position.round > 2)
         b = await start("b", **own_data(job))
-        await b.until(lambda: b.progress.results.figures.get("mixed") == 1)
+        await b.until(lambda: b.progress.results.metrics.get("mixed") == 1)
         assert loaded_with(b) == [2, 1]
 
         preparation.remember(b.store, posted.run, 2)
@@ -137,13 +137,13 @@ async def test_a_joiner_takes_the_version_of_the_run_and_another_one_is_not_mixe
             await peer.until(
                 lambda p=peer, t=text: any(t in w for w in p.progress.to_json()["warnings"])
             )
-            assert peer.progress.results.figures["mixed"] == 0
+            assert peer.progress.results.metrics["mixed"] == 0
 
         preparation.remember(b.store, posted.run, 1)
         await b.job.load_again()
         await a.until(
             lambda: (
-                a.progress.results.figures["mixed"] == 1 and not a.progress.to_json()["warnings"]
+                a.progress.results.metrics["mixed"] == 1 and not a.progress.to_json()["warnings"]
             )
         )
 
@@ -191,6 +191,8 @@ def test_an_older_peer_with_another_version_sees_another_layout_and_why():
 
 def test_the_version_of_possible_liars_is_not_taken_over():
     mine, theirs = state(2, True, trained=0), state(1, True)
-    assert preparation.of_neighbours(mine, [theirs], liars=1) == preparation.UNKNOWN
-    assert preparation.of_neighbours(mine, [theirs] * 2, liars=1) == 1
-    assert preparation.of_neighbours(mine, [state(99, True)], liars=0) == preparation.UNKNOWN
+    assert preparation.of_neighbours(mine, [theirs], max_byzantine=1) == preparation.UNKNOWN
+    assert preparation.of_neighbours(mine, [theirs] * 2, max_byzantine=1) == 1
+    assert (
+        preparation.of_neighbours(mine, [state(99, True)], max_byzantine=0) == preparation.UNKNOWN
+    )

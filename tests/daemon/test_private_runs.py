@@ -14,10 +14,10 @@ from daemon.job.privacy.leak_meter import RESULT
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.storage.stale_state import EPSILON_UNKNOWN
 from daemon.storage.store import PrivateSteps
-from gossipd.script.turns import Privately
+from gossipd.script.turns import PrivateTraining
 from learner.job.reading import job_from_table
 from learner.job.settings import Model, Optimizer, Privacy, Robust, Training
-from learner.metadata.checkpoint_facts import checkpoint_files
+from learner.metadata.checkpoint_metadata import checkpoint_files
 from learner.privacy import budget
 from learner.protocol.messages import RunLocal
 from tests.daemon.method_table import method_table
@@ -190,7 +190,7 @@ async def test_a_private_script_gets_the_noise_and_its_steps_are_counted(
     async with peers() as start:
         one = await start("a")
         model = {"w": torch.zeros(4)}
-        privately = Privately(0.25, turns.append)
+        privately = PrivateTraining(0.25, turns.append)
         script = Script(one.config.data_dir, model, privately=privately)
         await one.job.spreader.submit(job)
         await one.until_state("finished")

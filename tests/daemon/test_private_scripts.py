@@ -14,7 +14,7 @@ from torch.utils.data import DataLoader, TensorDataset
 import gossipd
 import gossipd.private
 from daemon.storage.store import PrivateSteps
-from gossipd.script.turns import Privately
+from gossipd.script.turns import PrivateTraining
 from learner.job.reading import job_from_table
 from learner.privacy import budget
 from tests.gossipd.conftest import Script
@@ -35,7 +35,7 @@ def quick_epsilon(monkeypatch):
     monkeypatch.setattr(
         budget, "_epsilon", lambda history, delta: sum(r / n * count for n, r, count in history)
     )
-    monkeypatch.setattr("gossipd.script.connection.TELL_S", 0.01)
+    monkeypatch.setattr("gossipd.script.connection.REPORT_INTERVAL_S", 0.01)
 
 
 def job(privacy=(), **training):
@@ -87,7 +87,7 @@ class PrivateScript(threading.Thread):
         """After an error. A second script ends at once, so that the job does."""
         self.peer.close()
         model = {n: w.clone() for n, w in self.model._module.named_parameters() if w.requires_grad}
-        privately = Privately(BATCH / RECORDS, lambda turn: None)
+        privately = PrivateTraining(BATCH / RECORDS, lambda turn: None)
         self.other = Script(self.folder, model, steps=0, ends=True, privately=privately)
 
     def batches(self, loader=None):

@@ -29,7 +29,7 @@ async def together(peers):
     """Wait until all peers mix with all others."""
     for peer in peers:
         await peer.until(
-            lambda peer=peer: peer.progress.results.figures["mixed"] == len(peers) - 1, 60
+            lambda peer=peer: peer.progress.results.metrics["mixed"] == len(peers) - 1, 60
         )
     rounds = [peer.progress.position.round for peer in peers]
     assert max(rounds) - min(rounds) <= 1
@@ -138,7 +138,7 @@ async def test_in_async_mode_a_lone_peer_does_not_run_ahead_either(peers, long_j
         await lone.until(
             lambda: lone.progress.position.round >= others[0].progress.position.round - 1
         )
-        await lone.until(lambda: lone.progress.results.figures["mixed"])
+        await lone.until(lambda: lone.progress.results.metrics["mixed"])
         assert fetched([lone]) == before
 
 
@@ -148,7 +148,7 @@ async def test_peers_just_behind_equally_fast_ones_catch_up(peers, long_job, pau
     """Two rounds behind, they are not waited for, and see the others only one round ahead."""
     async with peers() as start:
         four = await start_all(start, 4, long_job, together=False)
-        await four[0].until(lambda: all(p.progress.results.figures.get("mixed") == 3 for p in four))
+        await four[0].until(lambda: all(p.progress.results.metrics.get("mixed") == 3 for p in four))
         await trio.sleep(0.03)
         for peer in four[:paused]:
             peer.job.pause(True)
@@ -156,4 +156,4 @@ async def test_peers_just_behind_equally_fast_ones_catch_up(peers, long_job, pau
         for peer in four[:paused]:
             peer.job.pause(False)
         await trio.sleep(0.6)
-        assert [peer.progress.results.figures["mixed"] for peer in four] == [3] * 4
+        assert [peer.progress.results.metrics["mixed"] for peer in four] == [3] * 4

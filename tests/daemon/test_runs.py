@@ -298,7 +298,7 @@ async def test_a_trained_model_is_not_replaced_by_a_less_trained_one(peers, smal
         await again.until_state("finished")
         await two.until_state("finished")
         assert distance(again, two) < 1e-4
-        assert again.progress.results.figures["accuracy_after"] > 0.85
+        assert again.progress.results.metrics["accuracy_after"] > 0.85
 
 
 async def test_the_best_model_is_kept_and_exported(peers, small_job, tmp_path):

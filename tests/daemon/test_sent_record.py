@@ -62,6 +62,6 @@ def test_each_kind_of_message_is_recorded_or_known_to_have_no_figures():
     of_sums = {"GroupTerms", "SumState"}  # the state, with an update's key, weight and power of two
     passed_on = {"NoticeOffer", "NoticeRequest", "NoticePage"}  # only other members' notices
     assert names == recorded | others | passed_on | of_sums | {"Fetched", "InJob"}
-    revealing = {name for name, topic in TOPICS.items() if topic.reveals_figures}
+    revealing = {name for name, topic in TOPICS.items() if topic.reveals_metrics}
     assert revealing == {"figures", "results", "end", "records", "statement"}
     assert revealing <= KINDS.keys()

@@ -76,7 +76,7 @@ async def test_peers_train_in_lockstep_and_end_with_nearly_equal_models(peers, s
         for peer in three:
             await peer.until_state("finished")
             assert peer.progress.position.round == 12
-            assert peer.progress.results.figures["accuracy_after"] > 0.85
+            assert peer.progress.results.metrics["accuracy_after"] > 0.85
             assert not peer.saw("train.behind")
             rows = peer.store.rounds(peer.job.board.posted.run, since=0, limit=99)
             assert [row["round"] for row in rows] == list(range(1, 13))
@@ -187,7 +187,7 @@ async def test_a_joining_peer_starts_from_its_neighbours_and_is_not_mixed_before
         assert told["round"] >= 12
         assert told["neighbours"] == sorted(peer.id for peer in old)
         assert told["accuracy"] > 0.85
-        assert abs(told["accuracy"] - old[0].progress.results.figures["accuracy_after"]) < 0.05
+        assert abs(told["accuracy"] - old[0].progress.results.metrics["accuracy_after"]) < 0.05
         assert joiner.job.board.posted == dataclasses.replace(old[0].job.board.posted)
         for peer in [*old, joiner]:
             await peer.until_state("finished")
@@ -294,7 +294,7 @@ async def test_a_peer_that_leaves_during_training_does_not_delay_the_others(peer
         began = trio.current_time()
         await three[0].until(lambda: three[0].progress.position.round >= at + 20)
         assert trio.current_time() - began < 20 * three[0].work_s + 4
-        assert three[0].progress.results.figures["neighbours"] == 1
+        assert three[0].progress.results.metrics["neighbours"] == 1
 
 
 async def test_pause_keeps_the_state_and_resume_continues(peers, small_job):
@@ -478,7 +478,7 @@ async def test_a_peer_with_another_layout_gets_an_error_and_the_others_continue(
         assert "same model code" in str(odd.progress.reason)
         at = two[0].progress.position.round
         await two[0].until(lambda: two[0].progress.position.round > at + 3)
-        assert two[0].progress.results.figures["neighbours"] == 1
+        assert two[0].progress.results.metrics["neighbours"] == 1
 
 
 def odd_layout(peer):
@@ -584,7 +584,7 @@ async def test_an_imported_model_replaces_the_model_between_two_rounds(peers, sm
             "path": str(path), "round": imported.round, "accuracy": imported.accuracy,
             "test_loss": imported.test_loss,
         }  # fmt: skip
-        assert one.progress.results.figures["accuracy_after"] == imported.accuracy
+        assert one.progress.results.metrics["accuracy_after"] == imported.accuracy
         again = await export_of(one, tmp_path / "again.safetensors")
         assert weights_in(again) == weights_in(path)
         # It survives a crash, because it was saved before the reply.

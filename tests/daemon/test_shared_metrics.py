@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 
 from cli.control.status import findings, status
-from daemon.job.monitors.figures import add_round
+from daemon.job.monitors.status_metrics import add_round
 from daemon.job.state.round_result import RoundResult
 from learner.job.settings import Training
 from learner.protocol.messages import Evaluated
@@ -48,7 +48,7 @@ async def test_a_scripts_own_accuracy_is_shared_or_the_owner_reads_why_not(
         sent = []
         a.local.send = lambda peer, note: sent.append(note)
         seen = Evaluated(1, 0.7, None, 0, counted=counted)
-        add_round(a.progress, RoundResult(1, accuracy_after=0.7, seen=seen))
+        add_round(a.progress, RoundResult(1, accuracy_after=0.7, evaluation=seen))
         a.local.share_metrics(0, 0)
         assert [note.accuracy for note in sent] == [0.7 if is_shared else None]
         for shown in status(await a.call("node.status")), findings(await a.call("node.doctor")):

@@ -258,7 +258,7 @@ async def test_an_imported_model_gets_no_step_of_an_exchange_that_began_before(
         before = len(slow.saw("train.round"))
         await trio.sleep(27)
         assert {row["mixed"] for row in slow.saw("train.round")[before:]} == {0}
-        await slow.until(lambda: slow.progress.results.figures["mixed"], 60)
+        await slow.until(lambda: slow.progress.results.metrics["mixed"], 60)
 
 
 @pytest.mark.long
@@ -277,4 +277,4 @@ async def test_two_slow_sites_do_not_hold_up_three_fast_ones_and_one_returns_soo
         await trio.sleep(40)
         start.cut_off()
         await slow.until(lambda: slow.overlay.links)
-        await slow.until(lambda: slow.progress.results.figures["mixed"], 25)
+        await slow.until(lambda: slow.progress.results.metrics["mixed"], 25)

@@ -61,5 +61,5 @@ async def test_the_survivors_finish_with_one_model(peers, clock, failure, seed):
         await until_they_count_each_other(survivors)
         for peer in survivors:
             await peer.until(lambda peer=peer: peer.progress.state == "finished")
-            assert peer.progress.results.figures["accuracy_after"] > 0.8
+            assert peer.progress.results.metrics["accuracy_after"] > 0.8
         assert spread(survivors) < 3 * EQUAL["fp32"]

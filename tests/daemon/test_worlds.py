@@ -103,7 +103,7 @@ class HealingWorld(World):
         self.check_accuracy()
 
     def check_accuracy(self):
-        accuracy = self.peers["a"].progress.results.figures.get("accuracy_after") or 0.0
+        accuracy = self.peers["a"].progress.results.metrics.get("accuracy_after") or 0.0
         assert accuracy > self._accuracy - LOST_ACCURACY
         self._accuracy = max(accuracy, self._accuracy)
 
@@ -125,7 +125,7 @@ async def live_through(peers, kind, seed):
                 await world.approve_members()
         for peer in world.peers.values():
             await peer.until(lambda peer=peer: peer.progress.state == "finished")
-            assert peer.progress.results.figures["accuracy_after"] > 0.8
+            assert peer.progress.results.metrics["accuracy_after"] > 0.8
         world.check_accuracy()
         if job.training.round_s:
             last = [peer.saw("train.round")[-1] for peer in world.peers.values()]

@@ -206,8 +206,8 @@ def test_a_checkpoint_of_another_layout_is_refused(ready, configure, small_job, 
 
     def changed(directory, into):
         found, warnings = load(directory, into)
-        facts = dataclasses.replace(found.facts, layout="0" * 16)
-        return dataclasses.replace(found, facts=facts), warnings
+        metadata = dataclasses.replace(found.metadata, layout="0" * 16)
+        return dataclasses.replace(found, metadata=metadata), warnings
 
     monkeypatch.setattr(checkpoint, "load_newest", changed)
     reply, _ = ask(Learner(), configure(small_job, resume=True))

@@ -16,7 +16,7 @@ from learner.data import sources
 from learner.errors import LearnerError
 from learner.job import settings as job
 from learner.learner import Learner
-from learner.metadata.checkpoint_facts import Facts
+from learner.metadata.checkpoint_metadata import CheckpointMetadata
 from learner.model import checkpoint, model_file
 from learner.protocol import messages
 
@@ -185,12 +185,12 @@ def test_a_pickled_model_file_is_refused(pickles, trace, tmp_path, kind):
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_pickled_checkpoint_is_skipped(pickles, trace, tmp_path, kind):
-    whole = checkpoint.Checkpoint(Facts(4, "{}", "layout", 4), {"x": torch.zeros(2)})
+    whole = checkpoint.Checkpoint(CheckpointMetadata(4, "{}", "layout", 4), {"x": torch.zeros(2)})
     checkpoint.save(tmp_path, whole)
     newest = checkpoint.save(tmp_path, whole)
     newest.write_bytes(pickles[kind])
     found, (warning,) = checkpoint.load_newest(tmp_path)
-    assert found.facts.round == 4
+    assert found.metadata.round == 4
     assert f"{newest} is damaged" in warning
     assert not trace.exists()
 

@@ -9,7 +9,7 @@ import gossipd
 from gossipd.script.handshake import Hello
 from learner.errors import LearnerError
 from learner.job.settings import Data, Job, Model, Partition
-from learner.metadata.checkpoint_facts import Facts
+from learner.metadata.checkpoint_metadata import CheckpointMetadata
 from learner.model import checkpoint
 from learner.model.checkpoint import Checkpoint
 from learner.protocol import messages
@@ -107,7 +107,7 @@ def test_a_scripts_model_has_the_scripts_names(tmp_path):
     hello = Hello(parameters=[("body.weight", (2, 3)), ("head.bias", (4,))])
     shared = SharedModel(layout_of(hello, buffers=False), has_delay=False)
     shared.x.copy_(torch.arange(10.0))
-    facts = Facts(3, "{}", shared.layout.digest, 3)
+    facts = CheckpointMetadata(3, "{}", shared.layout.digest, 3)
     checkpoint.save(tmp_path / "run", Checkpoint(facts, shared.state(copy=True)))
     job = Job(model=Model("script"), data=Data("none"), partition=Partition("none"))
     question = SavedModel(str(tmp_path / "run"), job.to_json(), str(tmp_path / "m"))

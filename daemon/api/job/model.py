@@ -45,7 +45,7 @@ from gossipd.api.models import (
 from gossipd.api.parameters import RunName, WantsBest
 from gossipd.messages import Message, Remedy
 from gossipd.system.files import remove
-from learner.metadata.checkpoint_facts import RECORDS
+from learner.metadata.checkpoint_metadata import RECORDS
 from learner.metadata.model_figures import BEST, LAST, about_export
 from learner.protocol.messages import (
     Evaluate,
@@ -262,7 +262,7 @@ async def _gather(
         "run": run.run,
         "partners": local.progress.position.was_joint,
         "fingerprint": local.progress.data.fingerprint,
-        "least_records": local.least_records,
+        "least_records": local.min_records,
         "own": job.config.own_table(whole.name),
         "bases": str(job.config.bases_dir),
         "device": job.config.learner.device,
@@ -317,7 +317,7 @@ async def runs(job: LocalJob, /) -> RunList:
         {
             "run": saved.run,
             "name": saved.job_name,
-            "round": saved.facts.round if saved.facts else None,
+            "round": saved.metadata.round if saved.metadata else None,
             "saved_at": saved.saved_at or None,
             "size_bytes": saved.size_bytes,
             "in_force": saved.run == job.run,

@@ -39,7 +39,7 @@ from gossipd.messages import Message, Remedy
 from learner.job.analysis import why_too_many_terms
 from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness
-from learner.job.defaults import ScriptFacts
+from learner.job.defaults import ScriptTraits
 from learner.job.reading import job_from_table, job_from_toml
 from learner.job.references import is_code_reference
 from learner.job.secure_sums import MIN_MEMBERS
@@ -285,12 +285,12 @@ async def submit(
     if fresh:
         training = dataclasses.replace(parsed.training, start="fresh")
         parsed = dataclasses.replace(parsed, training=training)
-    script = None if uncorrected is None else ScriptFacts(uncorrected[:MAX_REASON], has_samples)
+    script = None if uncorrected is None else ScriptTraits(uncorrected[:MAX_REASON], has_samples)
     return await post(current, parsed, script=script)
 
 
 async def post(
-    job: LocalJob, settings: Job, *, is_repeat: bool = False, script: ScriptFacts | None = None
+    job: LocalJob, settings: Job, *, is_repeat: bool = False, script: ScriptTraits | None = None
 ) -> SubmittedJob:
     """Make a job the network's job; the options as in `LocalJob.submit`. Raises RpcError."""
     if reason := freezing.refusal(job.local, settings.model):
@@ -337,7 +337,7 @@ async def _own_approval(job: LocalJob, *, waits: bool) -> str:
         while is_comparing() and job.local.progress.state != "failed":
             await job.local.news()
     if is_comparing():
-        return NOT_COMPARED.format(job.local.least_records)
+        return NOT_COMPARED.format(job.local.min_records)
     if not job.board.unapproved:
         return ""
     change = job.extension.data_change

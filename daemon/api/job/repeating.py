@@ -29,7 +29,7 @@ from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, job_invalid, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.posted_job import PostedJob
-from daemon.job.state.roster import Standing, fewest_sites, missing
+from daemon.job.state.roster import Standing, min_sites, missing
 from gossipd.api.jobs import BegunStudy, RepeatedJob, ResubmittedJob
 from gossipd.api.parameters import AbsentSites, AddedSites
 from gossipd.messages import Message, Remedy
@@ -225,7 +225,7 @@ def _for_sites(job: Job, study: Study) -> Job:
     """The job with another roster. Raises RpcError if that is too short, or too long."""
     count = len(study.expected)
     before = len(job.study.expected)
-    if count < (least := fewest_sites(job) if before > 1 else 1):
+    if count < (least := min_sites(job) if before > 1 else 1):
         too_few = f"needs at least {least} sites, and {count} would be left."
         remedy = Remedy(
             "Invite another one (gossipctl invite --site NAME), or change the job and submit it"
@@ -243,7 +243,7 @@ def _for_sites(job: Job, study: Study) -> Job:
 
 def _for_peers(job: Job, count: int) -> Job:
     """The same for a job without a roster, which `count` peers can train now."""
-    peers = min(job.training.min_peers, max(count, fewest_sites(job)))
+    peers = min(job.training.min_peers, max(count, min_sites(job)))
     if job.privacy.secure_aggregation and whole_rounds(job, count):
         peers = max(peers, min(count, MAX_MEMBERS))
     return replace(job, training=replace(job.training, min_peers=peers))
@@ -254,5 +254,5 @@ async def _post(job: LocalJob, settings: Job, *, is_repeat: bool) -> Resubmitted
         **await post(job, settings, is_repeat=is_repeat),
         "sites": list(settings.study.expected),
         "min_peers": settings.peers_needed,
-        "fewest_sites": fewest_sites(settings),
+        "fewest_sites": min_sites(settings),
     }

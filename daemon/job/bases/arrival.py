@@ -1,4 +1,5 @@
-"""One base on its way to this peer: which source is tried when, and how far it has come.
+"""Gets one base (a job's pretrained model) to this peer, before the job's learner starts. This
+module decides which source to try next, and tracks the download's progress.
 
 Theory of operation. An attempt first looks on this machine: in the peer's own directory of bases,
 the owner's folders and Hugging Face's cache. Then it asks the neighbours. The hub comes last, after
@@ -28,19 +29,21 @@ from gossipd.bases.pin import Base, BaseError, megabytes
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 
 NEIGHBOURS_S = 15.0
-MACHINE_AGAIN_S = 30.0
-HUB_AGAIN_S = 300.0  # the look on this machine may hash gigabytes
+MACHINE_RETRY_S = 30.0  # a search on this machine may hash gigabytes
+HUB_RETRY_S = 300.0
 SPARE_BYTES = 50_000_000  # stay free, for the database and checkpoints
 SPEED_S = 20.0  # the time left follows from the speed in so many seconds
-NAMED = 3  # neighbours in a message
+MAX_NAMED = 3  # neighbours in a message
 HERE = "this machine"
 
 
 class Arrival:
-    """All jobs with this base share it; they hold `lock` during an attempt.
+    """The download of one base. All jobs with this base share it, and hold `lock` during an
+    attempt.
 
-    `source` is where bytes come from now, or where the whole base came from; `received` counts
-    them. `problem` says why none come, and `needs_owner` that waiting will not help."""
+    `source` says where bytes come from now, or where the whole base came from. `received` counts
+    the bytes. `problem` says why no bytes arrive. `needs_owner` is true if waiting will not solve
+    the problem."""
 
     def __init__(self, base: Base, folder: Path) -> None:
         """`folder`: the peer's directory of bases."""
@@ -53,27 +56,29 @@ class Arrival:
         self.received = 0
         self.problem = NO_MESSAGE
         self.needs_owner = False
-        self._marks: deque[tuple[float, int]] = deque()  # times, and `received` then
-        self._given_at = trio.current_time()  # when a neighbour last gave or promised something
+        self._progress_samples: deque[tuple[float, int]] = deque()  # times, and `received` then
+        self._last_offer_at = (
+            trio.current_time()
+        )  # when a neighbour last gave or promised something
         self._machine_at = -math.inf
         self._hub_at = -math.inf
-        self._of_hub = ""  # why the hub gave nothing
+        self._hub_error = ""  # why the hub gave nothing
 
     @property
     def left_s(self) -> float | None:
         """The estimated time until the base is here, None while no bytes come."""
-        if self.is_whole or len(self._marks) < 2:
+        if self.is_whole or len(self._progress_samples) < 2:
             return None
-        (began, before) = self._marks[0]
-        (now, after) = self._marks[-1]
+        (began, before) = self._progress_samples[0]
+        (now, after) = self._progress_samples[-1]
         return (self.base.size - after) * (now - began) / max(1, after - before)
 
     @property
     def is_coming(self) -> bool:
         """Whether bytes arrive."""
-        return bool(self._marks)
+        return bool(self._progress_samples)
 
-    def hurry(self) -> None:
+    def retry_now(self) -> None:
         """Try all sources at the next attempt: the owner has changed something."""
         self._machine_at = -math.inf
         self._hub_at = -math.inf
@@ -97,17 +102,18 @@ class Arrival:
                 self.problem = NO_MESSAGE
                 self.needs_owner = False
         except OSError as error:
-            self.problem = self._of_disk(error)
+            self.problem = self._disk_problem(error)
             self.needs_owner = True
         finally:
-            self._marks.clear()
+            self._progress_samples.clear()
             self.source = self.source if self.is_whole else ""
 
     async def _from_machine(self, config: Config) -> bool:
-        if trio.current_time() < self._machine_at + MACHINE_AGAIN_S:
+        """Search this machine for a copy, if a search is due. Returns whether the base is here."""
+        if trio.current_time() < self._machine_at + MACHINE_RETRY_S:
             return False
         if not storage.is_whole(self._folder, self.base):
-            await self._look_at_disk()
+            await self._scan_disk()
         take = partial(storage.take, self._folder, self.base, map(Path, config.bases.folders))
         try:
             await trio.to_thread.run_sync(take, abandon_on_cancel=True)
@@ -117,20 +123,21 @@ class Arrival:
         self.source = HERE
         return True
 
-    async def _look_at_disk(self) -> None:
-        """Raises OSError if the rest of the base does not fit."""
-        await self.neighbours.look()
+    async def _scan_disk(self) -> None:
+        """Count the bytes that are on the disk already. Raises OSError if the rest does not fit."""
+        await self.neighbours.scan_disk()
         self.received = self.neighbours.received
         self._check_space(self.base.size - self.received)
 
     async def _from_others(self, local: LocalPeer, config: Config, is_own: bool) -> bool:
+        """Ask the neighbours, and then the hub. Returns whether the base is complete."""
         neighbours = self.neighbours
-        await self._look_at_disk()
+        await self._scan_disk()
         if self.base.gated:
             return await self._from_last_source(local, config)
 
         def on_piece(peer: str) -> None:
-            self._given_at = trio.current_time()
+            self._last_offer_at = trio.current_time()
             self._on_progress(local.name_of(peer), neighbours.received)
 
         if await neighbours.attempt(local, on_piece):
@@ -142,15 +149,16 @@ class Arrival:
             return True
         self.source = ""
         self.received = neighbours.received
-        self._marks.clear()
+        self._progress_samples.clear()
         if COMING in neighbours.answers.values():
-            self._given_at = trio.current_time()
+            self._last_offer_at = trio.current_time()
             self.problem = NO_MESSAGE
-        if not is_own and trio.current_time() < self._given_at + NEIGHBOURS_S:
+        if not is_own and trio.current_time() < self._last_offer_at + NEIGHBOURS_S:
             return False
         return await self._from_last_source(local, config)
 
     async def _from_last_source(self, local: LocalPeer, config: Config) -> bool:
+        """Try the hub if that is allowed. If it fails, record that no source is left."""
         if config.bases.hub and self.base.revision and await self._from_hub():
             return True
         self.problem = self._no_source(local, config)
@@ -158,36 +166,36 @@ class Arrival:
         return False
 
     async def _from_hub(self) -> bool:
-        if trio.current_time() < self._hub_at + HUB_AGAIN_S:
+        if trio.current_time() < self._hub_at + HUB_RETRY_S:
             return False
         self._check_space(2 * self.base.size)  # the files are copied out of the client's cache
         try:
             await from_hub(self._folder, self.base, partial(self._on_progress, hub.address()))
         except BaseError as error:
             self._hub_at = trio.current_time()
-            self._of_hub = str(error)
+            self._hub_error = str(error)
             return False
         self.source = hub.address()
         return True
 
     def _on_progress(self, source: str, received: int) -> None:
         now = trio.current_time()
-        marks = self._marks
+        samples = self._progress_samples
         if source != self.source or received < self.received:
-            marks.clear()
+            samples.clear()
         self.source = source
         self.received = received
         self.problem = NO_MESSAGE
         self.needs_owner = False
-        marks.append((now, received))
-        while len(marks) > 2 and marks[0][0] < now - SPEED_S:
-            marks.popleft()
+        samples.append((now, received))
+        while len(samples) > 2 and samples[0][0] < now - SPEED_S:
+            samples.popleft()
 
     def _check_space(self, needed: int) -> None:
         if needed and shutil.disk_usage(self._folder).free < needed + SPARE_BYTES:
             raise OSError(errno.ENOSPC, "")
 
-    def _of_disk(self, error: OSError) -> Message:
+    def _disk_problem(self, error: OSError) -> Message:
         base = f"the base {self.base.name} ({megabytes(self.base.size)})"
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             return Message(
@@ -201,31 +209,32 @@ class Arrival:
         return Message(f"{base} cannot be stored: {error}", f"let gossipd write to {self._folder}")
 
     def _no_source(self, local: LocalPeer, config: Config) -> Message:
+        """Tell the owner why each source has failed, and what to do."""
         answers = sorted(
             f"{local.name_of(peer)}: {why}" for peer, why in self.neighbours.answers.items()
         )
-        if len(answers) > NAMED:
-            answers[NAMED:] = [f"and {len(answers) - NAMED} more"]
+        if len(answers) > MAX_NAMED:
+            answers[MAX_NAMED:] = [f"and {len(answers) - MAX_NAMED} more"]
         asked = ", ".join(answers) or "there is none"
         if not self.base.revision:
-            of_hub = "it is not from a hub"
+            hub_reason = "it is not from a hub"
         elif not config.bases.hub:
-            of_hub = "bases.hub forbids a download"
+            hub_reason = "bases.hub forbids a download"
         else:
-            of_hub = f"its download failed ({self._of_hub})"
+            hub_reason = f"its download failed ({self._hub_error})"
         if self.base.gated:
             way = self.base.way_through_gate
             if self.base.revision:
                 way += " as the user that runs gossipd"
             return Message(
-                f"the base {self.base.name} is gated, so no peer passes it on, and {of_hub}",
+                f"the base {self.base.name} is gated, so no peer passes it on, and {hub_reason}",
                 Remedy(
                     f"{way}, or name the folder of your own copy in bases.folders in {config.file}",
                     page=f"{ASK_OPERATOR} to get access to it",
                 ),
             )
         return Message(
-            f"no neighbour gives the base {self.base.name} ({asked}), and {of_hub}",
+            f"no neighbour gives the base {self.base.name} ({asked}), and {hub_reason}",
             Remedy(
                 "wait for a peer that has it, or copy its files here and name their folder in"
                 f" bases.folders in {config.file}",

@@ -1,4 +1,7 @@
-"""The peer's directory of bases, which all its jobs share."""
+"""Manages the directory in which a peer stores bases (pretrained models). All its jobs share it.
+
+Each base has a folder that is named by its digest. A base that no job uses is deleted.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,8 @@ class BaseDirectory:
         return self._arrivals[digest]
 
     def known(self, digest: str) -> Arrival | None:
-        """The same, if a job has needed the base since the daemon started."""
+        """Return the download of a base, or None if no job has needed it since the daemon
+        started."""
         return self._arrivals.get(digest)
 
     def forget(self, digest: str) -> None:
@@ -49,25 +53,26 @@ class BaseDirectory:
         """Delete all bases but those with the `used` digests; returns the bytes that were freed."""
         self._once_used.update(used, self._arrivals)
 
-        # Without a pause, so that no job finds a base that is half deleted.
+        # No await in this loop, so that no job finds a base that is half deleted.
         for path in sorted(self.folder.glob("*")):
-            if (found := ENTRY.fullmatch(path.name)) is None or found[1] in used:
+            if (match := ENTRY.fullmatch(path.name)) is None or match[1] in used:
                 continue
             with contextlib.suppress(OSError):
-                if found[1] in self._once_used or path.stat().st_ctime < time.time() - UNCLAIMED_S:
+                if match[1] in self._once_used or path.stat().st_ctime < time.time() - UNCLAIMED_S:
                     files.replace(path, path.with_name(f".unused-{path.name}"))
-                    self.forget(found[1])
-        doomed = list(self.folder.glob(".unused-*"))  # also after a crash
-        return sum([await trio.to_thread.run_sync(_delete, path) for path in doomed])
+                    self.forget(match[1])
+        unused = list(self.folder.glob(".unused-*"))  # also after a crash
+        return sum([await trio.to_thread.run_sync(_delete, path) for path in unused])
 
 
 def _delete(folder: Path) -> int:
+    """Delete a folder. Returns the bytes that were freed, 0 if that failed."""
     size = 0
     with contextlib.suppress(OSError):  # it is tried again the next time
         if folder.is_symlink():  # what it leads to is the owner's
             folder.unlink()
             return 0
-        found = sum(path.stat().st_size for path in folder.rglob("*") if path.is_file())
+        folder_bytes = sum(path.stat().st_size for path in folder.rglob("*") if path.is_file())
         shutil.rmtree(folder)
-        size = found
+        size = folder_bytes
     return size

@@ -19,7 +19,7 @@ from gossipd.bases.pin import Base, BaseError
 from learner.programs import ProgramFailed
 from learner.questions import DownloadBase
 
-LOOK_S = 1.0
+POLL_S = 1.0
 STALLED_S = 120.0  # the client writes in bursts of up to 64 MB
 # The job's author names the model, so it may be larger than its pin says.
 SLACK_BYTES = 1 << 20
@@ -39,18 +39,18 @@ async def from_hub(folder: Path, base: Base, on_progress: Callable[[int], None])
 
     async def watch() -> None:
         nonlocal problem
-        most = 0
+        largest_size = 0
         grown_at = trio.current_time()
         while not problem:
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_S)
             size = await trio.to_thread.run_sync(_size_of, cache / "hub")
             if size > base.size + SLACK_BYTES:
                 problem = f"the hub's files of {base.name} are larger than the job says"
-            elif size > most:
-                most = size
+            elif size > largest_size:
+                largest_size = size
                 grown_at = trio.current_time()
                 on_progress(min(size, base.size))
-            elif most < base.size and trio.current_time() > grown_at + STALLED_S:
+            elif largest_size < base.size and trio.current_time() > grown_at + STALLED_S:
                 problem = f"the hub has sent nothing for {STALLED_S:.0f} s"
         nursery.cancel_scope.cancel()
 
@@ -72,7 +72,8 @@ async def from_hub(folder: Path, base: Base, on_progress: Callable[[int], None])
 
 
 def _size_of(folder: Path) -> int:
-    """Links count as nothing: the client makes one to each file."""
+    """Return the bytes in a folder. Symbolic links are not followed, because the client makes one
+    to each file."""
     size = 0
     for parent, _, names in os.walk(folder):
         for name in names:

@@ -1,4 +1,6 @@
-"""The base of one job at this peer: it is fetched before the learner starts, and given to others.
+"""Fetches a job's base (its pretrained model) before the learner starts, and serves it to
+neighbours. The job *pins* the base: it lists the SHA-256 of each file. A *gated* base needs each
+owner's own permission from the Hugging Face Hub.
 
 Rules kept here:
 - nothing is fetched or given for a job that waits for approval or is refused;
@@ -36,7 +38,7 @@ SHOW_S = 1.0  # between two updates of the progress
 
 
 class JobBase:
-    """`base` is that of the current job, None if it has none."""
+    """Fetches and serves the base of one job. `base` is None if the current job has none."""
 
     def __init__(
         self, local: LocalPeer, board: JobBoard, config: Config, directory: BaseDirectory
@@ -58,7 +60,7 @@ class JobBase:
         """Apply the settings of [bases]."""
         self._config = config
         if self.arrival is not None:
-            self.arrival.hurry()
+            self.arrival.retry_now()
 
     @property
     def arrival(self) -> Arrival | None:
@@ -77,7 +79,7 @@ class JobBase:
             return False
         return not posted.refused and not self._board.unapproved
 
-    # Getting it.
+    # Fetching the base.
 
     def obstacle(self) -> Status | None:
         """The status while the base is not here."""
@@ -154,7 +156,7 @@ class JobBase:
             "refused": sorted(map(self._local.name_of, arrival.neighbours.refused)),
         }
 
-    # Giving it.
+    # Serving the base.
 
     @property
     def is_training(self) -> bool:
@@ -163,11 +165,12 @@ class JobBase:
 
     def pins(self, sha256: str) -> bool:
         """Whether the base has a file with this hash."""
-        return self.base is not None and any(one.sha256 == sha256 for one in self.base.files)
+        return self.base is not None and any(pinned.sha256 == sha256 for pinned in self.base.files)
 
     @property
     def is_gated(self) -> bool:
-        """Whether the job says so of its base, or the job did for which this peer has got it."""
+        """Whether the base is gated, according to this job or to the job for which it was
+        stored."""
         if self.base is None:
             return False
         try:
@@ -177,8 +180,8 @@ class JobBase:
         return self.base.gated or (stored is not None and stored.gated)
 
     async def provide(self, peer: str, want: Want, *, in_turn: bool) -> Blob:
-        """A piece of a file that the base `pins`. `in_turn`: after those that other neighbours have
-        asked for. Raises FetchFailed."""
+        """Return a piece of one of the base's files. With `in_turn`, first wait until the earlier
+        requests of other neighbours are served. Raises FetchFailed."""
         base = self.base
         local = self._local
         folder = self._directory.folder
@@ -196,7 +199,7 @@ class JobBase:
         if arrival is None and not storage.is_whole(folder, base):
             raise FetchFailed(LACKS)
         run = local.progress.run
-        file = next(one for one in base.files if one.sha256 == want.scope)
+        file = next(pinned for pinned in base.files if pinned.sha256 == want.scope)
         if in_turn:
             await self._directory.turns.wait(peer)
         blob = await read_piece(storage.folder_of(folder, base) / file.name, file.size, want)
@@ -224,10 +227,12 @@ def described(base: Base | None, config: Config) -> BaseDescription | None:
     """What an owner has to know of a base before approving its job."""
     if base is None:
         return None
-    of_hub = [hub.address()] if config.bases.hub and base.revision else []
-    others = ["your neighbours", *of_hub]
+    hub_addresses = [hub.address()] if config.bases.hub and base.revision else []
+    others = ["your neighbours", *hub_addresses]
     if base.gated:
-        others = [f"{one} with your own token, because it is gated" for one in of_hub]
+        others = [
+            f"{address} with your own token, because it is gated" for address in hub_addresses
+        ]
     is_here = storage.is_whole(config.bases_dir, base)
     return {
         "name": base.name,

@@ -1,4 +1,5 @@
-"""Download a base from the neighbours, file by file and piece by piece.
+"""Downloads a base (a job's pretrained model) from the neighbours, file by file and piece by piece.
+`arrival` calls it when this machine has no copy.
 
 Rules kept here:
 - one neighbour is asked as long as it gives pieces in good time, so that wrong bytes have one
@@ -34,7 +35,8 @@ class FromNeighbours:
     def __init__(self, base: Base, folder: Path) -> None:
         self._base = base
         self._files = {
-            one.name: PartialFile(folder / one.name, one.size, one.sha256) for one in base.files
+            file.name: PartialFile(folder / file.name, file.size, file.sha256)
+            for file in base.files
         }
         self._checked: set[str] = set()
         self._setbacks = Counter[str]()  # by neighbour: slow pieces, and parts in wrong files
@@ -46,16 +48,16 @@ class FromNeighbours:
         """The bytes that are on the disk."""
         return sum(file.received for file in self._files.values())
 
-    async def look(self) -> None:
+    async def scan_disk(self) -> None:
         """Find out what is on the disk. Raises OSError."""
         for name, file in self._files.items():
-            await trio.to_thread.run_sync(file.look)
+            await trio.to_thread.run_sync(file.scan_disk)
             if file.received < file.size:
                 self._checked.discard(name)
 
     async def attempt(self, local: LocalPeer, on_piece: Callable[[str], None]) -> bool:
-        """Ask the neighbours until all files are right, or none gives more; returns which of both.
-        `on_piece` gets the sender of each piece. Raises OSError."""
+        """Ask the neighbours until all files are right, or none gives more; returns whether all are
+        right. `on_piece` gets the sender of each piece. Raises OSError."""
         self.answers = {}
         peer = ""
         askers: dict[str, Asker] = {}
@@ -65,7 +67,7 @@ class FromNeighbours:
                     await self._check(local, name)
                     peer = peer if name in self._checked and not self._is_refused(peer) else ""
                     continue
-                if not (peer := peer or self._best(local)):
+                if not (peer := peer or self._next_neighbour(local)):
                     return False
                 asker = askers.setdefault(peer, Asker(local.overlay, peer))
                 began = trio.current_time()
@@ -83,24 +85,25 @@ class FromNeighbours:
         return True
 
     async def _check(self, local: LocalPeer, name: str) -> None:
-        found = await trio.to_thread.run_sync(self._files[name].check)
-        if found.is_right:
+        """Verify a complete file, and report the neighbours that have sent wrong bytes."""
+        result = await trio.to_thread.run_sync(self._files[name].check)
+        if result.is_right:
             self._checked.add(name)
-        self._setbacks.update(found.doubted)
-        for peer in sorted(found.wrong):
+        self._setbacks.update(result.doubted)
+        for peer in sorted(result.wrong):
             self.refused[peer] = trio.current_time()
-            who = local.name_of(peer)
-            reason = f"{who} has sent other bytes for {name} of {self._base.name} than the job pins"
-            local.report("base.refused", {"peer": peer, "name": who, "reason": reason})
+            peer_name = local.name_of(peer)
+            reason = f"{peer_name} has sent other bytes for {name} of {self._base.name} than the job pins"
+            local.report("base.refused", {"peer": peer, "name": peer_name, "reason": reason})
 
     def _is_refused(self, peer: str) -> bool:
         return peer in self.refused and trio.current_time() < self.refused[peer] + REFUSED_S
 
-    def _best(self, local: LocalPeer) -> str:
+    def _next_neighbour(self, local: LocalPeer) -> str:
         """The neighbour to ask next, '' if none is left."""
         overlay = local.overlay
         self.answers |= {peer: WRONG for peer in overlay.links if self._is_refused(peer)}
-        able = [
+        candidates = [
             peer
             for peer, link in overlay.links.items()
             if link.version >= FIRST_VERSION
@@ -109,7 +112,7 @@ class FromNeighbours:
         ]
 
         def rank(peer: str) -> tuple[int, bool, bytes]:
-            chance = hashlib.sha256(f"{overlay.my_id} {peer}".encode()).digest()
-            return self._setbacks[peer], overlay.links[peer].way == "relayed", chance
+            tie_breaker = hashlib.sha256(f"{overlay.my_id} {peer}".encode()).digest()
+            return self._setbacks[peer], overlay.links[peer].way == "relayed", tie_breaker
 
-        return min(able, key=rank, default="")
+        return min(candidates, key=rank, default="")

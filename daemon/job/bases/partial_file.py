@@ -1,4 +1,5 @@
-"""One file of a base while it arrives, and who is to blame if its hash is wrong.
+"""Stores one file of a base (a pretrained model) during its download. If the file's hash is wrong
+at the end, this module finds the neighbour that sent the wrong bytes.
 
 Theory of operation. The job pins whole files, so wrong bytes show only at a file's end. If one
 neighbour has sent all of it, that neighbour is the cause. Otherwise the hash of each sender's range
@@ -32,8 +33,8 @@ class _Range:
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """Whether a file `is_right`; the neighbours that have sent `wrong` bytes for certain, and those
-    that are `doubted`."""
+    """The result of a file's check. The neighbours in `wrong` have certainly sent wrong bytes.
+    Those in `doubted` have sent parts of a wrong file, so they may have."""
 
     is_right: bool
     wrong: frozenset[str] = frozenset()
@@ -51,15 +52,15 @@ class PartialFile:
         self._ranges: list[_Range] = []
         self._doubted: list[_Range] = []  # of copies that were wrong
 
-    def look(self) -> None:
-        """Go on from what is on the disk."""
+    def scan_disk(self) -> None:
+        """Read the file's length from the disk, so that the download resumes there."""
         self.path.parent.mkdir(parents=True, exist_ok=True)
         self.path.touch()
-        if (found := self.path.stat().st_size) > self.size:
+        if (size_on_disk := self.path.stat().st_size) > self.size:
             self._empty()
-        elif found != self.received:
-            self.received = found
-            self._ranges = [_Range(EARLIER, 0, found)]
+        elif size_on_disk != self.received:
+            self.received = size_on_disk
+            self._ranges = [_Range(EARLIER, 0, size_on_disk)]
 
     def append(self, sender: str, data: bytes | memoryview) -> None:
         """Add the next bytes."""
@@ -77,12 +78,16 @@ class PartialFile:
         if self._hash(0, self.size) == self.sha256:
             doubted = self._doubted
             self._doubted = []
-            wrong = {one.sender for one in doubted if self._hash(one.begin, one.end) != one.sha256}
+            wrong = {
+                part.sender for part in doubted if self._hash(part.begin, part.end) != part.sha256
+            }
             return Checked(True, frozenset(wrong))
-        senders = frozenset(one.sender for one in self._ranges)
+        senders = frozenset(part.sender for part in self._ranges)
         if len(senders) > 1:
-            known = [one for one in self._ranges if one.sender != EARLIER]
-            self._doubted += [replace(one, sha256=self._hash(one.begin, one.end)) for one in known]
+            known = [part for part in self._ranges if part.sender != EARLIER]
+            self._doubted += [
+                replace(part, sha256=self._hash(part.begin, part.end)) for part in known
+            ]
             del self._doubted[:-MAX_DOUBTED]
         self._empty()
         if len(senders) > 1:

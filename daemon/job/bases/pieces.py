@@ -1,4 +1,5 @@
-"""Pieces of a base's files between two neighbours: how one is requested, and how it is given.
+"""Transfers the files of a base (a pretrained model) between two neighbours, in pieces. `Asker`
+requests a piece, and `read_piece` answers the request.
 
 A piece is an ordinary blob of the data link, so it has the link's encryption, relays and limits of
 bandwidth. Its Want has the file's SHA-256 as scope, `base LENGTH` as stream and the offset as
@@ -61,8 +62,8 @@ class Asker:
             nonlocal began
             if offer.size_bytes != length:
                 raise FetchFailed(f"it offers {offer.size_bytes} bytes in place of {length}")
-            waiting.deadline = float("inf")
-            began = trio.current_time()  # stalls end by themselves
+            waiting.deadline = float("inf")  # a stalled transfer fails by itself
+            began = trio.current_time()
 
         with trio.move_on_after(OFFER_S) as waiting:
             stream = f"{STREAM} {length}"
@@ -82,8 +83,8 @@ def next_length(length: int, took_s: float) -> int:
 
 async def read_piece(file: Path, size: int, want: Want) -> Blob:
     """The piece that a neighbour requests of a `file` with `size` bytes. Raises FetchFailed."""
-    found = re.fullmatch(rf"{STREAM} ([0-9]{{1,9}})", want.stream)
-    length = int(found[1]) if found else 0
+    match = re.fullmatch(rf"{STREAM} ([0-9]{{1,9}})", want.stream)
+    length = int(match[1]) if match else 0
     if not 0 < length <= MAX_BYTES or not 0 <= want.version <= size - length:
         raise FetchFailed("the file has no such piece")
 

@@ -1,4 +1,5 @@
-"""The exchanges of an async job, in which no peer waits for another one.
+"""Exchanges models in an async job, in which no peer waits for another one. `interface` describes
+the steps of a round, and `AsyncExchange` implements them.
 
 Theory of operation. After its local work, a peer adds the steps over those edges on which both ends
 have the other's message (`edges`), and makes the result available as its next message. So a slow
@@ -43,8 +44,9 @@ from overlay.wire.messages import Want
 
 # The protocol version since which async peers exchange by edges.
 BY_EDGES = 14
-AT_LEAST = 2
-AT_MOST = 64  # exchanges that are open at a time
+# Limits for the number of exchanges that are open at a time.
+MIN_OPEN = 2
+MAX_OPEN = 64
 
 
 class AsyncExchange:
@@ -52,7 +54,7 @@ class AsyncExchange:
 
     lockstep: ClassVar[bool] = False
     is_joint: ClassVar[bool] = False
-    ways: ClassVar[AllowedMessages] = (
+    allowed_messages: ClassVar[AllowedMessages] = (
         AllowedMessages((STREAM, MODEL, ASK, MODEL_TO_AVERAGE), (Announce, Have)) + MERGING
     )
 
@@ -97,7 +99,7 @@ class AsyncExchange:
         return tolerated_lead(self._local.overlay.graph.topology.period)
 
     def leaders(self) -> tuple[str, ...]:
-        """None: the numbers of the rounds say who is ahead."""
+        """Return no peers: in gossip, the round numbers alone show who is ahead."""
         return ()
 
     def on_not_given(self, peer: str) -> None:
@@ -178,10 +180,10 @@ class AsyncExchange:
         number = trained.round
         self._row, self._receivers = row_and_receivers(self._local.overlay.graph, number)
         linked = self._row.keys() & self._local.overlay.links.keys()
-        mine = self._local.train_state()
+        own_state = self._local.train_state()
         view = self._local.view
-        finished = view.finished(mine, linked)
-        active = view.partners(mine, linked - {*finished}, lead=math.inf)
+        finished = view.finished(own_state, linked)
+        active = view.partners(own_state, linked - {*finished}, lead=math.inf)
         # A neighbour that has done its rounds is still active while it waits for the merge.
         training = [peer for peer in active if view.round_of(peer) < self._job.training.rounds]
         self._finished = (*finished, *(peer for peer in active if peer not in training))
@@ -194,7 +196,10 @@ class AsyncExchange:
             self._round_s += trio.current_time() - began
         self._is_ending = number >= self._job.training.rounds
         done = await self._edges.finish() if self._is_ending else self._edges.take_completed()
-        received = {e.peer: Received(e.offer.version, e.theirs, e.offer.layout) for e in done}
+        received = {
+            edge.peer: Received(edge.offer.version, edge.peer_message, edge.offer.layout)
+            for edge in done
+        }
         weights = {exchanged.peer: exchanged.weight for exchanged in done}
         return Gathered(
             received,
@@ -203,7 +208,7 @@ class AsyncExchange:
             self._partners,
             waited_s=trio.current_time() - began,
             exchange_s=max(self._edges.duration_s(), *map(view.work_s, training), 0.0),
-            earlier=tuple(exchanged.mine for exchanged in done),
+            earlier=tuple(exchanged.own_message for exchanged in done),
             ages={exchanged.peer: number - 1 - exchanged.sent for exchanged in done},
             steps=self._older_pairs.take(),
         )
@@ -250,17 +255,20 @@ class AsyncExchange:
         return bool(local.view.partners(local.train_state(), {peer}, lead=math.inf))
 
     def _at_once(self) -> int:
+        """Return how many exchanges may be open at a time: as many as fit into one round."""
         alone_s = self._edges.shortest_s()
-        fitting = self._round_s / alone_s if alone_s else AT_MOST
-        return int(min(AT_MOST, max(AT_LEAST, fitting)))
+        fitting = self._round_s / alone_s if alone_s else MAX_OPEN
+        return int(min(MAX_OPEN, max(MIN_OPEN, fitting)))
 
     def _share(self, peer: str) -> float:
-        """Earlier versions always add half of a difference."""
+        """Return the largest weight that this peer gives to the difference from a neighbour's
+        model. Earlier protocol versions always add half of it."""
         if peer in self._lags.ignored:
             return 0.0
         return HALF if self._is_older(peer) else self._weight(peer)
 
     def _weight(self, peer: str) -> float:
+        """Return a neighbour's mixing weight, by the rules of this module."""
         given = self._row.get(peer)
         sizes = self._local.sizes
         partners = {*self._partners}.difference(self._lags.ignored)

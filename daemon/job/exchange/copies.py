@@ -1,5 +1,8 @@
-"""The public copies of messages, for `gossip.wire = "topk"` and `"sparse"`: what the neighbours
-fetch from this peer, and which of their copies its learner holds (`learner.exchange.copies`).
+"""Sends only the changes of a model, for `gossip.wire = "topk"` and `"sparse"`.
+
+Each learner keeps a *copy* of each neighbour's model, and adds the received changes to it
+(`learner.exchange.copies`). This module serves this peer's copy and its changes, and tracks which
+of the neighbours' copies the learner holds.
 
 Theory of operation. A round's message is the changes since the last round. A neighbour that holds
 this peer's copy of an earlier round fetches all changes since then. Others fetch the whole copy: on
@@ -39,7 +42,7 @@ CHANGES = "changes"
 
 
 class Copies:
-    """This peer's copy, and those of its neighbours."""
+    """Serves this peer's copy, and tracks the copies of its neighbours."""
 
     def __init__(self, ready: Configured, take_model: TakeModel) -> None:
         self._layout = ready.layout
@@ -85,7 +88,7 @@ class Copies:
                 await self.take()
 
     async def find(self, peer: str, want: Want) -> Blob:
-        """What a neighbour needs for a round's message. Raises FetchFailed."""
+        """Return the changes that a neighbour lacks, or else the whole copy. Raises FetchFailed."""
         held = self._round_held(want.stream)
         blob = None
         missing = () if held is None else range(held + 1, want.version + 1)

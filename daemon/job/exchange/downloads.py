@@ -57,19 +57,20 @@ class ModelDownloads:
         layout: str,
         size_bytes: int,
         rounds: int,
-        liars: int = 0,
+        max_byzantine: int = 0,
         refuse: Refuse = lambda peer, cause, detail: None,
         fragment: int = 0,
     ) -> None:
-        """Models of more than `rounds` completed rounds are refused. Up to `liars` donors may be
-        Byzantine, and may delay on purpose. `fragment`: the part of the models, 0 for all."""
+        """Models of more than `rounds` completed rounds are refused. Up to `max_byzantine` donors
+        may be Byzantine, and may delay on purpose. `fragment`: the part of the models, 0 for
+        all."""
         self._overlay = overlay
         self._run = run
         self._refuse = refuse
         self._layout = layout
         self._size_bytes = size_bytes
         self._rounds = rounds
-        self._liars = liars
+        self._max_byzantine = max_byzantine
         self._stream = f"{MODEL} {fragment}" if fragment else MODEL
         self._began = trio.current_time()
         self._transfers = {peer: Transfer(self._began) for peer in donors}
@@ -82,7 +83,7 @@ class ModelDownloads:
             async with trio.open_nursery() as nursery:
                 for peer in list(self._transfers):
                     nursery.start_soon(self._fetch, peer)
-                if not self._liars:  # otherwise `_update_deadline` limits the time
+                if not self._max_byzantine:  # otherwise `_update_deadline` limits the time
                     nursery.start_soon(self._skip_slow_donors)
         return self._donations
 
@@ -120,9 +121,9 @@ class ModelDownloads:
         missing = len(self._transfers) - len(self._donations)
         if not missing:
             self._scope.cancel()
-        elif missing <= self._liars:
+        elif missing <= self._max_byzantine:
             now = trio.current_time()
-            needed_s = now - self._began if len(self._donations) <= 2 * self._liars else 0.0
+            needed_s = now - self._began if len(self._donations) <= 2 * self._max_byzantine else 0.0
             self._scope.deadline = min(self._scope.deadline, now + max(STRAGGLER_S, needed_s))
 
     async def _skip_slow_donors(self) -> None:
@@ -130,7 +131,11 @@ class ModelDownloads:
         while True:
             await trio.sleep(CHECK_S)
             now = trio.current_time()
-            durations = {p: t.duration_s(now) for p, t in self._transfers.items()}
+            durations = {
+                peer: transfer.duration_s(now) for peer, transfer in self._transfers.items()
+            }
             limit_s = max_duration_s(durations.values(), 0.0)
-            if all(p in self._donations or durations[p] > limit_s for p in self._transfers):
+            if all(
+                peer in self._donations or durations[peer] > limit_s for peer in self._transfers
+            ):
                 self._scope.cancel()

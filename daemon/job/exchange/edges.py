@@ -1,4 +1,5 @@
-"""Exchanges that no round waits for: those of async jobs, and over slow connections.
+"""Runs exchanges in the background, so that no round waits for them. Async jobs use them for all
+neighbours, and sync jobs for connections that are too slow for a round.
 
 Theory of operation. The unit is an edge. After a round, a peer asks its free neighbours for their
 newest messages x_j. It keeps its own newest message x_i, and the neighbour fetches that. Both
@@ -52,25 +53,25 @@ ANSWER = "slow answer"
 # How often an open exchange is checked if nothing else happens.
 CHECK_S = 1.0
 MAX_WEIGHT = 1 + 1e-9  # of the steps that are added together
-NOBODY: Mapping[str, float] = MappingProxyType({})
+NO_PEERS: Mapping[str, float] = MappingProxyType({})
 
 
 @dataclass(slots=True)
 class Edge:
-    """An exchange that is not complete. `mine` is this peer's message, `theirs` the neighbour's,
-    `share` the largest weight that this peer gives to their difference. Only an attacker (for
-    tests) sends another message than `mine`."""
+    """An exchange that is not complete. `own_message` is this peer's message, `peer_message` the
+    neighbour's, `share` the largest weight that this peer gives to their difference. Only an
+    attacker (for tests) sends another message than `own_message`."""
 
     peer: str
-    mine: Blob
+    own_message: Blob
     sent: Blob
     share: float
     transfer: Transfer
     offer: Offer | None = None
-    theirs: Buffer | None = None
-    is_requested: bool = False  # whether the neighbour has requested `mine`
+    peer_message: Buffer | None = None
+    is_requested: bool = False  # whether the neighbour has requested `own_message`
     data_link: DataLink | None = None  # that carried this request
-    weight: float | None = None  # known when the neighbour has received `mine`
+    weight: float | None = None  # known when the neighbour has received `own_message`
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
 
@@ -78,11 +79,11 @@ class Edge:
 class Exchanged:
     """A completed exchange: both messages, float32 [values] as bytes, the weight of their
     difference, and the transfer's duration. `offer` is the neighbour's, `sent` this peer's round of
-    `mine`."""
+    `own_message`."""
 
     peer: str
-    mine: Payload
-    theirs: Buffer
+    own_message: Payload
+    peer_message: Buffer
     weight: float
     duration_s: float
     offer: Offer
@@ -157,12 +158,12 @@ class Edges:
             self._added.add(peer)
         return tuple(taken)
 
-    def begin(self, peers: Collection[str], *, one_way: Mapping[str, float] = NOBODY) -> None:
+    def begin(self, peers: Collection[str], *, one_way: Mapping[str, float] = NO_PEERS) -> None:
         """After a message was made available: open exchanges with these neighbours, as far as they
         are free. Those of `one_way` only give their message, which gets this weight."""
         self._added.clear()
         for edge in list(self._open.values()):
-            if edge.theirs and self._has_stalled(edge):
+            if edge.peer_message and self._has_stalled(edge):
                 self._give_up(edge)
         self._queue = sorted(
             filter(self._is_free, {*peers, *one_way}),
@@ -201,11 +202,12 @@ class Edges:
         return max((self._durations_s[peer] for peer in chosen), default=0.0)
 
     def last_transfer(self, peer: str) -> Transfer | None:
-        """That of a neighbour's message in the last completed exchange."""
+        """Return the transfer of a neighbour's message in the last completed exchange."""
         return self._transfers.get(peer)
 
     def shortest_s(self) -> float:
-        """What an exchange by itself takes over the fastest connection, 0 if there was none."""
+        """Return how long a single exchange takes over the fastest connection; 0 before the
+        first."""
         return min(self._alone_s.values(), default=0.0)
 
     async def finish(self) -> tuple[Exchanged, ...]:
@@ -218,7 +220,7 @@ class Edges:
 
     def _has_stalled(self, edge: Edge) -> bool:
         now = trio.current_time()
-        if edge.theirs is None:
+        if edge.peer_message is None:
             return now > edge.transfer.stalls_at()
         # The neighbour's transfer should take no longer than this peer's.
         return now > edge.transfer.progress_s + max(STALL_S, self.duration_s())
@@ -256,13 +258,14 @@ class Edges:
             return
         if note.over:
             self._end(edge)
-        elif note.round == edge.mine.version:
+        elif note.round == edge.own_message.version:
             edge.weight = min(edge.share, note.share * self._ratio(peer))
             self._complete(edge)
 
     # Internals.
 
     async def _ask_in_order(self, peers: Iterator[str], one_way: Mapping[str, float]) -> None:
+        """Open an exchange with one free neighbour after the other, until this peer is busy."""
         for peer in peers:
             if self.is_busy:
                 return
@@ -272,11 +275,13 @@ class Edges:
         self._queue = []  # all of them were busy
 
     def _open_with(self, peer: str) -> Edge | None:
-        mine = self._newest("")
+        own_message = self._newest("")
         sent = self._newest(peer)
-        if mine is None or sent is None:
+        if own_message is None or sent is None:
             return None
-        self._open[peer] = Edge(peer, mine, sent, self._share(peer), Transfer(trio.current_time()))
+        self._open[peer] = Edge(
+            peer, own_message, sent, self._share(peer), Transfer(trio.current_time())
+        )
         return self._open[peer]
 
     async def _fetch(self, edge: Edge, stream: str) -> None:
@@ -288,7 +293,7 @@ class Edges:
         peer = edge.peer
         with edge.scope:
             try:
-                offer, theirs = await self._local.overlay.fetch(
+                offer, peer_message = await self._local.overlay.fetch(
                     peer, self._run, stream, NEWEST, check=self._check, progress=progress
                 )
             except FetchFailed as error:
@@ -298,8 +303,8 @@ class Edges:
                 self._give_up(edge)
                 return
             edge.offer = offer
-            edge.theirs = theirs
-            self._local.bytes_received += len(theirs)
+            edge.peer_message = peer_message
+            self._local.bytes_received += len(peer_message)
             edge.transfer.ended_s = trio.current_time()
             if stream != STREAM:
                 self._confirm(edge, offer)
@@ -309,16 +314,23 @@ class Edges:
         self._local.send(edge.peer, Have(self._run, offer.version, share=edge.share))
 
     def _complete(self, edge: Edge) -> None:
+        """Complete an exchange, if the neighbour's message has arrived and the weight is known."""
         offer = edge.offer
-        theirs = edge.theirs
+        peer_message = edge.peer_message
         peer = edge.peer
-        if offer is None or theirs is None or edge.weight is None:
+        if offer is None or peer_message is None or edge.weight is None:
             return
         duration_s = self._durations_s[peer] = edge.transfer.duration_s(trio.current_time())
         self._alone_s[peer] = duration_s / len(self._open)
         self._transfers[peer] = edge.transfer
         self._completed[peer] = Exchanged(
-            peer, edge.mine.data, theirs, edge.weight, duration_s, offer, edge.mine.version
+            peer,
+            edge.own_message.data,
+            peer_message,
+            edge.weight,
+            duration_s,
+            offer,
+            edge.own_message.version,
         )
         self._last_exchange[peer] = 1 + max(self._last_exchange.values(), default=0)
         del self._open[peer]

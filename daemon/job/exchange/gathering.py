@@ -1,5 +1,8 @@
 """Wait for the partners' messages of a lockstep round, and find the connections that are too slow.
 
+In a lockstep (sync) job, neighbours train the same round at the same time. A round's *partners* are
+the neighbours whose messages it mixes.
+
 Rules kept here:
 - a round waits for its partners as long as `waiting` allows;
 - if this peer continues without a partner's message, it tells the partner, which then does not mix
@@ -34,7 +37,7 @@ MIN_CHECK_S = 0.05
 
 
 class Gathering:
-    """The waiting of one run's rounds."""
+    """Waits for the partners' messages in each round of one run."""
 
     def __init__(
         self,
@@ -43,19 +46,19 @@ class Gathering:
         slow: SlowLines,
         *,
         run: str,
-        liars: int,
+        max_byzantine: int,
         is_of_another_epoch: Callable[[str, int], bool],
-        tell: Callable[[str, Passed], None],
+        send_note: Callable[[str, Passed], None],
     ) -> None:
-        """`liars`: how many partners may be Byzantine. `is_of_another_epoch(peer, round)`: whether
-        a message is to be ignored. `tell(peer, note)` sends a note."""
+        """`max_byzantine`: how many partners may be Byzantine. `is_of_another_epoch(peer, round)`:
+        whether a message is to be ignored. `send_note(peer, note)` sends a note."""
         self._local = local
         self._inbox = inbox
         self._slow = slow
         self._run = run
-        self._liars = liars
+        self._max_byzantine = max_byzantine
         self._is_of_another_epoch = is_of_another_epoch
-        self._tell = tell
+        self._send_note = send_note
         self._late_rounds = Counter[str]()  # successive ones without a partner's message
         self.max_duration_s = math.inf  # of a transfer that is not too slow for a round
 
@@ -86,8 +89,10 @@ class Gathering:
         return received
 
     async def _wait(self, number: int, partners: tuple[str, ...], local_s: float) -> None:
+        """Wait until all messages of round `number` are here, or none of the missing ones is worth
+        waiting for."""
         began = trio.current_time()
-        others_s = math.inf
+        others_arrived_at = math.inf
         while True:
             now = trio.current_time()
             durations_s = self._durations_s(partners)
@@ -95,19 +100,22 @@ class Gathering:
             missing = [peer for peer in partners if not self._inbox.got(peer, number)]
             if not missing:
                 break
-            if self._liars and len(missing) <= self._liars:
-                others_s = min(others_s, now)
-            until = straggler_deadline(began, others_s, local_s)
+            if self._max_byzantine and len(missing) <= self._max_byzantine:
+                others_arrived_at = min(others_arrived_at, now)
+            until = straggler_deadline(began, others_arrived_at, local_s)
             lost_s = {peer: self._local.view.lost_for_s(peer) for peer in missing}
-            lost_longest_s = LOST_SHARE * (now - began + local_s)
-            if now >= until or not any(
-                self._may_arrive(peer, number, durations_s, now) and lost_s[peer] <= lost_longest_s
+            max_lost_s = LOST_SHARE * (now - began + local_s)
+            if now >= until:
+                break
+            may_any_arrive = any(
+                self._may_arrive(peer, number, durations_s, now) and lost_s[peer] <= max_lost_s
                 for peer in missing
-            ):
+            )
+            if not may_any_arrive:
                 break
             training = [p for p in missing if self._local.view.may_announce(p, self._run, number)]
             self._local.progress.waits.wait_for(training, now)
-            soon_s = max(MIN_CHECK_S, lost_longest_s) if any(lost_s.values()) else CHECK_S
+            soon_s = max(MIN_CHECK_S, max_lost_s) if any(lost_s.values()) else CHECK_S
             with trio.move_on_at(min(until, now + min(CHECK_S, soon_s))):
                 await self._local.changed()
         self._late_rounds = Counter({peer: self._late_rounds[peer] + 1 for peer in missing})
@@ -120,7 +128,7 @@ class Gathering:
     ) -> bool:
         """Whether to wait for a partner's announcement or message."""
         view = self._local.view
-        if self._liars and self._late_rounds[peer] >= LATE_ROUNDS:
+        if self._max_byzantine and self._late_rounds[peer] >= LATE_ROUNDS:
             return False
         if view.may_announce(peer, self._run, number):
             return now < view.heard_at(peer) + SILENT_S
@@ -152,15 +160,15 @@ class Gathering:
             self._slow.add(peer, number)
             self._inbox.cancel(peer, number + 1)
         self._inbox.give_up(peer, number)
-        self._tell(peer, Passed(self._run, number, slow))
+        self._send_note(peer, Passed(self._run, number, slow))
 
     def _durations_s(self, partners: Sequence[str]) -> dict[str, float]:
         """The duration of each partner's last transfer, estimated while it runs. Transfers that
         ended without any data are left out."""
         now = trio.current_time()
-        transfers = {p: self._inbox.transfer(p) for p in partners}
+        transfers = {peer: self._inbox.transfer(peer) for peer in partners}
         return {
-            peer: t.duration_s(now)
-            for peer, t in transfers.items()
-            if t is not None and (t.fraction or t.ended_s is None)
+            peer: transfer.duration_s(now)
+            for peer, transfer in transfers.items()
+            if transfer is not None and (transfer.fraction or transfer.ended_s is None)
         }

@@ -1,4 +1,5 @@
-"""Idle peers in async jobs. `idle_peers` has the theory.
+"""Sets the mixing weights of an async job in which some peers are *idle*: they take no training
+steps. A peer's *lag* is 0 if it trains, and positive if it is idle. `idle_peers` has the theory.
 
 Peers count different rounds here, so a lag only tells how far the nearest active peer is.
 
@@ -92,8 +93,8 @@ class AsyncLags:
                 await local.changed()
 
     def follow(self, gathered: Gathered, newest: Payload) -> Gathered | None:
-        """Return the weights of an idle peer with this `newest` message; None if no sender is
-        nearer to an active peer."""
+        """Return `gathered` with the weights for an idle peer, whose own last message is `newest`.
+        Returns None if no sender is nearer to an active peer than this one."""
         senders = [peer for peer in gathered.received if peer not in self.ignored]
         if not any(self._lags.get(peer, 0) < self.own for peer in senders):
             return None

@@ -1,4 +1,5 @@
-"""The mixing weights of rounds in which some peers are idle: they have taken no step.
+"""Sets the mixing weights of a sync round in which some peers are *idle*: they have taken no
+training step, for example because their scripts have ended.
 
 Theory of operation. An idle peer's message lacks the newest steps, so a mean with it undoes a part
 of them. But a weight of zero would cut a ring. So each peer announces its `lag`: how many of the
@@ -6,9 +7,9 @@ last rounds have no step in its message. It is 0 at an active peer. At an idle o
 number of edges to the nearest active peer. Then:
 
 - a peer takes the mean of the messages with the smallest lag, which at an idle peer are others';
-- it compares each other message with an own one of the same lag, and adds w (theirs − mine). This
-  difference has what other peers have learnt, and lacks no steps. On a complete graph it has
-  nothing new, and is left out.
+- it compares each other message with an own one of the same lag, and adds w (its message − the own
+  one). This difference has what other peers have learnt, and lacks no steps. On a complete graph it
+  has nothing new, and is left out.
 
 Rules kept here:
 - if all lags are equal, the weights are the usual ones;
@@ -40,7 +41,7 @@ AVERAGING = ("dpsgd", "ad-psgd", "qg-dsgdm", "gossip-nesterov", "scaffold")
 # The largest sum of the weights of differences. They act a round late, so with a sum of 1 the
 # models would oscillate for ever; half of that leaves room for quasi-global momentum.
 MAX_COMPARED = 0.5
-# The same at a peer that takes over others' models. Two such neighbours oscillate from 1/2 on.
+# That limit at a peer that takes over others' models. Two such neighbours oscillate from 1/2 on.
 MAX_COMPARED_IDLE = 0.25
 
 
@@ -145,20 +146,22 @@ class LockstepLags:
         if not heeds_lags(self._job, number) or trained.message is None:
             return gathered
         fragment = number % len(self._stepped)
-        mine = OwnMessage(trained.message.message, number - self.own(number))
+        own_message = OwnMessage(trained.message.message, number - self.own(number))
         stepped = {}
         for peer in gathered.received:
             note = self._local.view.announced(peer, number)
             stepped[peer] = number if note is None else number - note.lag
-        self._stepped[fragment] = max([mine.stepped, *stepped.values()])
+        self._stepped[fragment] = max([own_message.stepped, *stepped.values()])
 
         previous = self._previous.pop(fragment, None)
-        if any(theirs != mine.stepped for theirs in stepped.values()):
+        if any(peer_stepped != own_message.stepped for peer_stepped in stepped.values()):
             period = self._local.overlay.graph.topology.period
             self._keeps_until = number + period * len(self._stepped)
-            gathered = self._weighed(number, gathered, stepped, mine=mine, previous=previous)
+            gathered = self._weighed(
+                number, gathered, stepped, own_message=own_message, previous=previous
+            )
         if number < self._keeps_until:
-            self._previous[fragment] = mine
+            self._previous[fragment] = own_message
         return gathered
 
     def _weighed(
@@ -167,12 +170,12 @@ class LockstepLags:
         gathered: Gathered,
         stepped: Mapping[str, int],
         *,
-        mine: OwnMessage,
+        own_message: OwnMessage,
         previous: OwnMessage | None,
     ) -> Gathered:
         """Apply the rules of this module. `stepped` is as in OwnMessage, for each sender."""
-        newest = max(mine.stepped, *stepped.values())
-        follows = mine.stepped < newest
+        newest = max(own_message.stepped, *stepped.values())
+        follows = own_message.stepped < newest
         fresh = {peer: gathered.weights[peer] for peer in stepped if stepped[peer] == newest}
         if is_complete(self._local, number):
             return mean_of(gathered, fresh, with_own=not follows)
@@ -181,9 +184,9 @@ class LockstepLags:
 
         earlier: dict[str, Payload] = {}
         for peer in stepped:
-            if mine.stepped <= stepped[peer] < newest:
-                earlier[peer] = mine.vectors
-            elif stepped[peer] < mine.stepped and previous is not None:
+            if own_message.stepped <= stepped[peer] < newest:
+                earlier[peer] = own_message.vectors
+            elif stepped[peer] < own_message.stepped and previous is not None:
                 earlier[peer] = previous.vectors
         compared = {peer: gathered.weights[peer] for peer in earlier}
         if follows:

@@ -1,5 +1,6 @@
-"""Fetch the neighbours' messages in the background while this peer trains, and what a round has of
-them to mix.
+"""Fetches the neighbours' messages (their models or updates) in the background while this peer
+trains. `Inbox` keeps them until their round, and `Gathered` is what a round passes to the learner
+to mix.
 
 Rules kept here:
 - a message is requested ahead, so that it travels as soon as it exists. If that was not possible or
@@ -72,7 +73,7 @@ class Request:
 
 @dataclass(slots=True)
 class Incoming:
-    """What comes from one neighbour."""
+    """The requests and transfers of one neighbour's messages."""
 
     requests: dict[int, Request] = field(default_factory=dict)  # by round
     transfer: Transfer | None = None  # of the last announced message
@@ -127,8 +128,10 @@ class Gathered:
         return len(self.received) + len(self.steps) + len(self.exchanged) + len(self.summed)
 
     def without_messages(self) -> Gathered:
-        """The same after mixing. The memory of the messages is then free for the next round."""
-        received = {p: replace(r, vectors=bytearray()) for p, r in self.received.items()}
+        """Return a copy without the messages' bytes, to free their memory after the mixing."""
+        received = {
+            peer: replace(message, vectors=bytearray()) for peer, message in self.received.items()
+        }
         return replace(self, received=received, earlier=(), steps=(bytearray(),) * len(self.steps))
 
 
@@ -197,12 +200,12 @@ class Inbox:
         self.cancel(peer, version)
 
     def cancel(self, peer: str, version: int) -> None:
-        """The same, but the message may be requested again."""
+        """Cancel a transfer like `give_up`, but allow the message to be requested again."""
         self._from[peer].cancel(version)
 
     def peers(self) -> set[str]:
         """The neighbours whose messages are here or requested."""
-        return {peer for peer, one in self._from.items() if one.requests}
+        return {peer for peer, incoming in self._from.items() if incoming.requests}
 
     def forget(self, peer: str) -> None:
         """The neighbour has left or begins anew: delete its messages and cancel their transfers."""

@@ -1,4 +1,5 @@
-"""What a run needs of an exchange. A new exchange is a class and a row in `round.modes`.
+"""Defines `Exchange`, the interface through which a round sends its model and gets those of its
+neighbours. To add an exchange, write a class and list it in `round.modes`.
 
 A round calls `before_training`, trains, and calls `average`. The exchange decides everything in
 between: what it offers, what it fetches and waits for, and in how many phases. It can send its own
@@ -107,7 +108,7 @@ class Exchange(Protocol):
     # peer that was away then takes one donor's model and never keeps its own, and no merge runs.
     is_joint: ClassVar[bool]
     # The streams, notes and notices that its runs send. All others are closed (`state.gate`).
-    ways: ClassVar[AllowedMessages]
+    allowed_messages: ClassVar[AllowedMessages]
     epoch: int  # a digest of the participating peers, set by `before_training`
 
     def __init__(self, setup: Setup) -> None: ...
@@ -117,19 +118,22 @@ class Exchange(Protocol):
         """How many rounds a neighbour may be ahead before this peer counts as left behind."""
 
     def leaders(self) -> tuple[str, ...]:
-        """The neighbours whose model this peer has to take before its next round, as far as the
-        exchange knows more than their numbers of rounds. They may be in this peer's round. It
-        calls `LocalPeer.touch` when some appear, also in a pause and after the last round."""
+        """Return the neighbours whose model this peer has to take before its next round.
+
+        Only an exchange that knows more than their round numbers returns any, so they may be in
+        this peer's round. The exchange calls `LocalPeer.touch` when leaders appear, also in a pause
+        and after the last round."""
 
     def on_not_given(self, peer: str) -> None:
-        """One of the `leaders` did not give a usable model. For a while it is none of them."""
+        """One of the `leaders` did not give a usable model. Leave it out of `leaders` for a
+        while."""
 
     # The steps. Each may raise LearnerFailed or LearnerDied.
 
     async def take_up_model(self) -> None:
-        """If it `is_joint`: the learner has a model that no round of this peer has made. It is the
-        run's first, a donor's, or that of a new script. Before the first call, this peer has no
-        model to give, and no `leaders`."""
+        """Tell a joint exchange that the learner has a model that no round of this peer has made:
+        the run's first model, a donor's, or that of a new script. Before the first call, this peer
+        has no model to give, and no `leaders`."""
 
     async def before_training(self, number: int) -> bool:
         """Begin round `number`. Returns whether the participating peers have changed since the last

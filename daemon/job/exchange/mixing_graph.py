@@ -1,5 +1,8 @@
 """Convert the job's mixing graph for the overlay, and read a round's partners from the overlay's.
 
+The mixing graph says who averages models with whom. A peer's *row* of the mixing matrix has its
+partners, with their weights.
+
 The rounds of a run are numbered from 1, the graphs of a period from 0. The weight of a missing
 partner is added to the peer's own weight, so rows sum to 1.
 """
@@ -29,7 +32,7 @@ def topology_of(gossip: Gossip, *, may_call: bool = True) -> Choice:
         gossip.topology,
         gossip.degree,
         gossip.probability,
-        tuple(NamedEdge(e.one, e.other, e.weight, e.one_way) for e in edges),
+        tuple(NamedEdge(edge.one, edge.other, edge.weight, edge.one_way) for edge in edges),
         gossip.own_graph,
     )
 
@@ -54,18 +57,25 @@ def weighted_rows(rows: Rows, rule: str) -> list[dict[int, float]]:
     index = {peer: number for number, peer in enumerate(rows)}
     out_degrees = Counter(other for row in rows.values() for other in row)
     by_rule = uniform_row if rule == "uniform" else metropolis_row
-    found = []
+    weighted = []
     for row in rows.values():
         computed = by_rule(len(row), {other: out_degrees[other] for other in row})
-        found.append(
-            {index[o]: computed[o] if weight is None else weight for o, weight in row.items()}
+        weighted.append(
+            {
+                index[other]: computed[other] if weight is None else weight
+                for other, weight in row.items()
+            }
         )
-    return found
+    return weighted
 
 
 def participants(overlay: Group) -> int:
     """A digest of the peers that train and their incarnations, greater than 0."""
-    peers = sorted(f"{r.peer_id} {r.incarnation}" for r in overlay.members.live() if r.learner)
+    peers = sorted(
+        f"{record.peer_id} {record.incarnation}"
+        for record in overlay.members.live()
+        if record.learner
+    )
     digest = hashlib.blake2b("\n".join(peers).encode(), digest_size=6).digest()
     return 1 + int.from_bytes(digest)
 

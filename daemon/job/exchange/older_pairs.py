@@ -1,9 +1,9 @@
-"""The algorithm ad-psgd with neighbours that speak protocol version 12 or 13.
+"""Lets this peer train ad-psgd with neighbours that speak protocol version 12 or 13.
 
-There, a peer fetches the model x_j of one random neighbour, as it was after that neighbour's last
-mixing, and moves its own model x_i to the average. The neighbour has to take the opposite step,
-(x_i − x_j) / 2: it fetches this step and adds it at its next mixing. This peer only takes the
-neighbour's part. Peers of later versions exchange by edges (`async_rounds`).
+In those versions, a peer fetches the model x_j of one random neighbour, as it was after that
+neighbour's last mixing, and moves its own model x_i to the average. The neighbour has to take the
+opposite step, (x_i − x_j) / 2: it fetches this step and adds it at its next mixing. This peer only
+takes the neighbour's part. Peers of later versions exchange by edges (`async_rounds`).
 
 Rules kept here:
 - a model is given to one neighbour between two mixings. With several, the sum of the opposite steps
@@ -36,7 +36,7 @@ MAX_STEPS = 8
 
 
 class OlderPairs:
-    """The exchanges of one run."""
+    """Serves this peer's model to such neighbours, and fetches their opposite steps."""
 
     def __init__(
         self, local: LocalPeer, nursery: trio.Nursery, *, run: str, ready: Configured

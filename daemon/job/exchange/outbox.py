@@ -1,5 +1,5 @@
-"""The messages that neighbours can fetch from this peer: its last rounds, and its model for joining
-peers.
+"""Keeps what neighbours can fetch from this peer: the messages of its last rounds, and its model
+for peers that join. A *message* is the model or update that a round sends.
 
 Rules kept here:
 - two rounds are kept, because neighbours in lockstep are at most one round apart; more if the
@@ -59,7 +59,9 @@ class Receivers:
 
     def add(self, number: int, peers: Collection[str], *, kept: int) -> None:
         """Round `number` is announced; so many rounds are `kept`."""
-        self._by_round = {old: them for old, them in self._by_round.items() if old > number - kept}
+        self._by_round = {
+            old: receivers for old, receivers in self._by_round.items() if old > number - kept
+        }
         self._by_round[number] = peers
         self._added.set()
         self._added = trio.Event()
@@ -136,6 +138,8 @@ class Outbox:
         return self._lies[wanted].get(peer, self._rounds[wanted])
 
     async def _newest_model(self, peer: str, moment: tuple[int, bool], fragment: int) -> Blob:
+        """Return the learner's model or a fragment of it. The copy is reused while `moment` (the
+        completed rounds, and whether the run has ended) stays the same."""
         if any(self._lies.values()):
             return self._round(peer, NEWEST)
         model = self._model

@@ -1,5 +1,6 @@
-"""The exchange of a lockstep (sync) round with the neighbours: offer this peer's message, announce
-it, fetch theirs, wait for them, compute the weights.
+"""Exchanges models in a lockstep (sync) round. After its local training, a peer offers its message,
+announces it to the neighbours, waits for their messages, and computes the mixing weights.
+`interface` describes the methods that a round calls.
 
 Rules kept here:
 - messages are requested before they exist, and sent when their sender announces the receiver as a
@@ -65,7 +66,7 @@ class RoundExchange:
 
     lockstep: ClassVar[bool] = True
     is_joint: ClassVar[bool] = False
-    ways: ClassVar[AllowedMessages] = (
+    allowed_messages: ClassVar[AllowedMessages] = (
         AllowedMessages((STREAM, MODEL, CHANGES, ASK), (Announce, Passed, Have)) + MERGING
     )
 
@@ -104,9 +105,9 @@ class RoundExchange:
             self._inbox,
             self._slow,
             run=run,
-            liars=job.robust.liars if job.robust.active else 0,
+            max_byzantine=job.robust.liars if job.robust.active else 0,
             is_of_another_epoch=self._is_of_another_epoch,
-            tell=self._tell,
+            send_note=self._send_note,
         )
         self._outbox = Outbox(
             layout=ready.layout,
@@ -130,7 +131,7 @@ class RoundExchange:
         return tolerated_lead(self._local.overlay.graph.topology.period)
 
     def leaders(self) -> tuple[str, ...]:
-        """None: the numbers of the rounds say who is ahead."""
+        """Return no peers: in gossip, the round numbers alone show who is ahead."""
         return ()
 
     def on_not_given(self, peer: str) -> None:
@@ -143,7 +144,7 @@ class RoundExchange:
         completed = self._local.progress.position.round
         match note:
             case Announce():
-                self._background.speeds.on_told(peer, note.line_s)
+                self._background.speeds.on_announced(peer, note.line_s)
                 if note.round == completed + 1:
                     self._pull(peer, note)
             case Passed():  # the neighbour did not mix this peer's message
@@ -267,7 +268,7 @@ class RoundExchange:
         completed = self._local.progress.position.round
         if completed < self._job.training.rounds:  # neighbours may have begun another round
             for peer in self._local.overlay.links:
-                self._tell(peer, Passed(self._run, completed + 1, slow=False))
+                self._send_note(peer, Passed(self._run, completed + 1, slow=False))
         return bool(await self._background.add(await self._edges.finish()))
 
     # Internals.
@@ -339,7 +340,7 @@ class RoundExchange:
         that mix its message (the same partners unless the graph is directed)."""
         overlay = self._local.overlay
         view = self._local.view
-        mine = self._local.train_state()
+        own_state = self._local.train_state()
         row, receivers = row_and_receivers(overlay.graph, number)
         linked = overlay.links.keys()
         left_out = [
@@ -349,24 +350,30 @@ class RoundExchange:
         ]
         return (
             row,
-            view.partners(mine, row.keys() & linked, lead=self.lead, left_out=left_out),
-            view.partners(mine, receivers & linked, lead=self.lead, left_out=left_out),
+            view.partners(own_state, row.keys() & linked, lead=self.lead, left_out=left_out),
+            view.partners(own_state, receivers & linked, lead=self.lead, left_out=left_out),
         )
 
     def _announce(self, number: int, receivers: tuple[str, ...], around: float) -> None:
-        """Tell all neighbours, because those without a part in this round also need its number."""
+        """Announce a round to all neighbours. Those that are no partners also need its number."""
         line_s = self._background.speeds.own_s
         lag = self._lags.own(number)
         for peer in self._local.overlay.links:
-            pair = NOTHING if peer not in receivers else SLOW if peer in self._slow else MIX
+            if peer not in receivers:
+                pair = NOTHING
+            elif peer in self._slow:
+                pair = SLOW
+            else:
+                pair = MIX
             note = Announce(
                 self._run, number, pair, len(receivers), self.epoch, around, line_s, lag
             )
-            self._tell(peer, note)
+            self._send_note(peer, note)
         mixing = [peer for peer in receivers if peer not in self._slow]
         self._receivers.add(number, mixing, kept=self.lead + 1)
 
-    def _tell(self, peer: str, note: Announce | Passed) -> None:
+    def _send_note(self, peer: str, note: Announce | Passed) -> None:
+        """Send a note, and keep it so that it can be repeated on a new link."""
         self._last_notes[peer][type(note)] = note
         self._local.send(peer, note)
 

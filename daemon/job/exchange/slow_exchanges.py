@@ -1,4 +1,6 @@
-"""The exchanges of a lockstep run over connections that are too slow for a round (`edges`).
+"""Exchanges models in the background with partners whose connections are too slow for a lockstep
+(sync) round. Such an exchange spans several rounds; `edges` has its protocol. A *line* is a peer's
+own internet connection.
 
 Rules kept here:
 - once one of its connections is too slow for a round, a peer on a slow line (`line_speeds`)
@@ -67,7 +69,7 @@ class SlowExchanges:
             ready=setup.ready,
             newest=newest,
             # After a return, a request may arrive before the announcement that says `slow`.
-            accepts=lambda peer: gathering.is_slow(peer) or bool(self.speeds.slow_ones([peer])),
+            accepts=lambda peer: gathering.is_slow(peer) or bool(self.speeds.count_slow([peer])),
             share=self._share,
             ratio=self._ratio,
             at_once=lambda: AT_ONCE if self._are_several_slow and not slow.is_own_slow else 1,
@@ -97,11 +99,11 @@ class SlowExchanges:
         if not self._job.exchanges_over_rounds:
             return
         self._partners = partners
-        slow_ones = [peer for peer in partners if self._gathering.is_slow(peer)]
-        if slow_ones and self._copies is not None and not self.edges.is_busy:
+        slow_partners = [peer for peer in partners if self._gathering.is_slow(peer)]
+        if slow_partners and self._copies is not None and not self.edges.is_busy:
             with suppress(FetchFailed):
                 await self._copies.take()
-        self.edges.begin(slow_ones)
+        self.edges.begin(slow_partners)
 
     async def keep_pace(self, began_s: float) -> None:
         """Extend a round whose training `began_s`, if exchanges would take over SPAN rounds. Also
@@ -121,7 +123,7 @@ class SlowExchanges:
         transfers = []
         for peer in self._partners:
             both = self._inbox.transfer(peer), self.edges.last_transfer(peer)
-            transfers += sorted(filter(None, both), key=lambda one: one.began_s)[-1:]
+            transfers += sorted(filter(None, both), key=lambda transfer: transfer.began_s)[-1:]
         self.speeds.measure(transfers, work_s=local_s / len(self._partners))
 
     async def add(self, completed: Sequence[Exchanged]) -> tuple[str, ...]:
@@ -132,7 +134,9 @@ class SlowExchanges:
         added = []
         for exchanged in completed:
             command = Meet(exchanged.peer, exchanged.offer.version, self._weight(exchanged))
-            reply, _ = await self._learner.call(command, Met, [exchanged.mine, exchanged.theirs])
+            reply, _ = await self._learner.call(
+                command, Met, [exchanged.own_message, exchanged.peer_message]
+            )
             if reply.rejected:
                 detail = "in an exchange over several rounds"
                 self._local.trust.refuse(exchanged.peer, NOT_FINITE, detail)
@@ -173,13 +177,17 @@ class SlowExchanges:
     @property
     def _are_several_slow(self) -> bool:
         """Whether several of the lines of this peer and its partners are slow."""
-        return self._slow.is_own_slow + self.speeds.slow_ones(self._partners) > 1
+        slow_count = self.speeds.count_slow(self._partners)
+        if self._slow.is_own_slow:
+            slow_count += 1
+        return slow_count > 1
 
     def _share(self, peer: str) -> float:
-        """Earlier versions, which tell no time of their line, always take the mean of two."""
-        of_two = self._ratio(peer) / (1 + self._ratio(peer))
-        is_less = self._are_several_slow and self.speeds.of(peer)
-        return of_two * 2 / (1 + AT_ONCE) if is_less else of_two
+        """Return the largest weight that this peer gives to the difference from a neighbour's
+        model. Earlier versions announce no time of their line, and always take the mean of two."""
+        pair_weight = self._ratio(peer) / (1 + self._ratio(peer))
+        is_reduced = self._are_several_slow and self.speeds.of(peer)
+        return pair_weight * 2 / (1 + AT_ONCE) if is_reduced else pair_weight
 
     def _ratio(self, peer: str) -> float:
         """How many times as much as this peer a neighbour counts."""

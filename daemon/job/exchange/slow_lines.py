@@ -1,4 +1,5 @@
-"""The connections that this peer has found too slow for a round, and when it tries them again.
+"""Remembers the connections that were too slow for a sync round, and decides when to try them
+again.
 
 Without I/O. A try costs bandwidth but no time, because a round does not wait for this connection
 alone.

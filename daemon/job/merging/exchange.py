@@ -1,5 +1,6 @@
-"""The exchanges of the merge: with each partner of a step, both fetch the other's model, or neither
-does because they are equal.
+"""Transfers the models in each step of the merge, which gives all peers one model after the last
+round (`merge`). Two partners fetch each other's models, unless these are equal. To find that out,
+they first send a *sketch*: a few numbers that are computed from the model.
 
 Rules kept here:
 - a peer goes on to its next step when it is done with all partners of this one: each has fetched
@@ -42,8 +43,8 @@ CHECK_S = 1.0
 class Partner:
     """How far the exchanges with a neighbour are."""
 
-    has_mine: int = 0  # the last step in which it has fetched this peer's model
-    has_come: int = 0  # the last step in which its model has arrived
+    fetched_step: int = 0  # the last step in which it has fetched this peer's model
+    received_step: int = 0  # the last step in which its model has arrived
     failed: int = 0  # the last step in which its model could not be fetched
     is_absent: bool = False  # waiting for it has timed out
     offered: MergeStep | None = None  # in this peer's current step; it may be further by now
@@ -52,10 +53,13 @@ class Partner:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One step's result: the partners' models that differed from this peer's, and whether a partner
-    that takes part `agrees` with it or `differs`. One that is ahead may differ and send nothing.
-    `records`: what the partners told whose models were exchanged in this step, or were equal.
-    `digests`: of those `models` that differ from this peer's only by rounding."""
+    """The result of one step.
+
+    `models` has the partners' models that differed from this peer's. `agrees` is true if an active
+    partner has this peer's model, and `differs` if one has another. A partner that is ahead may
+    differ and send nothing. `records` has `MergeStep.records` of each partner whose model was
+    exchanged or was equal. `digests` has the digests of those `models` that differ from this peer's
+    only by rounding."""
 
     models: dict[str, Buffer]
     agrees: bool
@@ -88,7 +92,7 @@ class MergeExchange:
         self._equal = equal
         self._size_bytes = size_bytes
         self._partners: defaultdict[str, Partner] = defaultdict(Partner)
-        self._mine: MergeStep | None = None
+        self._own_offer: MergeStep | None = None
         self._blob: Blob | None = None  # this peer's model, during a step
         self._lies: dict[str, Blob] = {}
 
@@ -121,17 +125,17 @@ class MergeExchange:
         partner = self._partners[peer]
         if isinstance(note, MergeStep):
             partner.is_absent = False
-            if self._mine is not None and note.step == self._mine.step:
+            if self._own_offer is not None and note.step == self._own_offer.step:
                 partner.offered = note
         else:
-            partner.has_mine = note.step
+            partner.fetched_step = note.step
 
     def on_linked(self, peer: str) -> None:
         """A new link: repeat what the neighbour may have missed."""
-        if self._mine is not None:
-            self._tell(peer, self._mine)
-        if step := self._partners[peer].has_come:
-            self._tell(peer, Fetched(self._run, step))
+        if self._own_offer is not None:
+            self._send_note(peer, self._own_offer)
+        if step := self._partners[peer].received_step:
+            self._send_note(peer, Fetched(self._run, step))
 
     def on_lost(self, peer: str) -> None:
         """A neighbour has left or is no longer one, or its learner has restarted."""
@@ -162,10 +166,10 @@ class MergeExchange:
         out. `records` as in `MergeStep`."""
         self._blob = Blob(step, self._layout, 0, outgoing.message)
         self._lies = {p: Blob(step, self._layout, 0, lie) for p, lie in outgoing.lies.items()}
-        self._mine = MergeStep(self._run, step, model.sketch, records, model.digest)
+        self._own_offer = MergeStep(self._run, step, model.sketch, records, model.digest)
         for peer in self._local.overlay.links:
             self._partners[peer].offered = self._local.view.merging(peer)
-            self._tell(peer, self._mine)
+            self._send_note(peer, self._own_offer)
         began = trio.current_time()
         asked = set[str]()
         waits = self._local.progress.waits
@@ -185,7 +189,7 @@ class MergeExchange:
             self._partners[peer].is_absent |= not self._is_done(peer, began)
         self._blob = None
         self._lies = {}  # large models need the memory
-        there = [peer for peer in row() if self._takes_part(peer)]
+        active = [peer for peer in row() if self._takes_part(peer)]
         models = {peer: self._take(peer) for peer in row() if self._is_exchanged(peer)}
         offers = {
             peer: offered
@@ -194,8 +198,8 @@ class MergeExchange:
         }
         return Step(
             models,
-            agrees=any(map(self._is_equal, there)),
-            differs=not all(map(self._is_equal, there)),
+            agrees=any(map(self._is_equal, active)),
+            differs=not all(map(self._is_equal, active)),
             records={
                 peer: offered.records
                 for peer, offered in offers.items()
@@ -216,18 +220,21 @@ class MergeExchange:
     def _is_exchanged(self, peer: str) -> bool:
         """Whether this peer and a partner have each other's models."""
         partner = self._partners[peer]
-        mine = self._mine
-        return mine is not None and partner.has_come == mine.step <= partner.has_mine
+        own_offer = self._own_offer
+        return (
+            own_offer is not None
+            and partner.received_step == own_offer.step <= partner.fetched_step
+        )
 
     def _is_done(self, peer: str, began: float) -> bool:
         """Whether there is nothing to wait for with a partner of this step."""
         partner = self._partners[peer]
-        mine = self._mine
+        own_offer = self._own_offer
         view = self._local.view
         offered = view.merging(peer)
-        assert mine is not None
-        if offered is not None and offered.step >= mine.step:
-            is_over = offered.step > mine.step or partner.failed == mine.step
+        assert own_offer is not None
+        if offered is not None and offered.step >= own_offer.step:
+            is_over = offered.step > own_offer.step or partner.failed == own_offer.step
             if is_over or self._is_equal(peer) or self._is_exchanged(peer):
                 return True
         if peer not in self._local.overlay.links or view.state(peer) is None:
@@ -247,23 +254,25 @@ class MergeExchange:
     def _is_equal(self, peer: str) -> bool:
         """Whether a neighbour's model is equal to this peer's, as far as sketches and digests
         tell."""
-        mine = self._mine
+        own_offer = self._own_offer
         offered = self._local.view.merging(peer)
-        if mine is None or offered is None or not self._has_my_sketch(offered):
+        if own_offer is None or offered is None or not self._has_my_sketch(offered):
             return False
-        return not (mine.digest and offered.digest) or mine.digest == offered.digest
+        return not (own_offer.digest and offered.digest) or own_offer.digest == offered.digest
 
     def _has_my_sketch(self, offered: MergeStep | None) -> bool:
-        mine = self._mine
-        if offered is None or mine is None or len(offered.sketch) != len(mine.sketch):
+        """Whether an offered model's sketch equals this peer's, up to rounding."""
+        own_offer = self._own_offer
+        if offered is None or own_offer is None or len(offered.sketch) != len(own_offer.sketch):
             return False
-        if (offered.step - mine.step) % self._fragments:
+        if (offered.step - own_offer.step) % self._fragments:
             return False  # these are different parts of the models
-        pairs = zip(offered.sketch, mine.sketch, strict=True)
-        return max(abs(one - other) for one, other in pairs) < self._equal
+        pairs = zip(offered.sketch, own_offer.sketch, strict=True)
+        return max(abs(value - own_value) for value, own_value in pairs) < self._equal
 
     def compare(self, peers: Iterable[str]) -> tuple[list[str], list[str]]:
-        """Which of these peers have this peer's model after their merge, and which another one."""
+        """Split the `peers` that have merged into those with this peer's model, and those with
+        another."""
         merged = [peer for peer in peers if self._local.view.merging(peer) is not None]
         equal = [peer for peer in merged if self._is_equal(peer)]
         return equal, [peer for peer in merged if peer not in equal]
@@ -280,14 +289,14 @@ class MergeExchange:
                 self._local.trust.refuse(peer, error.cause, str(error))
             partner.failed = step
         else:
-            partner.has_come = step
+            partner.received_step = step
             partner.model = model
-            self._tell(peer, Fetched(self._run, step))
+            self._send_note(peer, Fetched(self._run, step))
         self._local.touch()
 
     def _check(self, offer: Offer) -> None:
         check_fit(offer, self._layout, self._size_bytes)
 
-    def _tell(self, peer: str, note: MergeStep | Fetched) -> None:
+    def _send_note(self, peer: str, note: MergeStep | Fetched) -> None:
         if self._local.overlay.version_of(peer) >= MERGES_SINCE:
             self._local.send(peer, note)

@@ -1,4 +1,5 @@
-"""The merge at the end of a job (`learner.job.merging`), as one peer goes through it.
+"""Runs the merge at one peer. The merge follows the last round, and gives all peers the same model
+(`learner.job.merging`).
 
 Theory of operation. In each step, a peer averages with one partner of a graph whose period gives
 all peers their exact average. Then models differ only by rounding, and in the next period the bits
@@ -92,54 +93,57 @@ class MergeAtEnd:
         local = self._local
         began = trio.current_time()
         traffic = self._local.overlay.traffic()
-        await self._links()
+        await self._wait_for_links()
         self._masses = [float(local.sizes.own)] * self._fragments
         period = self._graph.period * self._fragments
-        first = step = self._begun(self.exchange.first_step(period)) * self._fragments
+        first = self._graph_index(self.exchange.first_step(period)) * self._fragments
+        step = first
         models = 0
         distance = None
-        quiet = 0
+        equal_steps = 0
         agrees = False
         merged: MergeState = {"models": 0, "equal": False}
         local.progress.results.merged = merged
-        while not self._is_over(step - first, quiet if agrees or self.exchange.is_alone else 0):
+        while not self._is_over(
+            step - first, equal_steps if agrees or self.exchange.is_alone else 0
+        ):
             await before_step()
             step += 1
-            done, digest = await self._step(step)
-            if done.models and done.models.keys() == done.digests.keys():
-                await self._keep_lowest(step, done, digest)
-                quiet = 0
+            outcome, digest = await self._step(step)
+            if outcome.models and outcome.models.keys() == outcome.digests.keys():
+                await self._keep_lowest(step, outcome, digest)
+                equal_steps = 0
                 agrees = False
                 continue
-            apart = await self._average(step, done)
-            if done.models:
-                distance = apart
+            step_distance = await self._average(step, outcome)
+            if outcome.models:
+                distance = step_distance
                 models = models + 1
-                quiet = 0
+                equal_steps = 0
                 agrees = False
                 merged["models"] = models
-            elif not done.differs:
-                quiet = quiet + 1
-                agrees = agrees or done.agrees
+            elif not outcome.differs:
+                equal_steps = equal_steps + 1
+                agrees = agrees or outcome.agrees
         agrees = agrees or await self._take_result(start_from, one_model)
         await one_model.settle()
         if not self.exchange.others_step:
             local.progress.results.merged = None
             return None
         merged["equal"] = one_model.is_reached
-        seen, _ = await self._learner.call(Evaluate(), Evaluated)
+        evaluation, _ = await self._learner.call(Evaluate(), Evaluated)
         return RoundResult(
             local.progress.position.round,
-            accuracy_after=seen.accuracy,
-            test_loss=seen.test_loss,
-            reported=seen.figures or None,
+            accuracy_after=evaluation.accuracy,
+            test_loss=evaluation.test_loss,
+            reported=evaluation.figures or None,
             consensus_distance=0.0 if agrees or merged["equal"] else distance,
             round_s=trio.current_time() - began,
             bytes_sent=local.overlay.traffic().data_sent - traffic.data_sent,
             bytes_received=local.overlay.traffic().data_received - traffic.data_received,
             missing=0,
             merged=models,
-            seen=seen,
+            evaluation=evaluation,
         ).with_halves(self._job.training.best_by)
 
     @property
@@ -154,20 +158,20 @@ class MergeAtEnd:
             overlay.average_exactly(self._left_out)
         return overlay.graph.exact or overlay.graph.topology
 
-    def _is_over(self, steps: int, quiet: int) -> bool:
-        """Whether the merge ends after `steps` steps. In the last `quiet` of them, all partners had
-        the same model as this peer."""
+    def _is_over(self, steps: int, equal_steps: int) -> bool:
+        """Whether the merge ends after `steps` steps. In the last `equal_steps` of them, all
+        partners had the same model as this peer."""
         if not self._is_exact:
             members = len(self._local.overlay.graph.learners())
             return steps >= robust_exchanges(members) * self._fragments
         period = self._graph.period * self._fragments
-        return quiet >= period or steps >= MAX_PASSES * period
+        return equal_steps >= period or steps >= MAX_PASSES * period
 
-    def _begun(self, step: int) -> int:
+    def _graph_index(self, step: int) -> int:
         """The number of the graph in a step, from 0: it is the same for all fragments."""
         return (step - 1) // self._fragments
 
-    async def _links(self) -> None:
+    async def _wait_for_links(self) -> None:
         """Wait for the links to this peer's partners."""
         overlay = self._local.overlay
         with trio.move_on_after(LINK_S):
@@ -202,7 +206,7 @@ class MergeAtEnd:
         return self._local.sizes.around(self._row(step), self._row(step))
 
     def _row(self, step: int) -> Row:
-        return self._graph.row(self._local.overlay.my_id, self._begun(step))
+        return self._graph.row(self._local.overlay.my_id, self._graph_index(step))
 
     async def _average(self, step: int, done: Step) -> float | None:
         """Average with a step's models, if there are any. Returns how far they were apart."""
@@ -236,7 +240,7 @@ class MergeAtEnd:
         records = {peer: max(1.0, done.records.get(peer, 0.0)) for peer in sorted(partners)}
         if weighs and not self._is_exact:
             return self._local.sizes.weights(row.keys() | partners, row, records)[1]
-        degrees = {peer: len(self._graph.row(peer, self._begun(step))) for peer in records}
+        degrees = {peer: len(self._graph.row(peer, self._graph_index(step))) for peer in records}
         _, weights = mixing_row(self._job.gossip.mixing, len(row), degrees, row)
         if weighs:
             part = step % self._fragments

@@ -136,8 +136,10 @@ class OneModel:
         if local.overlay.my_id in outvoted:  # it keeps its model, and so may they
             return False
         states = [local.view.state(peer) for peer in outvoted]
-        mine = local.train_state()
-        return any(state and state.state == "training" and mine.fits(state) for state in states)
+        own_state = local.train_state()
+        return any(
+            state and state.state == "training" and own_state.fits(state) for state in states
+        )
 
     async def _until_news(self, deadline: float) -> None:
         if trio.current_time() < self._retry_at:

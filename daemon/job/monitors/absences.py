@@ -1,4 +1,4 @@
-"""Which training members have been away, and since when, also over restarts of this daemon.
+"""Records which training members are away, and since when. The list survives restarts.
 
 The member table drops a dead member after a day; this list keeps longer absences for the
 owner.
@@ -17,8 +17,12 @@ KEY = "absent"  # in the store
 FORGET_S = 60 * 86400.0
 # Members that are back, or that do not return by themselves.
 PRESENT_OR_OUT = (
-    "member.joined", "member.returned", "member.left", "member.revoked", "member.expired",
-)  # fmt: skip
+    "member.joined",
+    "member.returned",
+    "member.left",
+    "member.revoked",
+    "member.expired",
+)
 MAX_NAMED = 50  # overflow rule: the oldest absence is forgotten
 
 
@@ -34,12 +38,12 @@ def absences(local: LocalPeer) -> list[Absence]:
     """Members that train and are away without having left, the newest first."""
     live = local.overlay.members.is_live
     now = time.time()
-    found = [
+    absent = [
         Absence(name, since)
         for peer, (name, since) in _read(local).items()
         if not live(peer) and now - since < FORGET_S and peer not in local.progress.withdrawals
     ]
-    return sorted(found, key=lambda absence: -absence.since)
+    return sorted(absent, key=lambda absence: -absence.since)
 
 
 async def watch_absences(local: LocalPeer) -> None:
@@ -47,7 +51,7 @@ async def watch_absences(local: LocalPeer) -> None:
     with local.events.subscribe("member.") as events:
         async for event in events:
             known = _read(local)
-            if (changed := _after(known, event, local)) != known:
+            if (changed := _apply_event(known, event, local)) != known:
                 local.remember({KEY: json.dumps(changed)})
 
 
@@ -56,10 +60,10 @@ def _read(local: LocalPeer) -> dict[str, tuple[str, float]]:
     return {peer: (name, since) for peer, (name, since) in stored.items()}
 
 
-def _after(
+def _apply_event(
     known: dict[str, tuple[str, float]], event: Event, local: LocalPeer
 ) -> dict[str, tuple[str, float]]:
-    """The list after an event of a member."""
+    """Return the list of absences as it is after an event about a member."""
     peer = event.data.get("peer", "")
     if event.kind == "member.dead":
         record = local.overlay.members.get(peer)

@@ -50,24 +50,25 @@ class BestModel:
         local.progress.results.best = self._stored() if self._path.exists() else None
 
     def _stored(self) -> BestFigures | None:
-        """What is known of the model in the file, unless it was chosen on other data."""
+        """Return the stored metrics of the model in the file. If it was chosen on other data, set
+        the file aside and return None."""
         progress = self._local.progress
-        known: dict[str, Any] = json.loads(self._local.store.get(STORED, "{}"))
-        if known.get("run") != progress.run:
+        stored: dict[str, Any] = json.loads(self._local.store.get(STORED, "{}"))
+        if stored.get("run") != progress.run:
             return None
-        is_same = known.pop("fingerprint", progress.data.fingerprint) == progress.data.fingerprint
-        if not is_same or ("chosen_on" not in known and known["round"] <= progress.data.since):
+        is_same = stored.pop("fingerprint", progress.data.fingerprint) == progress.data.fingerprint
+        if not is_same or ("chosen_on" not in stored and stored["round"] <= progress.data.since):
             try:
                 files.replace(self._path, self._path.with_name(SET_ASIDE))
             except OSError as error:
                 self._fail(error)
             return None
-        if "chosen_on" in known:
-            return cast("BestFigures", known)
-        if "score" not in known:  # stored before jobs could name another figure
-            known["score"] = -known["test_loss"]
-        figures = {"accuracy": known.get("accuracy"), "loss": known["test_loss"]}
-        return cast("BestFigures", model_figures(known["round"], figures, chosen_on=SAME) | known)
+        if "chosen_on" in stored:
+            return cast("BestFigures", stored)
+        if "score" not in stored:  # stored before jobs could name another figure
+            stored["score"] = -stored["test_loss"]
+        metrics = {"accuracy": stored.get("accuracy"), "loss": stored["test_loss"]}
+        return cast("BestFigures", model_figures(stored["round"], metrics, chosen_on=SAME) | stored)
 
     async def see(self, result: RoundResult) -> None:
         """After a round: keep the model if it is the best one."""
@@ -77,11 +78,11 @@ class BestModel:
         chosen_on = (
             choice.on if progress.results.best is None else progress.results.best["chosen_on"]
         )
-        found = choice.score(result, chosen_on)
-        if found is None or trio.current_time() < self._next_at:
+        score = choice.score(result, chosen_on)
+        if score is None or trio.current_time() < self._next_at:
             return
         best_score = None if progress.results.best is None else progress.results.best["score"]
-        if best_score is not None and found <= best_score:
+        if best_score is not None and score <= best_score:
             return
         began = trio.current_time()
         part = self._path.with_suffix(".part")
@@ -98,31 +99,32 @@ class BestModel:
         shown = written.figures or model_figures(
             result.round, result.reported or {}, chosen_on=SAME
         )
-        figures = shown["figures"]
+        metrics = shown["figures"]
         if chosen_on == SAME:
-            figures = {"loss": result.test_loss, "accuracy": result.accuracy_after}
+            metrics = {"loss": result.test_loss, "accuracy": result.accuracy_after}
         progress.results.best = cast("BestFigures", shown) | {
             "run": progress.run,
             "round": result.round,
-            "score": found,
+            "score": score,
             "by": choice.name,
-            "test_loss": figures.get("loss"),
-            "accuracy": figures.get("accuracy"),
+            "test_loss": metrics.get("loss"),
+            "accuracy": metrics.get("accuracy"),
         }
         stored = progress.results.best | {"fingerprint": progress.data.fingerprint}
         self._local.remember({STORED: json.dumps(stored)})
 
-    async def see_taken(self, seen: Evaluated) -> None:
-        """The same for a last model that no round of this peer has made."""
+    async def see_taken(self, evaluation: Evaluated) -> None:
+        """Like `see`, for a last model that no round of this peer has made."""
         result = RoundResult(
-            seen.round,
-            accuracy_after=seen.accuracy,
-            test_loss=seen.test_loss,
-            reported=seen.figures or None,
-            seen=seen,
+            evaluation.round,
+            accuracy_after=evaluation.accuracy,
+            test_loss=evaluation.test_loss,
+            reported=evaluation.figures or None,
+            evaluation=evaluation,
         )
         await self.see(result.with_halves(self._by))
 
     def _fail(self, error: Exception) -> None:
+        """Report that the best model cannot be written, and stop trying."""
         self._local.report("checkpoint.failed", {"reason": f"the best model: {error}"})
         self._next_at = math.inf

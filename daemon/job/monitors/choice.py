@@ -1,4 +1,4 @@
-"""How good a round's model is by the job's `training.best_by`, and on which records.
+"""Scores a round's model by the metric that the job names in `training.best_by`.
 
 Without I/O. The best model and patience choose on one half of the held-out records, so that the
 other half can report the result (`learner.metadata.model_figures`).
@@ -14,19 +14,26 @@ from learner.metadata.model_figures import OTHER, SAME
 
 
 def score(result: RoundResult, by: str, on: str = SAME) -> float | None:
-    """More is better. `on` is OTHER for the half that chooses, SAME for all held-out records. None
-    if that was not measured."""
+    """Return a round's score; higher is better. `on` is OTHER for the half that chooses, SAME for
+    all held-out records. None if that was not measured."""
     name = by.removeprefix("-")
-    known = {**(result.reported or {}), "loss": result.test_loss, "accuracy": result.accuracy_after}
-    value = ((result.choosing or {}) if on == OTHER else known).get(name)
+    metrics = {
+        **(result.reported or {}),
+        "loss": result.test_loss,
+        "accuracy": result.accuracy_after,
+    }
+    value = ((result.choosing or {}) if on == OTHER else metrics).get(name)
     if value is None or not math.isfinite(value):
         return None
     return float(value) if is_larger_better(name) and not by.startswith("-") else -float(value)
 
 
 class Choice:
-    """`on` which records the models of a run can be chosen, by its last evaluation: OTHER,
-    SAME for a figure that only a script can compute, or '' if records are too few."""
+    """Tracks on which records a run's models can be compared.
+
+    `on` follows from the last evaluation. It is OTHER for the half that chooses, SAME for all
+    held-out records (if only a script can compute the metric), or '' if there are too few
+    records."""
 
     def __init__(self, by: str) -> None:
         self._by = by
@@ -38,7 +45,10 @@ class Choice:
         before = self.on
         choosing = result.choosing
         if choosing is not None:
-            self.on = OTHER if self.name in choosing else SAME if choosing else ""
+            if self.name in choosing:
+                self.on = OTHER
+            else:
+                self.on = SAME if choosing else ""
         elif result.test_loss is not None or result.accuracy_after is not None:
             self.on = SAME
         return self.on != before

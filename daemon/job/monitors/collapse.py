@@ -1,8 +1,9 @@
-"""Detect a collapse: the model suddenly loses much of what it has learnt.
+"""Detects a collapse: the model suddenly loses much of what it has learnt. A *drop* is such a
+change for the worse in one metric, so a loss that rises is a drop too.
 
-Without I/O. `course` finds slow declines, and needs many evaluations for that. Here each figure is
-compared with the median of its recent values. A fall must be large, far beyond the figure's own
-noise, and more than a single bad round. It lasts until the figure has recovered.
+Without I/O. `decline` finds slow declines, and needs many evaluations for that. Here each metric is
+compared with the median of its recent values. A drop must be large, far beyond the metric's own
+noise, and more than a single bad round. It lasts until the metric has recovered.
 
 Rules kept here:
 - the losses of GANs and of reinforcement learning rise in healthy runs. So a training loss counts
@@ -22,33 +23,40 @@ from itertools import pairwise
 from statistics import median
 
 from daemon.job.monitors.monitor import Verdict
-from daemon.job.state.falls import ACCURACY, LOSS, TRAINING_LOSS, Fall, described, figures_of
+from daemon.job.state.metric_drops import (
+    ACCURACY,
+    LOSS,
+    TRAINING_LOSS,
+    MetricDrop,
+    collapse_warning,
+    metrics_of,
+)
 from daemon.job.state.round_result import RoundResult
 from gossipd.tasks.metrics import METRICS, is_larger_better
 from learner.job.settings import Job
 
 COLLAPSED = "collapsed"  # the kind of the warning
 RECENT = 15  # values; their median hardly moves in the few rounds that a divergence takes
-MIN_VALUES = 5  # fewer say little about the noise, so only extreme falls count
-# A fall exceeds so many median changes between successive values. For normal noise, these are about
+MIN_VALUES = 5  # fewer say little about the noise, so only extreme drops count
+# A drop exceeds so many median changes between successive values. For normal noise, these are about
 # standard deviations; twice the usual three allow for heavy tails and for thousands of rounds.
-NOISES = 6.0
-ERRORS = 3.0  # standard errors of an accuracy, as in `course`
+NOISE_FACTOR = 6.0
+ERRORS = 3.0  # standard errors of an accuracy, as in `decline`
 LOST_SHARE = 1 / 3  # of a score: with two classes, from 75 % to guessing
 LOSS_FACTOR = 2.0  # for a cross-entropy, the probability of the right answer is squared
 EXPLOSION = 10.0  # times the largest loss so far, which is usually that of the untrained model
 MIN_EXPLODED = 1.0  # about the cross-entropy of guessing; a site with one class may begin near 0
-# A fall is reported when the last good value is so many rounds old. So a few bad batches are not,
+# A drop is reported when the last good value is so many rounds old. So a few bad batches are not,
 # and a script that evaluates seldom need not do so twice.
 MIN_ROUNDS = 3
-MAX_FIGURES = 100  # overflow rule: a script's further names are not watched
+MAX_METRICS = 100  # overflow rule: a script's further names are not watched
 
 SCORE_WORDS = {"acc", "accuracy", "auc", "auroc", "bleu", "dice", "f1", "iou", "map", "miou"}
 LOSS_WORDS = {"cer", "error", "loss", "mae", "mse", "perplexity", "ppl", "rmse", "wer"}
 
 
 class Series:
-    """The values of one figure. `suspected` is a fall that has not lasted long enough yet."""
+    """The values of one metric. `suspected` is a drop that has not lasted long enough yet."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -58,8 +66,8 @@ class Series:
         self._first_round = 0
         self._largest = 0.0  # in magnitude
         self.newest: float | None = None
-        self.good_round = 0  # of the last value that was no fall
-        self.suspected: Fall | None = None
+        self.good_round = 0  # of the last value that was no drop
+        self.suspected: MetricDrop | None = None
 
     def add(self, number: int, value: float, *, is_score: bool | None, records: float) -> None:
         """Take the value of a round. Larger is better if it `is_score`; None if that is unknown.
@@ -67,7 +75,7 @@ class Series:
         self.newest = value
         if self.suspected is not None and self.suspected.lasts_at(value):
             return
-        self.suspected = self._fall(number, value, is_score, records) if self._recent else None
+        self.suspected = self._drop(number, value, is_score, records) if self._recent else None
         if self.suspected is None:
             if not self.good_round:
                 self._first = value
@@ -83,7 +91,7 @@ class Series:
         self._rounds.clear()
 
     def has_held(self, number: int, *, is_score: bool) -> bool:
-        """Tell whether the figure is about as good as before round `number`. Values from the first
+        """Tell whether the metric is about as good as before round `number`. Values from the first
         half of that time are those of a model that had less to lose."""
         values = zip(self._rounds, self._recent, strict=True)
         before = [value for round, value in values if number / 2 <= round < number - 1]
@@ -93,14 +101,16 @@ class Series:
         lost = level - self._recent[-1] if is_score else self._recent[-1] - level
         return lost <= LOST_SHARE / 2 * abs(level)
 
-    def _fall(
+    def _drop(
         self, number: int, value: float, is_score: bool | None, records: float
-    ) -> Fall | None:
+    ) -> MetricDrop | None:
+        """Return a drop if `value` is a collapse compared with the recent values; otherwise
+        None."""
         level = self._recent[-1]
         noise = 0.0
         if len(self._recent) >= MIN_VALUES:
             level = median(self._recent)
-            noise = NOISES * median(abs(new - old) for old, new in pairwise(self._recent))
+            noise = NOISE_FACTOR * median(abs(new - old) for old, new in pairwise(self._recent))
         if abs(value - level) <= noise:
             return None
         if is_score is None:
@@ -111,10 +121,10 @@ class Series:
             limit = self._score_limit(value, level, records)
         else:
             limit = self._loss_limit(value, level)
-        return None if limit is None else Fall(self._name, number, level, value, limit)
+        return None if limit is None else MetricDrop(self._name, number, level, value, limit)
 
     def _score_limit(self, value: float, level: float, records: float) -> float | None:
-        """Return the score at which a fall to `value` is over, None if it is no collapse."""
+        """Return the score at which a drop to `value` is over, None if it is no collapse."""
         if level - value <= LOST_SHARE * abs(level):
             return None
         if value >= min(self._recent) and level - self._first < LOST_SHARE * abs(level):
@@ -144,22 +154,22 @@ class Series:
 
 
 class Collapse:
-    """Watches all figures of one run."""
+    """Watches all metrics of one run."""
 
-    def __init__(self, job: Job, falls: Sequence[Fall] = (), *, data_since: int = 0) -> None:
-        """`falls`: those before a restart. The rounds up to `data_since` had other data."""
+    def __init__(self, job: Job, drops: Sequence[MetricDrop] = (), *, data_since: int = 0) -> None:
+        """`drops`: those before a restart. The rounds up to `data_since` had other data."""
         self._job = job
         self._data_since = data_since
-        self._falls = {fall.name: fall for fall in falls if fall.round > data_since}
+        self._drops = {drop.name: drop for drop in drops if drop.round > data_since}
         self._series: dict[str, Series] = {}
-        self._evaluated = {ACCURACY, LOSS}  # the names of figures on held-out records
+        self._evaluated = {ACCURACY, LOSS}  # the names of metrics on held-out records
         self._records = 0.0
         self._partners: deque[int] = deque(maxlen=RECENT // 2)  # of the last rounds
 
     @property
-    def falls(self) -> tuple[Fall, ...]:
-        """The falls that last."""
-        return tuple(self._falls.values())
+    def drops(self) -> tuple[MetricDrop, ...]:
+        """The drops that last."""
+        return tuple(self._drops.values())
 
     def add(self, result: RoundResult) -> Verdict:
         """Warn from a collapse until the model has recovered."""
@@ -172,54 +182,56 @@ class Collapse:
         self._partners.append(partners)
         halves = (result.choosing or {}, result.reporting or {})
         self._records = sum(half.get("groups") or 0 for half in halves) or self._records
-        if result.seen is not None and result.scores is None:
-            self._evaluated |= result.seen.figures.keys() & self._series.keys()
-        figures = figures_of(result.to_json())
-        self._take(result.round, figures)
-        if not result.is_restored:  # the stored falls are newer than these rounds
-            self._judge(result.round, figures, min_rounds=MIN_ROUNDS)
-        return Verdict({COLLAPSED: described(self.falls)})
+        if result.evaluation is not None and result.scores is None:
+            self._evaluated |= result.evaluation.figures.keys() & self._series.keys()
+        metrics = metrics_of(result.to_json())
+        self._take(result.round, metrics)
+        if not result.is_restored:  # the stored drops are newer than these rounds
+            self._judge(result.round, metrics, min_rounds=MIN_ROUNDS)
+        return Verdict({COLLAPSED: collapse_warning(self.drops)})
 
-    def end(self, number: int, figures: Mapping[str, float]) -> Verdict:
-        """Judge the final model by the newest `figures`. No later round can confirm a fall."""
-        held_out = {name: value for name, value in figures.items() if name != TRAINING_LOSS}
+    def end(self, number: int, metrics: Mapping[str, float]) -> Verdict:
+        """Judge the final model by the newest `metrics`. No later round can confirm a drop."""
+        held_out = {name: value for name, value in metrics.items() if name != TRAINING_LOSS}
         # An unchanged value may be that of an earlier round, which says nothing about this model.
         changed = {name: value for name, value in held_out.items() if value != self._newest(name)}
         self._take(number, changed)
         self._judge(number, held_out, min_rounds=0)
-        return Verdict({COLLAPSED: described(self.falls)})
+        return Verdict({COLLAPSED: collapse_warning(self.drops)})
 
     def _newest(self, name: str) -> float | None:
         return self._series[name].newest if name in self._series else None
 
-    def _take(self, number: int, figures: Mapping[str, float]) -> None:
-        for name, value in figures.items():
-            if name not in self._series and len(self._series) < MAX_FIGURES:
+    def _take(self, number: int, metrics: Mapping[str, float]) -> None:
+        """Add a round's values to the series of their metrics."""
+        for name, value in metrics.items():
+            if name not in self._series and len(self._series) < MAX_METRICS:
                 self._series[name] = Series(name)
             if name in self._series and not math.isnan(value):
                 records = self._records if name == ACCURACY else 0
                 is_score = self._is_score(name)
                 self._series[name].add(number, value, is_score=is_score, records=records)
 
-    def _judge(self, number: int, figures: Mapping[str, float], *, min_rounds: int) -> None:
-        for name, value in figures.items():
-            if name in self._falls and not self._falls[name].lasts_at(value):
-                del self._falls[name]
+    def _judge(self, number: int, metrics: Mapping[str, float], *, min_rounds: int) -> None:
+        """End the drops that have recovered, and confirm those that have lasted `min_rounds`."""
+        for name, value in metrics.items():
+            if name in self._drops and not self._drops[name].lasts_at(value):
+                del self._drops[name]
             series = self._series.get(name)
             if series is None or series.suspected is None or not self._is_watched(name):
                 continue
             # Rounds without steps have no training loss, so only its bad rounds count.
             since = series.suspected.round - 1 if name == TRAINING_LOSS else series.good_round
             if number - since >= min_rounds:
-                self._falls.setdefault(name, series.suspected)
-        if TRAINING_LOSS in self._falls and self._is_overruled(self._falls[TRAINING_LOSS]):
-            del self._falls[TRAINING_LOSS]
+                self._drops.setdefault(name, series.suspected)
+        if TRAINING_LOSS in self._drops and self._is_overruled(self._drops[TRAINING_LOSS]):
+            del self._drops[TRAINING_LOSS]
             self._series.pop(TRAINING_LOSS, None)
 
-    def _is_overruled(self, fall: Fall) -> bool:
-        """Tell whether the model was as good on held-out records after a fall as before it."""
-        return len(self._falls) == 1 and any(
-            series.has_held(fall.round, is_score=is_score)
+    def _is_overruled(self, drop: MetricDrop) -> bool:
+        """Tell whether the model was as good on held-out records after a drop as before it."""
+        return len(self._drops) == 1 and any(
+            series.has_held(drop.round, is_score=is_score)
             for name, series in self._series.items()
             if name in self._evaluated and (is_score := self._is_score(name)) is not None
         )
@@ -234,7 +246,7 @@ class Collapse:
         return name == self._job.training.best_by.removeprefix("-") or bool(self._is_score(name))
 
     def _is_score(self, name: str) -> bool | None:
-        """Tell whether larger values of a figure are better, None if its name does not say."""
+        """Tell whether larger values of a metric are better, None if its name does not say."""
         best_by = self._job.training.best_by
         if best_by == f"-{name}":
             return False

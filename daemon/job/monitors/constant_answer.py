@@ -1,4 +1,5 @@
-"""Whether the model beats the constant answer (`learner.metadata`), over the rounds.
+"""Checks whether the model beats the *constant answer*: a baseline that ignores the inputs, such as
+always predicting the most frequent class (`learner.metadata.constant_answer`).
 
 Without I/O. A healthy model starts behind, so there are three steps: training does not "go well"
 until the model is ahead; the owner is warned once it has had its time; and at the end, the last
@@ -27,7 +28,7 @@ LOSSES = 5  # rounds whose training losses are averaged
 
 
 class ConstantAnswer:
-    """The evaluations of one run. `shortfall` is what the owner is told, if anything."""
+    """Watches the evaluations of one run. `shortfall` is the warning for the owner, or empty."""
 
     def __init__(self, job: Job, *, has_held_out: bool) -> None:
         self.standing: Standing = "not yet" if has_held_out else ""

@@ -13,25 +13,25 @@ from learner.job.settings import Training
 class Convergence:
     """Counts the successive rounds that meet the job's thresholds, from the learner's start on."""
 
-    def __init__(self, wanted: Training, report: Callable[[str, dict[str, Any]], None]) -> None:
-        self._wanted = wanted
+    def __init__(self, settings: Training, report: Callable[[str, dict[str, Any]], None]) -> None:
+        self._settings = settings
         self._report = report
         self._rounds = 0
 
     def add(self, result: RoundResult) -> Verdict:
         """Report convergence when it is reached, and stop if the job says so."""
-        wanted = self._wanted
+        settings = self._settings
         change = result.change
         distance = result.consensus_distance
         met = (
             not result.is_restored
             and change is not None
             and distance is not None
-            and change < wanted.converged_change
-            and distance < wanted.converged_distance
+            and change < settings.converged_change
+            and distance < settings.converged_distance
         )
         self._rounds = self._rounds + 1 if met else 0
-        if self._rounds == wanted.converged_rounds:
+        if self._rounds == settings.converged_rounds:
             self._report("train.converged", {"round": result.round})
-        is_reached = self._rounds >= wanted.converged_rounds
-        return Verdict(stop=is_reached and wanted.on_converged == "stop")
+        is_reached = self._rounds >= settings.converged_rounds
+        return Verdict(stop=is_reached and settings.on_converged == "stop")

@@ -7,8 +7,8 @@ When every training peer has made a proposal, the latest of these rounds is the 
 
 Rules kept here:
 - a peer whose model improves again withdraws its proposal, unless the last round is decided;
-- a peer whose held-out records are too few to choose, or fewer than its owner shares figures of,
-  leaves the decision to the others. If all peers do, the job has all its rounds;
+- a peer whose held-out records are too few to choose, or fewer than its owner requires for shared
+  metrics, leaves the decision to the others. If all peers do, the job has all its rounds;
 - all proposals are stored, so that a peer does not continue training after a restart.
 """
 
@@ -28,7 +28,7 @@ from gossipd.tasks.withholding import why_withheld
 from learner.job.settings import Training
 
 # A notice passes through the network in this time.
-TOLD_S = 3.0
+NOTICE_SPREAD_S = 3.0
 MIN_ROUNDS = 2
 OFF = "off at this peer, because {}. The job ends early only if other peers' models get no better"
 
@@ -36,12 +36,12 @@ OFF = "off at this peer, because {}. The job ends early only if other peers' mod
 class Patience:
     """Notices when this peer's model has stopped improving."""
 
-    def __init__(self, local: LocalPeer, wanted: Training, *, can_evaluate: bool) -> None:
+    def __init__(self, local: LocalPeer, settings: Training, *, can_evaluate: bool) -> None:
         self._local = local
         self._progress = local.progress
-        self._rounds = wanted.patience
-        self._choice = Choice(wanted.best_by)
-        self._begin("" if can_evaluate or not wanted.patience else "no records are held out")
+        self._rounds = settings.patience
+        self._choice = Choice(settings.best_by)
+        self._begin("" if can_evaluate or not settings.patience else "no records are held out")
 
     def _begin(self, why_off: str) -> None:
         self._why_off = why_off
@@ -61,15 +61,15 @@ class Patience:
         why_off = self._why_off if result.choosing is None else self._why_not(result.choosing)
         if is_new or why_off != self._why_off:
             self._begin("" if result.choosing is None else why_off)
-        if self._why_off or (found := choice.score(result)) is None:
+        if self._why_off or (score := choice.score(result)) is None:
             return Verdict()
-        if found > self._best:
-            self._best = found
+        if score > self._best:
+            self._best = score
             self._best_at = number
             self._propose(0)
         elif number - self._best_at >= self._rounds and not self._progress.ending.ends_at:
             pace_s = self._progress.results.pace_s
-            rounds = math.ceil(TOLD_S / pace_s) if pace_s else 0
+            rounds = math.ceil(NOTICE_SPREAD_S / pace_s) if pace_s else 0
             self._propose(number + max(MIN_ROUNDS, rounds))
         return Verdict()
 
@@ -85,7 +85,7 @@ class Patience:
         if choosing.get(self._choice.name, 0.0) is None:
             return f"the records that choose have no {self._choice.name}"
         groups = int(choosing["groups"] or 0)
-        return str(why_withheld(self._choice.name, self._local.least_records, groups))
+        return str(why_withheld(self._choice.name, self._local.min_records, groups))
 
 
 class EarlyEnd:

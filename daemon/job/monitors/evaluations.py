@@ -20,9 +20,9 @@ TRAINED_PER_HELD_OUT = 4  # as with the default data.holdout; for the size of a 
 class Evaluations:
     """The evaluations of one run; times are in seconds. Without I/O."""
 
-    def __init__(self, wanted: Training, held_out: int, now: float) -> None:
+    def __init__(self, settings: Training, held_out: int, now: float) -> None:
         """`held_out` is the number of samples to evaluate on."""
-        self._wanted = wanted
+        self._settings = settings
         self._held_out = held_out
         self._last_s = now
         self._cost_s = 0.0
@@ -32,15 +32,15 @@ class Evaluations:
         the first evaluation."""
         if steps and not self._cost_s:
             records = TRAINED_PER_HELD_OUT * self._held_out
-            samples = steps * round_length(self._wanted, records, 1).batch
+            samples = steps * round_length(self._settings, records, 1).batch
             self._cost_s = PASSES * seconds * self._held_out / samples
 
     def is_due(self, number: int, now: float) -> bool:
         """Whether to evaluate round `number`; the last round always is."""
-        if number == self._wanted.rounds:
+        if number == self._settings.rounds:
             return True
-        if self._wanted.evaluate_every:
-            return number % self._wanted.evaluate_every == 0
+        if self._settings.evaluate_every:
+            return number % self._settings.evaluate_every == 0
         return now - self._last_s >= self._cost_s / SHARE
 
     def took(self, seconds: float, now: float) -> None:

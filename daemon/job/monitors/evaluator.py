@@ -21,30 +21,30 @@ from learner.job.settings import Training
 from learner.protocol.messages import HARMS, Configured, Evaluate, Evaluated, Judge, Judged
 
 # A neighbour is named as harmful only after this many comparisons.
-SURE_ROUNDS = 5
+MIN_COMPARISONS = 5
 
 
 class Evaluator:
     """The evaluations of one run."""
 
     def __init__(
-        self, local: LocalPeer, learner: Learner, wanted: Training, ready: Configured
+        self, local: LocalPeer, learner: Learner, settings: Training, ready: Configured
     ) -> None:
         self._local = local
         self._learner = learner
-        self._evaluations = Evaluations(wanted, ready.test_samples, trio.current_time())
+        self._evaluations = Evaluations(settings, ready.test_samples, trio.current_time())
         self._is_due = False
         self._judges = False  # in this round
-        self._seen: list[Evaluated] = []  # in this round: before and after the mixing
-        self._turn = 0
-        self._next_at = -math.inf  # whose turn it is to be judged, and when
+        self._results: list[Evaluated] = []  # in this round: before and after the mixing
+        self._turn = 0  # selects the neighbour that is judged next
+        self._next_at = -math.inf  # the earliest time for that
         local.influence.clear()
 
     def begin(self, number: int, steps: int, seconds: float) -> None:
         """Round `number` has done its local training."""
         self._evaluations.worked(steps, seconds)
         self._is_due = self._evaluations.is_due(number, trio.current_time())
-        self._seen = []
+        self._results = []
 
     @property
     def is_due(self) -> bool:
@@ -54,7 +54,7 @@ class Evaluator:
     async def before_mixing(self) -> None:
         """Evaluate, if it is due, while the neighbours' messages are transferred."""
         if self._is_due:
-            self._seen.append((await self._learner.call(Evaluate(is_brief=True), Evaluated))[0])
+            self._results.append((await self._learner.call(Evaluate(is_brief=True), Evaluated))[0])
 
     def whom_to_judge(self, senders: Collection[str]) -> str:
         """The neighbour whose turn it is, '' for none."""
@@ -68,14 +68,14 @@ class Evaluator:
         """Evaluate the mixed model, and compare it with one without the judged message."""
         if not self._is_due:
             return
-        self._seen.append(await self.evaluate())
-        took_s = sum(seen.seconds for seen in self._seen)
+        self._results.append(await self.evaluate())
+        took_s = sum(result.seconds for result in self._results)
         if self._judges:
-            found, _ = await self._learner.call(Judge(), Judged)
-            took_s += found.seconds
-            self._next_at = trio.current_time() + found.seconds / SHARE
-            if found.peer:
-                self._local.influence[found.peer] = found
+            judged, _ = await self._learner.call(Judge(), Judged)
+            took_s += judged.seconds
+            self._next_at = trio.current_time() + judged.seconds / SHARE
+            if judged.peer:
+                self._local.influence[judged.peer] = judged
         self._evaluations.took(took_s, trio.current_time())
 
     async def evaluate(self) -> Evaluated:
@@ -85,14 +85,15 @@ class Evaluator:
     @property
     def results(self) -> tuple[Evaluated | None, Evaluated | None]:
         """This round's evaluations before and after the mixing, None if none was due."""
-        return (self._seen[0], self._seen[1]) if self._seen else (None, None)
+        return (self._results[0], self._results[1]) if self._results else (None, None)
 
 
 def harmful(influence: dict[str, Judged]) -> Sequence[str]:
     """The neighbours whose models make this peer's worse, if they are a minority. If most
     of them do, it is this peer's data that differ."""
-    found = [
-        peer for peer, judged in influence.items()
-        if judged.verdict == HARMS and judged.rounds >= SURE_ROUNDS
-    ]  # fmt: skip
-    return sorted(found) if 2 * len(found) <= len(influence) else ()
+    harming = [
+        peer
+        for peer, judged in influence.items()
+        if judged.verdict == HARMS and judged.rounds >= MIN_COMPARISONS
+    ]
+    return sorted(harming) if 2 * len(harming) <= len(influence) else ()

@@ -1,4 +1,5 @@
-"""All monitors of one run, and the warnings that the owner sees.
+"""Passes each round's result to all monitors of a run, and collects their warnings for the owner. A
+monitor watches for one thing, such as a collapse of the model or a slow connection.
 
 A warning stays until its reason ends. It is reported as an event once each time it begins.
 """
@@ -12,12 +13,12 @@ from dataclasses import asdict
 from daemon.job.monitors.collapse import COLLAPSED, Collapse
 from daemon.job.monitors.constant_answer import NO_BETTER, ConstantAnswer
 from daemon.job.monitors.convergence import Convergence
-from daemon.job.monitors.course import WORSE, Course
+from daemon.job.monitors.decline import WORSE, Decline
 from daemon.job.monitors.early_end import Patience
 from daemon.job.monitors.monitor import Monitor, Verdict
 from daemon.job.monitors.pace import ALONE, LINE, WORK, Pace
-from daemon.job.state.falls import FALLS, decode_falls, encode_falls, figures_of
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.metric_drops import DROPS_KEY, decode_drops, encode_drops, metrics_of
 from daemon.job.state.round_result import RoundResult
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.reasons import SLOW_LINE, SLOW_WORK, joined
@@ -52,13 +53,13 @@ class Monitors:
         )
         can_evaluate = job.trains_script or ready.test_samples > 0
         self._constant = ConstantAnswer(job, has_held_out=ready.test_samples > 0)
-        falls = decode_falls(local.store.get(FALLS), local.progress.run)
-        local.progress.health.falls = falls
-        self._collapse = Collapse(job, falls, data_since=ready.data_since)
+        drops = decode_drops(local.store.get(DROPS_KEY), local.progress.run)
+        local.progress.health.drops = drops
+        self._collapse = Collapse(job, drops, data_since=ready.data_since)
         self._monitors: list[Monitor] = [
             self._collapse,
             self._constant,
-            Course(ready.test_samples),
+            Decline(ready.test_samples),
             self._pace,
             Patience(local, job.training, can_evaluate=can_evaluate),
             Convergence(job.training, local.report),
@@ -97,11 +98,11 @@ class Monitors:
         if self._trains_script:  # after a restart, the script is not there to evaluate again
             if (last := last or self._constant.scores) is not None:
                 local.remember({STORED: json.dumps([model, asdict(last)])})
-            elif (known := json.loads(local.store.get(STORED, "[null]")))[0] == model:
-                last = Scores(**known[1])
+            elif (stored := json.loads(local.store.get(STORED, "[null]")))[0] == model:
+                last = Scores(**stored[1])
         result = RoundResult(progress.position.round)
         self._take(self._constant.end(last), result)
-        self._take(self._collapse.end(result.round, figures_of(progress.results.figures)), result)
+        self._take(self._collapse.end(result.round, metrics_of(progress.results.metrics)), result)
         self._show()
 
     # Warnings that do not come from a round's result. The status has them after the next round.
@@ -153,9 +154,9 @@ class Monitors:
         progress.health.worse = self._warnings.get(WORSE, NO_MESSAGE)
         progress.health.own_standing = self._constant.standing
         progress.health.own_shortfall = self._constant.shortfall
-        if progress.health.falls != self._collapse.falls:
-            progress.health.falls = self._collapse.falls
-            self._local.remember({FALLS: encode_falls(self._collapse.falls, progress.run)})
+        if progress.health.drops != self._collapse.drops:
+            progress.health.drops = self._collapse.drops
+            self._local.remember({DROPS_KEY: encode_drops(self._collapse.drops, progress.run)})
         first = [
             self._warnings.get(COLLAPSED, NO_MESSAGE),
             self._privacy_warning(),

@@ -1,5 +1,5 @@
 """Warnings for the user about a run: this peer mixes with no other peer, or is slower than its
-neighbours. Each warning has figures and says what to do.
+neighbours. Each warning has measurements and says what to do.
 
 Without I/O. Rules kept here:
 - only successive rounds count, because single rounds are often slow or without partners;
@@ -55,8 +55,8 @@ class Pace:
     @property
     def is_alone(self) -> bool:
         """Whether the last rounds, or all rounds of a short job, mixed with no other peer."""
-        least = max(ALONE_ROUNDS, EXCHANGES * self._exchange_rounds)
-        return self.has_partners and self.alone_rounds >= min(least, self.job.training.rounds)
+        min_rounds = max(ALONE_ROUNDS, EXCHANGES * self._exchange_rounds)
+        return self.has_partners and self.alone_rounds >= min(min_rounds, self.job.training.rounds)
 
     def add(self, result: RoundResult) -> Verdict:
         """Warn while this peer is alone, or its connection or its local training is slow."""

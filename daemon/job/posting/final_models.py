@@ -97,7 +97,9 @@ class FinalModels:
         """Return the other members that are known to have rounds left, and to train them."""
         local = self._local
         run = local.progress.run
-        peers = {peer for peer, stated in self._statements().items() if not stated.model_sha256}
+        peers = {
+            peer for peer, statement in self._statements().items() if not statement.model_sha256
+        }
         for peer, state in local.view.states().items():  # a neighbour's state is more recent
             if state.run == run and state.life.takes_part:
                 peers.add(peer)
@@ -115,9 +117,9 @@ class FinalModels:
         local = self._local
         models = self.posted()
         by_hash = {model.sha256: model for model in models.values()}
-        for peer, stated in self._of_older_members().items():
-            if stated.model_sha256 in by_hash:
-                models[peer] = replace(by_hash[stated.model_sha256], rounds=stated.rounds)
+        for peer, statement in self._of_older_members().items():
+            if statement.model_sha256 in by_hash:
+                models[peer] = replace(by_hash[statement.model_sha256], rounds=statement.rounds)
         groups: defaultdict[str, dict[str, int]] = defaultdict(dict)
         for peer, model in models.items():
             groups[model.shared_sha256][peer] = min(model.rounds, local.progress.position.rounds)
@@ -137,8 +139,8 @@ class FinalModels:
         """Compare the others' final models with this peer's; None while it has none."""
         local = self._local
         models = self.posted()
-        mine = models.get(local.overlay.my_id)
-        if mine is None:
+        own_model = models.get(local.overlay.my_id)
+        if own_model is None:
             return None
         older = self._of_older_members()
         live = local.other_learners()
@@ -150,10 +152,10 @@ class FinalModels:
         }
         comparison = Comparison()
         for peer in sorted(members - {local.overlay.my_id}):
-            if peer in models and models[peer].shared_sha256 == mine.shared_sha256:
+            if peer in models and models[peer].shared_sha256 == own_model.shared_sha256:
                 comparison.same.append(peer)
-                comparison.has_own_tensors |= models[peer].sha256 != mine.sha256
-            elif peer in older and older[peer].model_sha256 == mine.sha256:
+                comparison.has_own_tensors |= models[peer].sha256 != own_model.sha256
+            elif peer in older and older[peer].model_sha256 == own_model.sha256:
                 comparison.same.append(peer)
             elif peer in models or peer in older:
                 comparison.different.append(peer)
@@ -198,9 +200,9 @@ class FinalModels:
             notice.peer for notice in self._notices.of_all(FINAL.name, self._local.progress.run)
         }
         return {
-            peer: stated
-            for peer, stated in self._statements().items()
-            if stated.model_sha256 and peer not in posting
+            peer: statement
+            for peer, statement in self._statements().items()
+            if statement.model_sha256 and peer not in posting
         }
 
     def _statements(self) -> dict[str, Statement]:

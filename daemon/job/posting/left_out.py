@@ -60,7 +60,7 @@ class LeftOut:
                 )
         return sentences
 
-    async def tell(self) -> None:
+    async def announce(self) -> None:
         """Send this peer's reasons whenever they change, until cancelled."""
         progress = self._local.progress
         while True:

@@ -27,7 +27,7 @@ from daemon.job.state.topics import PROGRAM
 from daemon.version import VERSION
 from learner.job.sections.study import STUDIES_SINCE
 
-TOLD_SINCE = 18  # the first protocol version whose members announce their release
+ANNOUNCED_SINCE = 18  # the first protocol version whose members announce their release
 EARLIER_RELEASES = "0.1.0"
 # The protocol version of each release that tells its version, the oldest first.
 PROTOCOLS = {"0.2.0": 18, "0.3.0": 19, "0.4.0": 20, "0.5.0": 21}
@@ -49,14 +49,14 @@ class MemberVersions:
         self.older = frozenset[str]()  # the members whose releases are too old for studies
         # By member id: the Trio time from which a silent member counts as an earlier release.
         self._silent_until: dict[str, float] = {}
-        # By member id: (incarnation, protocol version) at the last link, if below TOLD_SINCE.
+        # By member id: (incarnation, protocol version) at the last link, if below ANNOUNCED_SINCE.
         self._linked: dict[str, tuple[int, int]] = {}
 
     def known(self) -> dict[str, str]:
         """Return the releases by member id, as far as they are known."""
         releases = self._announced_releases()
         for peer, protocol in self._link_protocols().items():
-            if protocol < TOLD_SINCE:
+            if protocol < ANNOUNCED_SINCE:
                 releases[peer] = EARLIER_RELEASES
         releases[self._local.overlay.my_id] = VERSION
         return releases
@@ -99,7 +99,7 @@ class MemberVersions:
         linked = {}
         for peer, protocol in self._link_protocols().items():
             record = self._local.overlay.members.get(peer)
-            if protocol < TOLD_SINCE and record is not None:
+            if protocol < ANNOUNCED_SINCE and record is not None:
                 linked[peer] = (record.incarnation, protocol)
         self._linked = linked
 
@@ -130,7 +130,7 @@ class MemberVersions:
             self._touch()
         return next_deadline
 
-    async def tell(self) -> None:
+    async def announce(self) -> None:
         """Tell the others this peer's version in each incarnation, until cancelled.
 
         Also keeps `older` up to date."""

@@ -89,7 +89,7 @@ class Participation:
                 if self._members.is_live(peer):
                     self._live_parts.setdefault(job, {})[peer] = part
 
-    def tell(self, job: str, part: Part | None) -> None:
+    def announce(self, job: str, part: Part | None) -> None:
         """Announce that this peer trains a job or, if `part` is None, that it does not."""
         own_jobs = self._notices.read_own(JOBS) or {}
         own_jobs.pop(job, None)

@@ -1,4 +1,5 @@
-"""A job as the network has it, and the names of its runs.
+"""Defines `PostedJob`: a job that has been *posted*, which means submitted, given a version and
+signed by its author. Throughout `daemon.job`, a variable `posted` holds such a job.
 
 A job is the set of settings that all peers train with. Each submission has a version, and starts a
 new *run*. The digest is that of the text as the author posted it, so that it is the same in every

@@ -312,12 +312,12 @@ class RecordKeeper:
         if not _is_final(statement):
             return False
         for signed in self._record.signed.values():
-            recorded = signed.read()
+            earlier = signed.read()
             if (
-                recorded.model_sha256 == statement.model_sha256
-                and recorded.data_digest == statement.data_digest
-                and recorded.began_at == statement.began_at
-                and recorded.name == statement.name
+                earlier.model_sha256 == statement.model_sha256
+                and earlier.data_digest == statement.data_digest
+                and earlier.began_at == statement.began_at
+                and earlier.name == statement.name
             ):
                 return True
         return False

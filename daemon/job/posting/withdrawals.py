@@ -134,7 +134,8 @@ class Withdrawals:
         self._collect()
 
     def _announce(self) -> None:
-        """Send the decision at once, and take back the figures that the owner chose to show."""
+        """Send the decision at once, and take back the statistics and results that the owner chose
+        to show."""
         notices = self._notices
         notices.publish(WITHDRAWAL, self._board.withdrawal, at_once=True)
         for topic in (FIGURES.name, RESULTS.name):

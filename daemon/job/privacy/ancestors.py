@@ -1,4 +1,6 @@
-"""The runs whose training is in a run's model. The ε of a model is that of all their steps."""
+"""Finds the earlier runs whose training is in a run's model, because the run continues them. The
+privacy ledger needs them: a model's ε (its privacy loss) covers the steps of all these runs.
+"""
 
 from __future__ import annotations
 
@@ -10,21 +12,26 @@ from daemon.storage.job_store import JobStore
 
 def ancestors(store: JobStore, run: str) -> frozenset[str]:
     """The runs that this one continues at any site of its record, and those that they continue."""
-    found = set[str]()
+    earlier_runs = set[str]()
     open_runs = [run]
     while open_runs:
-        new = _continued(store, open_runs.pop()) - found - {"", run}
-        found |= new
+        new = _continued(store, open_runs.pop()) - earlier_runs - {"", run}
+        earlier_runs |= new
         open_runs += new
-    return frozenset(found)
+    return frozenset(earlier_runs)
 
 
 def _continued(store: JobStore, run: str) -> set[str]:
-    """Releases without statements have only noted an event."""
+    """Return the runs that `run` continues directly. Releases without signed statements have
+    recorded that only in an event."""
     tally = read_tally(store, run)
     events = json.loads(store.get(events_key(run), "{}"))
     return {
         tally.continues if tally is not None else "",
-        *(one.read().continues for one in read_kept(store, run).signed.values()),
-        *(e["data"]["run"] for e in events.get("events", ()) if e["kind"] == "train.continued"),
+        *(signed.read().continues for signed in read_kept(store, run).signed.values()),
+        *(
+            event["data"]["run"]
+            for event in events.get("events", ())
+            if event["kind"] == "train.continued"
+        ),
     }

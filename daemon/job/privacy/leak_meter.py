@@ -20,8 +20,8 @@ from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import Job
 from learner.protocol.messages import Attack, Attacked, Configured
 
-EVERY = 10
-SHARE = 0.01
+EVERY_ROUNDS = 10
+MAX_TIME_SHARE = 0.01
 RESULT = "privacy_meter"  # the key in the store
 
 
@@ -43,7 +43,11 @@ class LeakMeter:
     def is_due(self, number: int) -> bool:
         """Whether to measure round `number`."""
         rested_s = trio.current_time() - self._last_s
-        return self._is_possible and not number % EVERY and rested_s * SHARE >= self._cost_s
+        return (
+            self._is_possible
+            and not number % EVERY_ROUNDS
+            and rested_s * MAX_TIME_SHARE >= self._cost_s
+        )
 
     async def begin(self) -> None:
         """Measure the message of this round, before the mixing."""
@@ -54,15 +58,20 @@ class LeakMeter:
     async def end(self, number: int) -> None:
         """Measure the mixed model, and store the result."""
         began = trio.current_time()
-        found, _ = await self._learner.call(Attack(is_mixed=True), Attacked)
+        attack, _ = await self._learner.call(Attack(is_mixed=True), Attacked)
         self._last_s = trio.current_time()
         self._cost_s += self._last_s - began
-        if found.right is None:
+        if attack.right is None:
             return
         result = {
-            "run": self._run, "round": number, "right": found.right, "error": found.error,
-            "members": found.members, "others": found.others, "messages": found.messages,
-        }  # fmt: skip
+            "run": self._run,
+            "round": number,
+            "right": attack.right,
+            "error": attack.error,
+            "members": attack.members,
+            "others": attack.others,
+            "messages": attack.messages,
+        }
         if self._omits_gradients:
             result["omits_gradients"] = True
         self._local.remember({RESULT: json.dumps(result)})

@@ -1,4 +1,6 @@
-"""The ledger of private training: the privacy budget that all jobs have spent on this peer's data.
+"""Keeps the ledger of differentially private training: the steps that all jobs have taken on this
+peer's data, and so the privacy budget ε that they have spent. Each round asks the ledger before it
+trains.
 
 Rules kept here:
 - the steps of a round are written to disk before the learner takes them. After `kill -9` at any
@@ -60,7 +62,7 @@ class Ledger:
         self._job = job
         self._owner = owner
         self._plan: PrivacyPlanned | None = None
-        self._left = 0  # how many more rounds the limits allow
+        self._rounds_left = 0  # how many more rounds the limits allow
         self._is_counted = True  # False if this round's steps should be counted but cannot be
         self._unwritten: set[str] = set()  # causes for UNCOUNTED that are not stored yet
         self._replans = 0
@@ -72,7 +74,7 @@ class Ledger:
     @property
     def is_spent(self) -> bool:
         """Whether the limits allow no further round."""
-        return self._plan is not None and self._is_counted and not self._left
+        return self._plan is not None and self._is_counted and not self._rounds_left
 
     def replan(self) -> None:
         """The counted steps or the limits have changed."""
@@ -145,16 +147,16 @@ class Ledger:
         while self._plan is None:
             async with self._local.planned_steps.lock:
                 replans = self._replans
-                found = await self._make_plan(number)
+                new_plan = await self._make_plan(number)
                 if replans == self._replans:  # else the owner has changed the ledger meanwhile
-                    self._plan = found
-                    self._left = found.rounds
-                    self._reserve(found)
+                    self._plan = new_plan
+                    self._rounds_left = new_plan.rounds
+                    self._reserve(new_plan)
         plan = self._plan
         self._is_counted = bool(plan.rate)
         if not self._is_counted:
             return NO_MESSAGE
-        if not self._left:
+        if not self._rounds_left:
             return plan.reason or self._why_spent()
         taken = PrivateSteps(self._run, plan.noise, plan.rate, plan.steps)
         try:
@@ -163,43 +165,50 @@ class Ledger:
             return Message(
                 f"the ledger of private training cannot be written, so nothing is trained: {error}"
             )
-        self._left -= 1
+        self._rounds_left -= 1
         self._reserve(plan)
         return NO_MESSAGE
 
     def _reserve(self, plan: PrivacyPlanned) -> None:
         """Tell the other jobs which steps this run will still take."""
-        steps = plan.steps * self._left if plan.rate else 0
+        steps = plan.steps * self._rounds_left if plan.rate else 0
         self._local.planned_steps[self._run] = PrivateSteps(self._run, plan.noise, plan.rate, steps)
 
     async def _make_plan(self, number: int) -> PrivacyPlanned:
+        """Ask the learner how many more rounds the budgets allow, and with how much noise."""
         store = self._store
         owner = self._owner
         # Read the reserved steps before the spent ones. A round that happens in between is then
         # counted twice, instead of being missed.
         others = self._local.planned_steps.values()
-        planned = [one for one in others if one.steps and one.run != self._run]
+        planned = [entry for entry in others if entry.steps and entry.run != self._run]
         taken = [*await store.in_thread(store.private_steps), *planned]
-        steps = tuple((t.run == self._run, t.noise, t.rate, t.steps) for t in taken)
+        steps = tuple(
+            (entry.run == self._run, entry.noise, entry.rate, entry.steps) for entry in taken
+        )
         by_run = await store.in_thread(declared, store)
         limit = max(1e-6, owner.epsilon - sum(by_run.values())) if owner.epsilon else 0.0
         command = PlanPrivacy(number, steps, limit, owner.delta, by_run.get(self._run, 0.0))
         plan, _ = await self._learner.call(command, PrivacyPlanned)
-        self._local.contribution.on_planned(await self._of_model(plan) if plan.rate else None)
+        self._local.contribution.on_planned(
+            await self._epsilon_of_model(plan) if plan.rate else None
+        )
         return plan
 
-    async def _of_model(self, plan: PrivacyPlanned) -> float | None:
+    async def _epsilon_of_model(self, plan: PrivacyPlanned) -> float | None:
         """The ε that the model will have at most on this peer's records, with the runs that it
         continues; None if something was not counted."""
         store = self._store
         runs = {self._run, *await store.in_thread(ancestors, store, self._run)}
         if await store.in_thread(lambda: any(uncounted(store, run) for run in runs)):
             return None
-        taken = [one for one in await store.in_thread(store.private_steps) if one.run in runs]
+        taken = [entry for entry in await store.in_thread(store.private_steps) if entry.run in runs]
         by_run = await store.in_thread(declared, store)
-        if not any(run != self._run and run in runs for run in (*by_run, *(t.run for t in taken))):
+        if not any(
+            run != self._run and run in runs for run in (*by_run, *(entry.run for entry in taken))
+        ):
             return self._job.privacy.epsilon
-        steps = [(one.noise, one.rate, one.steps) for one in taken]
+        steps = [(entry.noise, entry.rate, entry.steps) for entry in taken]
         if plan.rounds:
             steps.append((plan.noise, plan.rate, plan.steps * plan.rounds))
         counted, _ = await self._learner.call(CountPrivacy(tuple(steps)), PrivacyCounted)

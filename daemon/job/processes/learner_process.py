@@ -48,12 +48,13 @@ class LearnerDied(Exception):
 
 
 class LearnerFailed(Exception):
-    """The learner could not execute a command; `kind` and `told` as in messages.Failed."""
+    """The learner could not execute a command. `kind` is as in `Failed` of the learner's protocol.
+    `reason_code` is what other members are told (`learner.job.reasons`), or ''."""
 
-    def __init__(self, kind: str, message: Message | str, told: str = "") -> None:
+    def __init__(self, kind: str, message: Message | str, reason_code: str = "") -> None:
         super().__init__(message)
         self.kind = kind
-        self.told = told
+        self.reason_code = reason_code
 
 
 class Learner(Protocol):
@@ -224,16 +225,16 @@ async def open_learner(
 
 
 async def _start(log_file: Path, reach: Reach | None) -> tuple[socket.socket, trio.Process]:
-    ours, theirs = channels.private_pair()
+    daemon_end, learner_end = channels.private_pair()
     try:
         shorten(log_file)
-        with theirs, processes.open_log(log_file) as log:
-            process = await _spawn(theirs, log, reach)
+        with learner_end, processes.open_log(log_file) as log:
+            process = await _spawn(learner_end, log, reach)
     except BaseException:
-        ours.close()
+        daemon_end.close()
         raise
-    ours.setblocking(False)
-    return ours, process
+    daemon_end.setblocking(False)
+    return daemon_end, process
 
 
 async def _spawn(channel: socket.socket, log: IO[bytes], reach: Reach | None) -> trio.Process:

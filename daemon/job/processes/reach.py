@@ -1,4 +1,8 @@
-"""Which files of this machine the code contained in a job may read and write."""
+"""Decides which files the code of a job may read and write.
+
+A job can bring its own model code, which then runs in a sandboxed learner. A `Reach` lists the
+paths that this sandbox allows.
+"""
 
 from __future__ import annotations
 

@@ -176,21 +176,21 @@ class ScriptProcess:
         data it has."""
         part = self._local.progress.part
         posted = self._board.posted
-        found = {
+        variables = {
             "GOSSIPD_DATA_DIR": str(self._config.data_dir),
             "GOSSIPD_SOCKET": str(self._config.control_socket),
             "GOSSIPD_SUPERVISED": "1",
         }
         if self._config.job:
-            found["GOSSIPD_JOB"] = self._config.job
+            variables["GOSSIPD_JOB"] = self._config.job
         if threads := self._config.learner.threads:
             # Several processes are slow if each of them uses all cores.
-            found["OMP_NUM_THREADS"] = str(threads)
+            variables["OMP_NUM_THREADS"] = str(threads)
         else:
-            found |= script_thread_variables(shell.split(self._config.learner.script))
+            variables |= script_thread_variables(shell.split(self._config.learner.script))
         if part is not None and posted is not None:
-            found["GOSSIPD_DATA_PART"] = f"{part + 1}/{posted.job.partition.parts}"
-        return found
+            variables["GOSSIPD_DATA_PART"] = f"{part + 1}/{posted.job.partition.parts}"
+        return variables
 
 
 async def _end(process: trio.Process, tree: ProcessTree) -> None:

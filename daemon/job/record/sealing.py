@@ -1,4 +1,5 @@
-"""The record inside an exported model, and the exporter's seal over the whole file.
+"""Writes a run's record (`statements`) into an exported model, signs the file, and verifies such
+files. The signature over the whole file is called its *seal*.
 
 The file stays plain safetensors. Its metadata get two more keys:
 
@@ -23,9 +24,9 @@ from typing import IO, Annotated, Any
 
 import msgspec
 
-from daemon.job.record.statements import MAX_SIGNED_SITES, NOTICE, TOPIC, Record, Signed, Word
+from daemon.job.record.statements import MAX_SIGNED_SITES, NOTICE, TOPIC, Record, ShortText, Signed
 from gossipd.system.files import whole_file
-from learner.metadata.checkpoint_facts import MAX_HEADER_BYTES, PREFIX_BYTES
+from learner.metadata.checkpoint_metadata import MAX_HEADER_BYTES, PREFIX_BYTES
 from learner.metadata.model_hash import model_sha256
 from overlay.identity.certificates import (
     BadCertificate,
@@ -70,8 +71,8 @@ class Enclosed(msgspec.Struct, frozen=True):
     format: int
     authority: bytes
     chain: Chain
-    run: Word
-    model_sha256: Word
+    run: ShortText
+    model_sha256: ShortText
     signed: Annotated[tuple[Signed, ...], msgspec.Meta(max_length=MAX_SIGNED_SITES + 1)]
 
 
@@ -141,32 +142,32 @@ def verify(path: Path) -> Verified:
 
 
 def _check(enclosed: Enclosed, digest: str, signature: bytes) -> tuple[str, Certified | None]:
-    """The network and the exporter, if all signatures are right. Raises NotVerified,
+    """Verify all signatures, and return the network's id and the exporter. Raises NotVerified,
     BadCertificate."""
     if not enclosed.authority:
-        if any(signature) or enclosed.chain or any(one.chain for one in enclosed.signed):
+        if any(signature) or enclosed.chain or any(signed.chain for signed in enclosed.signed):
             raise NotVerified(CHANGED)
         return "", None
     network = id_of_key(authority_key(enclosed.authority))
-    for one in enclosed.signed:
-        words = (one.peer, TOPIC, enclosed.run, one.text, one.at)
+    for signed in enclosed.signed:
+        fields = (signed.peer, TOPIC, enclosed.run, signed.text, signed.at)
         if (
-            author_of(enclosed.authority, one.chain, one.signature, NOTICE, words).peer_id
-            != one.peer
+            author_of(enclosed.authority, signed.chain, signed.signature, NOTICE, fields).peer_id
+            != signed.peer
         ):
             raise NotVerified("a statement in it is signed in the name of another member")
-    if len({one.peer for one in enclosed.signed}) < len(enclosed.signed):
+    if len({signed.peer for signed in enclosed.signed}) < len(enclosed.signed):
         raise NotVerified("it has two statements of one member")
     return network, author_of(enclosed.authority, enclosed.chain, signature, EXPORT, (digest,))
 
 
 def author_of(
-    authority: bytes, chain: Chain, signature: bytes, purpose: str, words: tuple[Any, ...]
+    authority: bytes, chain: Chain, signature: bytes, purpose: str, fields: tuple[Any, ...]
 ) -> Certified:
-    """Return the member that has signed these `words`. Raises NotVerified, BadCertificate."""
+    """Return the member that has signed these `fields`. Raises NotVerified, BadCertificate."""
     network = id_of_key(authority_key(authority))
     member = check_chain(chain, authority, read_chain(chain).begins_at)
-    if not is_signed(member.public_key, signature, purpose, network, words):
+    if not is_signed(member.public_key, signature, purpose, network, fields):
         raise NotVerified(f"a signature is wrong, so {CHANGED}")
     return member
 
@@ -181,7 +182,7 @@ def _header(file: IO[bytes]) -> dict[str, Any]:
 
 
 def _file_sha256(file: IO[bytes]) -> str:
-    """Of the whole file, with zeros in the place of its seal."""
+    """Hash the whole file, with zeros in the place of its seal."""
     file.seek(0)
     digest = hashlib.sha256(file.read(SEAL_AT + SEAL_BYTES)[:SEAL_AT] + b"0" * SEAL_BYTES)
     while piece := file.read(PIECE_BYTES):
@@ -190,7 +191,8 @@ def _file_sha256(file: IO[bytes]) -> str:
 
 
 def _tensors_sha256(file: IO[bytes], header: dict[str, Any]) -> str:
-    """`file` is at the end of its `header`. Raises ValueError, KeyError, TypeError."""
+    """Hash the tensors of a `file` whose `header` has just been read. Raises ValueError, KeyError,
+    TypeError."""
     start = file.tell()
 
     def pieces(begin: int, end: int) -> Iterator[bytes]:
@@ -203,5 +205,8 @@ def _tensors_sha256(file: IO[bytes], header: dict[str, Any]) -> str:
             yield piece
 
     return model_sha256(
-        {name: (one["shape"], pieces(*one["data_offsets"])) for name, one in header.items()}
+        {
+            name: (tensor["shape"], pieces(*tensor["data_offsets"]))
+            for name, tensor in header.items()
+        }
     )

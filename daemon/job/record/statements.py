@@ -1,4 +1,6 @@
-"""What each site signs about its part in a run, and the record that these statements make.
+"""Defines the evidence of who has trained a model. Each site signs a `Statement` about its own part
+in a run, and the statements of all sites make the run's `Record`. Reports and exported models show
+it; `posting.record_keeper` collects it.
 
 Rules kept here:
 - a site is its certified name, or without one a member. Members of one site count as one;
@@ -37,7 +39,7 @@ Count = Annotated[int, msgspec.Meta(ge=0, lt=2**53)]
 Seconds = Annotated[float, msgspec.Meta(ge=0, lt=2**36)]
 Epsilon = Annotated[float, msgspec.Meta(ge=0, lt=2**36)]
 Delta = Annotated[float, msgspec.Meta(ge=0, le=1)]
-Word = Annotated[str, msgspec.Meta(max_length=128)]
+ShortText = Annotated[str, msgspec.Meta(max_length=128)]
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,8 +48,8 @@ class Part(msgspec.Struct, frozen=True, kw_only=True):
     took steps in `rounds` rounds, or in more unless it `has_ended`. `epsilon` and `delta` as in
     `Statement`."""
 
-    name: Word
-    peer: Word
+    name: ShortText
+    peer: ShortText
     is_certified: bool = False
     records: Count | None = None
     is_exact: bool = False
@@ -58,7 +60,7 @@ class Part(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def key(self) -> str:
-        """What is equal in two parts of the same site."""
+        """Identifies the site: two parts of the same site have the same key."""
         return f"site {self.name}" if self.is_certified else self.peer
 
     def to_json(self) -> ModelPart:
@@ -86,25 +88,25 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     those in its record at the end. `epsilon` bounds what this run and the runs that it continues
     have spent on its records, at `delta`; None unless all their steps are private."""
 
-    name: Word = ""
-    gossipd: Word = ""
-    job_sha256: Word = ""
-    model_sha256: Word = ""
+    name: ShortText = ""
+    gossipd: ShortText = ""
+    job_sha256: ShortText = ""
+    model_sha256: ShortText = ""
     is_shared: bool = False
     records: Count | None = None
     held_out: Count | None = None
     is_exact: bool = False
-    data_digest: Word = ""
+    data_digest: ShortText = ""
     rounds: Count = 0
     seconds: Seconds = 0.0
     began_at: Seconds = 0.0
     ended_at: Seconds = 0.0
     epsilon: Epsilon | None = None
     delta: Delta = 0.0
-    continues: Word = ""
+    continues: ShortText = ""
     inherited: Annotated[tuple[Part, ...], msgspec.Meta(max_length=MAX_SIGNED_SITES)] = ()
-    gaps: Annotated[tuple[Word, ...], msgspec.Meta(max_length=8)] = ()
-    members: Annotated[tuple[Word, ...], msgspec.Meta(max_length=MAX_SIGNED_SITES + 1)] = ()
+    gaps: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=8)] = ()
+    members: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=MAX_SIGNED_SITES + 1)] = ()
 
     @property
     def is_empty(self) -> bool:
@@ -115,40 +117,40 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
 class Signed(msgspec.Struct, frozen=True):
     """A statement as its member has signed it: the fields of its notice."""
 
-    peer: Word
+    peer: ShortText
     text: str
     at: Count
     chain: Annotated[Chain, msgspec.Meta(max_length=MAX_CHAIN)]
     signature: bytes
 
     def read(self) -> Statement:
-        """Raises msgspec.DecodeError."""
+        """Decode the statement. Raises msgspec.DecodeError."""
         return msgspec.json.decode(self.text, type=Statement)
 
     @property
     def part(self) -> Part:
         """The member's own part, with its certified name if it has one."""
-        said = self.read()
+        statement = self.read()
         site = site_of(self.chain)
         return Part(
-            name=site or said.name or short(self.peer),
+            name=site or statement.name or short(self.peer),
             peer=self.peer,
             is_certified=bool(site),
-            records=said.records,
-            is_exact=said.is_exact,
-            rounds=said.rounds,
-            has_ended=bool(said.model_sha256),
-            epsilon=said.epsilon,
-            delta=said.delta,
+            records=statement.records,
+            is_exact=statement.is_exact,
+            rounds=statement.rounds,
+            has_ended=bool(statement.model_sha256),
+            epsilon=statement.epsilon,
+            delta=statement.delta,
         )
 
 
 def makers(statements: Iterable[Statement], model_sha256: str) -> frozenset[str]:
     """The short ids of the members in a finished model, according to those that ended with it. If
     none did, it is an average of the others' final models. Empty until one has ended."""
-    ended = [one for one in statements if one.model_sha256]
-    same = [one for one in ended if one.model_sha256 == model_sha256]
-    return frozenset(peer for one in same or ended for peer in one.members)
+    ended = [statement for statement in statements if statement.model_sha256]
+    same = [statement for statement in ended if statement.model_sha256 == model_sha256]
+    return frozenset(peer for statement in same or ended for peer in statement.members)
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,21 +164,24 @@ class Record:
 
     @property
     def sites(self) -> list[Part]:
-        """Those that took steps in this run, by name."""
-        in_turn = sorted(self.signed, key=lambda one: (one.part.has_ended, one.read().ended_at))
-        return added(part for one in in_turn if (part := one.part).rounds)
+        """The parts of the sites that took steps in this run, sorted by name."""
+        in_turn = sorted(
+            self.signed, key=lambda signed: (signed.part.has_ended, signed.read().ended_at)
+        )
+        return added(part for signed in in_turn if (part := signed.part).rounds)
 
     @property
     def inherited(self) -> list[Part]:
-        """Those of the runs that this one continues, as the best informed member knows each."""
-        told = [part for one in self.signed for part in one.read().inherited]
-        told.sort(key=lambda part: (part.has_ended, part.rounds, part.peer))
-        return _by_name({part.key: part for part in told}.values())
+        """The sites' parts in the runs that this one continues. If members report different parts
+        for a site, the most complete one counts."""
+        parts = [part for signed in self.signed for part in signed.read().inherited]
+        parts.sort(key=lambda part: (part.has_ended, part.rounds, part.peer))
+        return _by_name({part.key: part for part in parts}.values())
 
     @property
     def gaps(self) -> list[str]:
         """Why sites may be missing: keys of GAPS, or those of a later release."""
-        return sorted({gap for one in self.signed for gap in one.read().gaps})
+        return sorted({gap for signed in self.signed for gap in signed.read().gaps})
 
     @property
     def parts(self) -> list[Part]:
@@ -191,44 +196,49 @@ class Record:
 
     def to_json(self) -> SignedRecord:
         """For the control API and `gossipctl verify`; docs/results.md explains the keys."""
-        said = {one.peer: one.read() for one in self.signed}
-        trained = [one for one in said.values() if one.rounds]
-        deltas = [one.delta for one in said.values()] + [part.delta for part in self.parts]
-        told_by = defaultdict(set)
-        for one in self.signed:
-            name = one.part.name
-            for part in said[one.peer].inherited:
-                told_by[part.key].add(name)
+        statements = {signed.peer: signed.read() for signed in self.signed}
+        trained = [statement for statement in statements.values() if statement.rounds]
+        deltas = [statement.delta for statement in statements.values()] + [
+            part.delta for part in self.parts
+        ]
+        reporters = defaultdict(set)
+        for signed in self.signed:
+            name = signed.part.name
+            for part in statements[signed.peer].inherited:
+                reporters[part.key].add(name)
         return {
             "run": self.run,
-            "job_sha256": min((one.job_sha256 for one in said.values()), default=""),
+            "job_sha256": min(
+                (statement.job_sha256 for statement in statements.values()), default=""
+            ),
             "model_sha256": self.model_sha256,
             "sites": [
                 {
                     **part.to_json(),
-                    "held_out": said[part.peer].held_out,
-                    "data_digest": said[part.peer].data_digest,
-                    "gossipd": said[part.peer].gossipd,
-                    "model_sha256": said[part.peer].model_sha256,
+                    "held_out": statements[part.peer].held_out,
+                    "data_digest": statements[part.peer].data_digest,
+                    "gossipd": statements[part.peer].gossipd,
+                    "model_sha256": statements[part.peer].model_sha256,
                 }
                 for part in self.sites
             ],
-            "continues": sorted({one.continues for one in said.values()} - {""}),
+            "continues": sorted({statement.continues for statement in statements.values()} - {""}),
             "inherited": [
-                {**part.to_json(), "told_by": sorted(told_by[part.key])} for part in self.inherited
+                {**part.to_json(), "told_by": sorted(reporters[part.key])}
+                for part in self.inherited
             ],
             "epsilon": self.epsilon,
             "delta": max(deltas, default=0.0) or None,
-            "began_at": min((one.began_at for one in trained), default=None),
-            "ended_at": max((one.ended_at for one in trained), default=None),
-            "seconds": max((one.seconds for one in trained), default=0.0),
+            "began_at": min((statement.began_at for statement in trained), default=None),
+            "ended_at": max((statement.ended_at for statement in trained), default=None),
+            "seconds": max((statement.seconds for statement in trained), default=0.0),
             "gaps": [GAPS.get(gap, "of a reason that a later version knows") for gap in self.gaps],
         }
 
 
 def added(parts: Iterable[Part]) -> list[Part]:
-    """One part for each site, from its parts in the order of time: the rounds of all, and the
-    records of the last."""
+    """Add up the parts of each site, which are given in the order of time. The result has the
+    rounds of all parts, and the records of the last."""
     sites: dict[str, Part] = {}
     for part in parts:
         before = sites.get(part.key, Part(name="", peer="", has_ended=True))
@@ -243,7 +253,8 @@ def added(parts: Iterable[Part]) -> list[Part]:
 
 
 def _epsilon(before: Part, part: Part) -> float | None:
-    """A member's ε includes its earlier runs, but not those of another member of its site."""
+    """Combine the ε of two parts of a site. A member's ε includes its earlier runs, but not those
+    of another member of its site."""
     if not before.rounds or part.epsilon is None:
         return part.epsilon
     if before.epsilon is None:

@@ -1,4 +1,5 @@
-"""When to save a checkpoint: every `checkpoint_every` rounds, and during long rounds once a minute.
+"""Decides when a run saves a checkpoint: every `checkpoint_every` rounds, and during long rounds
+once a minute.
 
 If the disk is full, the checkpoint is skipped and training continues. A training script does not
 wait for its checkpoints: they are written while it does the steps of the next round.
@@ -31,8 +32,9 @@ class Checkpoints:
         self._job = job
         self._due_at = trio.current_time() + MAX_LOST_S
         self._is_postponed = False  # until the script has begun its next round
-        # Of the model in the newest checkpoint, which an export writes when the learner has ended.
-        self.figures: Figures | None = None
+        # The metrics of the newest checkpoint's model. An export writes that model once the learner
+        # has ended.
+        self.metrics: Figures | None = None
 
     @staticmethod
     def restore(progress: Progress, round: int) -> None:
@@ -54,7 +56,7 @@ class Checkpoints:
                 await self.save()
 
     async def save(self, *, evaluates: bool = False) -> None:
-        """Save the learner's state, with the model's figures if they are known or it `evaluates`. A
+        """Save the learner's state, with the model's metrics if they are known or it `evaluates`. A
         failure is reported, and training continues.
 
         Before the first round, a training script's model is not saved: its owner may replace it by
@@ -74,6 +76,6 @@ class Checkpoints:
         else:
             progress.checkpoint.round = saved.round
             progress.checkpoint.error = NO_MESSAGE
-            self.figures = saved.figures or None
+            self.metrics = saved.figures or None
         duration_s = trio.current_time() - began
         self._due_at = began + max(MAX_LOST_S, SAVE_FACTOR * duration_s)

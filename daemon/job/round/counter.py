@@ -30,7 +30,8 @@ class RoundCounter:
         self._local = setup.local
         self._exchange = exchange
         self._rounds = setup.job.training.rounds
-        self._position = position = setup.local.progress.position
+        position = setup.local.progress.position
+        self._position = position
         self.restore(
             position, round=setup.ready.round, trained=setup.ready.trained, rounds=self._rounds
         )
@@ -53,36 +54,38 @@ class RoundCounter:
         position.earlier = trained
 
     def partners(self) -> tuple[str, ...]:
-        """The neighbours that train this run with this peer. In async mode, a peer that was cut off
-        first jumps to the round of the others."""
+        """Return the neighbours that train this run with this peer. In async mode, a peer that was
+        cut off leaves out those that are ahead, because it first has to jump to their round."""
         local = self._local
         exchange = self._exchange
-        mine = local.train_state()
+        own_state = local.train_state()
         linked = local.overlay.links.keys()
         if exchange.lockstep:
-            return local.view.partners(mine, linked, lead=exchange.lead)
+            return local.view.partners(own_state, linked, lead=exchange.lead)
         leaders = self.leaders() if self.repeats else {}
-        ahead = {peer for peer, round in leaders.items() if round > mine.round}
-        return local.view.partners(mine, linked - ahead, lead=math.inf)
+        ahead = {peer for peer, round in leaders.items() if round > own_state.round}
+        return local.view.partners(own_state, linked - ahead, lead=math.inf)
 
     def leaders(self) -> dict[str, int]:
         """The neighbours to whose round this peer has to jump, with their rounds."""
-        mine = self._local.train_state()
-        return self._local.view.leaders(mine, lead=self._exchange.lead, rounds=self._rounds)
+        own_state = self._local.train_state()
+        return self._local.view.leaders(own_state, lead=self._exchange.lead, rounds=self._rounds)
 
     def counts(self, partners: Sequence[str]) -> bool:
         """Whether the current round counts. If there are leaders, this peer jumps to their round
         instead."""
-        mine = self._local.train_state()
+        own_state = self._local.train_state()
         view = self._local.view
         if partners or not self._position.was_joint:
             return True
         # A peer that hears a stalled neighbour is not cut off from it.
         skips_partner = any(
-            (state.run, state.state) == (mine.run, STALLED) and mine.fits(state)
+            (state.run, state.state) == (own_state.run, STALLED) and own_state.fits(state)
             for state in view.states().values()
         )
-        return (skips_partner or view.progress(mine.run) > mine.round) and not self.leaders()
+        return (
+            skips_partner or view.progress(own_state.run) > own_state.round
+        ) and not self.leaders()
 
     def end_round(self, number: int, *, counts: bool) -> None:
         """Round `number` is mixed."""
@@ -105,21 +108,22 @@ class RoundCounter:
         """Jump to the round of a neighbour, or to round `at_least` if that is later. Returns it."""
         view = self._local.view
         self.jump_to(max(at_least, view.round_of(leader)))
-        # It belongs to that group now. With its earlier size, it could jump to and fro for ever.
+        # This peer belongs to the leader's group now. If it kept its earlier group size, it could
+        # jump back and forth for ever.
         if (state := view.state(leader)) is not None and state.company:
             known = len(self._local.overlay.members.members())  # also those that have gone
-            self._position.company = min(state.company, known)
+            self._position.group_size = min(state.company, known)
         return self._position.round
 
     def on_model_replaced(self, *, earlier: int) -> None:
         """The learner has another model, with so many rounds of earlier runs."""
         self._position.earlier = earlier
 
-    def remember_company(self, partners: Sequence[str], round_s: float) -> None:
-        """Record with how many others this peer trains."""
+    def update_group_size(self, partners: Sequence[str], round_s: float) -> None:
+        """Update the mean size of this peer's group, and record that it has trained with others."""
         local = self._local
         position = self._position
-        position.company = size_after(position.company, local.trainers(), round_s)
+        position.group_size = size_after(position.group_size, local.trainers(), round_s)
         if partners and not position.was_joint:
             position.was_joint = True
             runs = [*local.store.get(TOGETHER).split(), local.progress.run][-KEPT_RUNS:]

@@ -1,4 +1,8 @@
-"""Before a round of a job whose sites tell their sizes: whether this peer knows enough of them."""
+"""Lets the first round wait until this peer knows how many records the other sites have.
+
+Some jobs weight each site's model by its number of training records (its *size*). Each site
+announces its size in a notice (`posting.sizes`), and all peers should begin with the same numbers.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +16,8 @@ from learner.job.sizes import are_told, weighs_records
 
 # The first round waits so long for the sizes of members that are no neighbours. A notice passes
 # through the network in the first time; the second is for sites that the job needs (`min_peers`)
-# and that still read their data. Whoever is later counts from the round after its notice.
-TOLD_S = 3.0
+# and that still read their data. A site that is later counts from the round after its notice.
+NOTICE_SPREAD_S = 3.0
 NEEDED_S = 30.0
 UNCOUNTED = "samples"  # a kind of warning
 NO_SAMPLES = (
@@ -40,15 +44,16 @@ class KnownSizes:
             weight = "the median of the peers that do" if has_median else "one"
             await work.warn(UNCOUNTED, NO_SAMPLES.format(weight))
         began = trio.current_time()
-        while self._is_first and self._lacks_some():
+        while self._is_first and self._lacks_sizes():
             is_needed = len(local.sizes.claims) < job.training.min_peers
-            with trio.move_on_at(began + (NEEDED_S if is_needed else TOLD_S)) as waiting:
+            with trio.move_on_at(began + (NEEDED_S if is_needed else NOTICE_SPREAD_S)) as waiting:
                 await local.changed()
             if waiting.cancelled_caught:
                 break
         self._is_first = False
 
-    def _lacks_some(self) -> bool:
+    def _lacks_sizes(self) -> bool:
+        """Whether a member that is about to train has not announced its size yet."""
         local = self._local
         overlay = self._local.overlay
         learners = {record.peer_id for record in overlay.members.live() if record.learner}

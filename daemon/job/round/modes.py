@@ -1,4 +1,7 @@
-"""Which exchange a job uses."""
+"""Selects the exchange of a job: sync gossip, async gossip or secure aggregation.
+
+An exchange is the part of a round that sends and receives models (`exchange.interface`).
+"""
 
 from __future__ import annotations
 

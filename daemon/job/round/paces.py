@@ -1,12 +1,15 @@
-"""Rounds by the clock: tell all members how many steps this site manages, and find from all sites'
-paces as how many steps a round counts (`learner.job.pace`).
+"""Shares the sites' paces in a job whose rounds have a fixed duration (`training.round_s`).
+
+A site's *pace* is the number of steps that it takes in a round. Each site announces it in a notice.
+From all paces, each peer computes the *effective steps*: the common number of steps to which the
+sites scale their updates (`learner.job.pace`).
 
 Rules kept here:
 - blocked and revoked members do not count, nor does a claim that is no possible pace;
 - partners hear a new pace before the round's message. Members further away may hear it a round
   later, and use the earlier pace until then;
-- a script's turn that was cut short is not told;
-- a job with fixed steps tells nothing.
+- a script's turn that was cut short is not announced;
+- a job with fixed steps announces nothing.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ class Paces:
         self._turns = ScriptTurns()
 
     def effective_steps(self, number: int) -> int:
-        """As how many steps round `number` counts; 0 if no pace is known."""
+        """Return the effective steps of round `number`; 0 if no pace is known."""
         if self._own is None:
             return 0
         job = self._job
@@ -43,8 +46,9 @@ class Paces:
         ]
         return effective_steps(paces, momentum=job.restarted_momentum, is_robust=job.robust.active)
 
-    def tell(self, number: int, steps: int) -> None:
-        """This site has taken `steps` in round `number`."""
+    def announce(self, number: int, steps: int) -> None:
+        """Record that this site took `steps` in round `number`, and publish its pace if that is
+        due."""
         if self._own is None or not steps:
             return
         if self._job.trains_script and not self._turns.add(steps):

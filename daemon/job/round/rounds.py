@@ -95,9 +95,9 @@ class Rounds:
         effective = self._paces.effective_steps(number)
         command = RunLocal(number, restart, self._lie_to, rests, *sites, effective)
         done, vectors = await work.train(command)
-        self._paces.tell(number, done.steps)
+        self._paces.announce(number, done.steps)
         if self._exchange.is_joint:
-            self._tell_spent(not done.steps and (done.ended or self._ledger.is_spent))
+            self._announce_spent(not done.steps and (done.ended or self._ledger.is_spent))
         if done.steps:
             local.contribution.on_steps(number, local.progress.data.samples)
             await self._ledger.on_steps()
@@ -126,7 +126,7 @@ class Rounds:
             return None
         self._unreported = None
         partners = averaged.gathered.summed or partners
-        counter.remember_company(partners, trio.current_time() - started)
+        counter.update_group_size(partners, trio.current_time() - started)
         averaged = await self._with_completed(averaged)
         await self._evaluator.after_mixing()
         return self._result(number, done, averaged, started=started, counted=before)
@@ -143,7 +143,7 @@ class Rounds:
         gathered = replace(averaged.gathered, exchanged=averaged.gathered.exchanged + added)
         return replace(averaged, gathered=gathered)
 
-    def _tell_spent(self, is_spent: bool) -> None:
+    def _announce_spent(self, is_spent: bool) -> None:
         """Tell the neighbours whether this peer will add no more updates, when that changes."""
         local = self._local
         if local.progress.position.is_spent != is_spent:
@@ -209,7 +209,8 @@ class Rounds:
             await self._work.run_ahead(arrived)
 
     async def _mix(self, number: int, gathered: Gathered, *, counts: bool) -> Averaged:
-        payload: list[Payload] = [r.vectors for r in gathered.received.values()]
+        """Let the learner mix the gathered messages into its model."""
+        payload: list[Payload] = [message.vectors for message in gathered.received.values()]
         payload += gathered.earlier
         command = Mix(
             number,
@@ -230,10 +231,11 @@ class Rounds:
         return Outgoing.split(vectors, self._size_bytes, self._lie_to) if vectors else None
 
     async def _look_for_twins(self, vectors: Buffer, gathered: Gathered) -> None:
-        mine = repeat(vectors) if self._exchange.lockstep else gathered.earlier
+        """Warn the owner if a neighbour's message equals this peer's own (`twins`)."""
+        own_messages = repeat(vectors) if self._exchange.lockstep else gathered.earlier
         pairs = [
-            (own, (peer, theirs.vectors))
-            for own, (peer, theirs) in zip(mine, gathered.received.items(), strict=False)
+            (own, (peer, received.vectors))
+            for own, (peer, received) in zip(own_messages, gathered.received.items(), strict=False)
             if not newest_lag(self._local, peer)  # an idle peer may return this peer's message
         ]
         if (twin := self._twins.compare(pairs)) is not None:
@@ -289,7 +291,7 @@ class Rounds:
             early_s=gathered.early_s,
             exchange_s=gathered.exchange_s,
             has_others=local.others() > 0,
-            seen=after,
+            evaluation=after,
         ).with_halves(job.training.best_by)
 
 
@@ -315,5 +317,7 @@ def update_trust(trust: Trust, robust: Robust, gathered: Gathered, mixed: Mixed)
     if mixed.weights is None:
         return None
     used = dict(zip(senders, mixed.weights, strict=True))
-    trust.add_round({p: gathered.weights[p] for p in used if p not in refused}, used)
+    trust.add_round(
+        {sender: gathered.weights[sender] for sender in used if sender not in refused}, used
+    )
     return sum(not weight for weight in used.values())

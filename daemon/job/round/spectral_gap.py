@@ -1,4 +1,6 @@
-"""Estimate the spectral gap of the current mixing graph while training runs."""
+"""Estimates the spectral gap of the mixing graph, for the metrics of a round. The larger the gap,
+the fewer rounds the peers' models need to approach their average.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""The learner's long commands, and what the daemon does between their batches.
+"""Sends the learner its long commands, such as a round's local training, and handles the pauses
+between their batches.
 
-The learner pauses between batches. There the owner can pause training, checkpoints are saved, and
+In such a pause the owner can pause training, checkpoints are saved, and
 other commands are answered.
 """
 
@@ -12,8 +13,8 @@ from typing import TypeVar
 import trio
 
 from daemon.job.life import Activity, State
-from daemon.job.monitors.figures import evaluate_last
 from daemon.job.monitors.monitors import Monitors
+from daemon.job.monitors.status_metrics import evaluate_last
 from daemon.job.processes.learner_process import Between, Learner
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.state.local_peer import LocalPeer
@@ -43,7 +44,7 @@ R = TypeVar("R", bound=Reply)
 
 
 class Work:
-    """The long commands of one run."""
+    """Runs the long commands of one run."""
 
     def __init__(
         self,
@@ -135,7 +136,8 @@ class Work:
 
     @property
     def activity(self) -> Activity:
-        """That of a round. If the training script has ended, that is its reason."""
+        """The activity that the status shows during a round. If the training script has ended, its
+        reason says so."""
         return Activity(State.TRAINING, self.ended)
 
     async def _between_batches(self, working: Working) -> None:

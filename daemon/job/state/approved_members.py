@@ -1,4 +1,5 @@
-"""The members that count towards the smallest group of a secure sum: those that the owner saw.
+"""Holds the members that this peer's owner has approved for secure aggregation. A secure sum needs
+a minimum number of them, which is called the *smallest group*.
 
 Issuers can invite any number of members, and one party may hold them all. So a sum hides an update
 only among the members that its owner has approved.
@@ -40,7 +41,7 @@ class ApprovedMembers:
     smallest: int = 0
 
     def counted(self, peers: Iterable[str]) -> frozenset[str]:
-        """Those of `peers` that count."""
+        """Return the approved members among `peers`."""
         return self.members.intersection(peers)
 
     def admits(
@@ -56,8 +57,8 @@ class ApprovedMembers:
 
 
 class MemberApprovals:
-    """The approved members of this peer's current run, and of its earlier runs. Who is `named`
-    is decided by `daemon.job.posting.approval_keeper`."""
+    """The approved members of this peer's current run, and of its earlier runs.
+    `daemon.job.posting.approval_keeper` decides which members are `named`."""
 
     def __init__(self, store: JobStore, present: Callable[[], frozenset[str]]) -> None:
         """`present`: the live members that can train the job now, this peer included."""
@@ -95,8 +96,8 @@ class MemberApprovals:
         """The members of a run's approval and its origin; None if it has none yet."""
         if not (text := self._store.get(_key(run))):
             return None
-        found = json.loads(text)
-        return frozenset(found["members"]), found["origin"]
+        entry = json.loads(text)
+        return frozenset(entry["members"]), entry["origin"]
 
     def close(self) -> ApprovedMembers:
         """End an open approval with the members that are present, and return them. Call it
@@ -123,12 +124,12 @@ def able_to_sum(group: Group) -> frozenset[str]:
 
 
 def group_of(members: Iterable[str]) -> dict[str, str]:
-    """What the store holds of `MemberApprovals.summed`."""
+    """Return the store's entry for `MemberApprovals.summed`."""
     return {SUMMED: " ".join(sorted(members))}
 
 
 def record_of(run: str, members: Iterable[str] | None, origin: str) -> dict[str, str]:
-    """What the store holds of a run's approval; `members` is None for an open one."""
+    """Return the store's entry for a run's approval; `members` is None for an open one."""
     text = "" if members is None else json.dumps({"members": sorted(members), "origin": origin})
     return {_key(run): text}
 

@@ -1,4 +1,5 @@
-"""What members tell each other about a call of `average` (`daemon.averaging`).
+"""Defines the messages that members send each other during a call of `gossipd.average`, which
+computes a mean of tensors without a job (`daemon.averaging`).
 
 `key` is a digest of the caller's key. `number` counts the means that this key has had before.
 """

@@ -1,4 +1,6 @@
-"""What this peer has added to the model of its current run: the source of its signed statement.
+"""Counts what this peer has contributed to the model of its current run: rounds, records and time.
+`posting.record_keeper` turns this `Tally` into the signed statement that reports and exports show
+(`record.statements`).
 
 Rules kept here:
 - a round counts once, also if it is repeated alone or after a crash;
@@ -37,31 +39,28 @@ DATA_KEY = "record key"  # in the store: the secret of this site's data digests
 
 
 class Tally(msgspec.Struct, kw_only=True):
-    """As in `Statement`, with exact numbers. `last_round` is the last one with steps.
-    `has_received`: other members' models are in this peer's. `is_taken`: they have replaced it
-    since its last step, and if `is_left_out`, none of its steps has reached them. `is_replaced`:
-    the owner has imported another model after the end. `loaded_digest` is of the data that a
-    learner has loaded last."""
+    """This peer's running count for one run. Most fields are as in `Statement`, with exact
+    numbers."""
 
     format: int = FORMAT
     rounds: int = 0
-    last_round: int = 0
+    last_round: int = 0  # the last round with steps
     seconds: float = 0.0
     began_at: float = 0.0
     ended_at: float = 0.0
     records: int = 0
     held_out: int = 0
     data_digest: str = ""
-    loaded_digest: str = ""
+    loaded_digest: str = ""  # of the data that a learner has loaded last
     epsilon: float | None = None
     continues: str = ""
     inherited: tuple[Part, ...] = ()
     gaps: tuple[str, ...] = ()
     is_shared: bool = False
-    has_received: bool = False
-    is_taken: bool = False
-    is_left_out: bool = False
-    is_replaced: bool = False
+    has_received: bool = False  # other members' models are mixed into this peer's
+    is_taken: bool = False  # their models have replaced this peer's since its last step
+    is_left_out: bool = False  # and none of this peer's steps had reached those models
+    is_replaced: bool = False  # the owner has imported another model after the end
     model_sha256: str = ""
 
 
@@ -73,8 +72,10 @@ class Kept(msgspec.Struct, kw_only=True):
     signed: dict[str, Signed] = {}
 
     def record(self, run: str) -> Record:
-        """In the same order at every site."""
-        return Record(run, self.model_sha256, tuple(one for _, one in sorted(self.signed.items())))
+        """Return the record, with its statements in the same order at every site."""
+        return Record(
+            run, self.model_sha256, tuple(signed for _, signed in sorted(self.signed.items()))
+        )
 
 
 def tally_key(run: str) -> str:
@@ -93,19 +94,19 @@ def events_key(run: str) -> str:
 
 
 def read_tally(store: JobStore, run: str) -> Tally | None:
-    """None if no learner of this release has loaded the run."""
+    """Read a run's tally. Returns None if no learner of this release has loaded the run."""
     text = store.get(tally_key(run))
     return msgspec.json.decode(text, type=Tally) if text else None
 
 
 def read_kept(store: JobStore, run: str) -> Kept:
-    """Without statements if there are none."""
+    """Read a run's stored statements. The result is empty if there are none."""
     return msgspec.json.decode(store.get(kept_key(run), "{}"), type=Kept)
 
 
 def data_digest(store: JobStore, fingerprint: str) -> str:
-    """Names this site's records without telling others anything about them; '' for none. Raises
-    StoreFailed."""
+    """Return a keyed hash that identifies this site's records, and reveals nothing about them; ''
+    without a fingerprint. Raises StoreFailed."""
     if not fingerprint:
         return ""
     if not (key := store.get(DATA_KEY)):
@@ -114,7 +115,8 @@ def data_digest(store: JobStore, fingerprint: str) -> str:
 
 
 class Contribution:
-    """Follows the training of one job. `daemon.job.posting.record_keeper` stores and tells it."""
+    """Follows the training of one job. `daemon.job.posting.record_keeper` stores and publishes the
+    result."""
 
     def __init__(self, store: JobStore, sees_older: Callable[[], bool]) -> None:
         """`sees_older`: whether a neighbour trains the run with a release without statements."""
@@ -148,14 +150,14 @@ class Contribution:
             kept.pop()
         self.tally.continues = continues
         self.tally.inherited = tuple(kept)
-        more = []
+        new_gaps = []
         if earlier is None:
-            more.append(OLDER)
+            new_gaps.append(OLDER)
         if is_imported:
-            more.append(IMPORTED)
+            new_gaps.append(IMPORTED)
         if kept != parts:
-            more.append(MANY)
-        self.add_gaps(*record.gaps, *more)
+            new_gaps.append(MANY)
+        self.add_gaps(*record.gaps, *new_gaps)
 
     def add_gaps(self, *gaps: str) -> None:
         """The model has parts that no statement names."""

@@ -1,10 +1,12 @@
-"""What may leave this peer in a job: blobs by stream, notes by kind, its own notices by topic.
+"""Decides what may leave this peer in a job: blobs (large payloads) by their stream, notes (small
+messages) by their kind, and this peer's own notices (signed notes to all members) by their topic.
 
 Every note passes `LocalPeer.send`, and every blob of a run `LocalJob.provide`. Both ask the gate.
 
 Rules kept here:
-- a way is closed unless it is in ANY_JOB, or the exchange of the current run declares it. So a new
-  stream, note or topic reaches no peer until somebody has decided what it reveals;
+- a stream, note or topic is closed unless it is in ANY_JOB, or the exchange of the current run
+  declares it. So a new stream, note or topic reaches no peer until a developer has decided what it
+  reveals;
 - what an exchange declares is open for its own run only, not for an earlier one that is ending;
 - other members' notices are passed on whatever their topic: they have left their authors already;
 - a page of notices passes if each of them does. It has none of this peer's own, which the record of
@@ -47,7 +49,7 @@ class AllowedMessages:
         )
 
 
-# None of these has values of a peer's own model or update. `Shared` and some topics have figures of
+# None of these has values of a peer's own model or update. `Shared` and some topics have metrics of
 # its model or records, within its owner's limits.
 ANY_JOB = AllowedMessages(
     # The job's columns, its pretrained base, and the names and shapes of tensors.
@@ -65,32 +67,32 @@ def is_for_all_members(note: Note) -> bool:
 
 
 class Gate:
-    """The open ways of one job at this peer."""
+    """Checks each outgoing message of one job."""
 
     def __init__(self, is_recipient: Callable[[str], bool] = lambda peer: True) -> None:
         """`is_recipient` says whether a member may get what is about the current run."""
         self._is_recipient = is_recipient
         self._kept_out: set[str] = set()
         self._run = ""
-        self._ways = ANY_JOB
+        self._allowed = ANY_JOB
 
-    def begin_run(self, run: str, ways: AllowedMessages) -> None:
-        """Open the `ways` of this run's exchange, and close those of the run before."""
+    def begin_run(self, run: str, allowed: AllowedMessages) -> None:
+        """Allow the messages of this run's exchange, in place of those of the run before."""
         self._run = run
-        self._ways = ANY_JOB + ways
+        self._allowed = ANY_JOB + allowed
 
     def passes_blob(self, run: str, stream: str) -> bool:
         """Whether a neighbour may fetch from this stream."""
-        return stream.partition(" ")[0] in self._open_in(run).streams
+        return stream.partition(" ")[0] in self._allowed_in(run).streams
 
     def passes_note(self, note: Note, *, me: str) -> bool:
         """Whether a neighbour may get this message from the peer with the id `me`."""
-        ways = self._open_in(getattr(note, "run", ""))
+        allowed = self._allowed_in(getattr(note, "run", ""))
         if isinstance(note, Notice):
-            return note.peer != me or note.topic in ways.topics
+            return note.peer != me or note.topic in allowed.topics
         if isinstance(note, NoticePage):
             return all(notice.peer != me for notice in note.notices if notice)
-        return type(note) in ways.notes
+        return type(note) in allowed.notes
 
     def may_fetch(self, peer: str, stream: str) -> bool:
         """Whether this member is a recipient of a stream. The columns are a part of the job."""
@@ -110,7 +112,8 @@ class Gate:
         return False
 
     def newly_admitted(self) -> set[str]:
-        """Return, once, the recipients from which messages were kept while they were none."""
+        """Return the members that were refused messages, and have become recipients since. Each is
+        returned once."""
         admitted = set(filter(self._is_recipient, self._kept_out))
         self._kept_out -= admitted
         return admitted
@@ -119,5 +122,5 @@ class Gate:
         """Whether a message belongs to an earlier run. One that is ending still has a few."""
         return getattr(note, "run", "") not in ("", self._run)
 
-    def _open_in(self, run: str) -> AllowedMessages:
-        return self._ways if run == self._run else ANY_JOB
+    def _allowed_in(self, run: str) -> AllowedMessages:
+        return self._allowed if run == self._run else ANY_JOB

@@ -1,4 +1,4 @@
-"""The overlay as one job uses it.
+"""Defines the interface through which a job uses the overlay: its members, links and mixing graph.
 
 `overlay.runtime.Overlay` is the group of the network's first job, and `daemon.job.added_group` has
 that of every other one. In a group, the members that train its job are the learners.

@@ -1,5 +1,9 @@
-"""The state that training, exchange and job spreading share: this peer's progress, what the
-neighbours reported, and the owner's decisions."""
+"""Defines `LocalPeer`, the state that all tasks of one job share: this peer's progress, what the
+neighbours have reported, and the owner's decisions. Throughout `daemon.job`, it is called `local`.
+
+Tasks do not call each other when this state changes. The writer calls `touch`, and each reader
+waits in a loop on `changed` or `news`, and then reads the state again.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +76,7 @@ class PlannedSteps(dict[str, PrivateSteps]):
 class LocalPeer:
     """One peer's state of training, for its neighbours and its owner."""
 
-    told_within_s = 0.5  # the time until all peers know which part of the data this peer claims
+    claim_spread_s = 0.5  # the time until all peers know which part of the data this peer claims
 
     def __init__(
         self,
@@ -120,7 +124,7 @@ class LocalPeer:
         self.bytes_received = 0
         self.influence: dict[str, Judged] = {}  # what each neighbour's model does to this peer's
         self.shares_metrics = False  # with neighbours
-        self.least_records = MIN_RECORDS  # behind a figure that others get
+        self.min_records = MIN_RECORDS  # a shared metric must rest on so many records
         self._shared_at = -SHARE_S
         self._changed = trio.lowlevel.ParkingLot()
         self._news = trio.lowlevel.ParkingLot()
@@ -154,12 +158,15 @@ class LocalPeer:
     # Waiting for changes.
 
     async def changed(self) -> None:
-        """Wait until anything here changes."""
+        """Wait until anything here changes, including each message of a round."""
         await self._changed.park()
 
     async def news(self) -> None:
-        """The same without the messages that each round brings: for tasks in the background, which
-        would otherwise wake several times a round."""
+        """Wait for *news*: any change except the routine messages of a round.
+
+        Background tasks use this in place of `changed`, which would wake them several times a
+        round. In a large network it returns a little later, so that one pass handles many
+        changes."""
         await self._news.park()
         if self.network_size > MAX_PROMPT_MEMBERS:
             await trio.sleep(min(self.network_size * GATHER_PER_MEMBER_S, MAX_GATHER_S))
@@ -171,12 +178,13 @@ class LocalPeer:
             await self.changed()
 
     def touch(self) -> None:
-        """Wake all tasks that wait for a change."""
+        """Announce a change: wake all tasks that wait in `changed` or `news`."""
         self._changed.unpark_all()
         self._news.unpark_all()
 
     def touch_round(self) -> None:
-        """A round's message has arrived or failed. This is no `news`."""
+        """Wake only the tasks that wait in `changed`, because a round's message has arrived or
+        failed."""
         self._changed.unpark_all()
 
     def name_of(self, peer: str) -> str:
@@ -214,7 +222,8 @@ class LocalPeer:
         return self._count(lambda peer: peer not in links or self.view.is_ready(peer))
 
     def ready_trainers(self) -> int:
-        """How many of them are known to be ready for this run; they count for `min_peers`."""
+        """Count the `trainers` that are known to be ready for this run. They count for
+        `min_peers`."""
         unlinked = self.members.ready - self.overlay.links.keys() - self.members.interrupted.keys()
         return self._count(lambda peer: self.reports_ready(peer) or peer in unlinked)
 
@@ -224,6 +233,8 @@ class LocalPeer:
         return state is not None and state.run == self.progress.run and self.view.is_ready(peer)
 
     def _count(self, is_ready: Callable[[str], bool]) -> int:
+        """Count this peer, the other learners that are ready or blocked, and the members that have
+        left after their scripts ended."""
         overlay = self.overlay
         learners = {record.peer_id for record in overlay.members.live() if record.learner}
         learners -= {overlay.my_id, *(conflict.peer for conflict in overlay.version_conflicts())}
@@ -267,10 +278,12 @@ class LocalPeer:
         updates any more, even if all return that are away."""
         run = self.progress.run
         is_live = self.overlay.members.is_live
-        spent = self.progress.position.is_spent + sum(
+        spent = sum(
             state.run == run and (state.is_spent or state.state == "finished") and is_live(peer)
             for peer, state in self.view.states().items()
         )
+        if self.progress.position.is_spent:
+            spent += 1
         return bool(spent or self.members.ended_and_left) and 1 + self.others() - spent < needed
 
     # Events, and messages to neighbours.
@@ -293,7 +306,7 @@ class LocalPeer:
                 kind = note.topic if isinstance(note, Notice) else type(note).__name__
                 log.warning("a message of the kind %s is not sent: the current job has none", kind)
             return
-        if self.overlay.my_id in self.progress.withdrawals and self._has_own_figures(note):
+        if self.overlay.my_id in self.progress.withdrawals and self._has_own_metrics(note):
             return
         version = self.overlay.version_of(peer)
         if isinstance(note, TrainState):
@@ -302,11 +315,11 @@ class LocalPeer:
         self._record(peer, note, len(body))
         self.overlay.send_note(peer, body)
 
-    def _has_own_figures(self, note: Note) -> bool:
-        """Whether a message has figures of this peer's model or records."""
+    def _has_own_metrics(self, note: Note) -> bool:
+        """Whether a message has metrics of this peer's model or records."""
         if isinstance(note, Notice):
             is_own = note.peer == self.overlay.my_id
-            return is_own and bool(note.text) and topic_named(note.topic).reveals_figures
+            return is_own and bool(note.text) and topic_named(note.topic).reveals_metrics
         return isinstance(note, (Shared, MergeStep))
 
     def record_blob(self, peer: str, run: str, stream: str, blob: Blob) -> None:
@@ -328,7 +341,7 @@ class LocalPeer:
                 what = "metrics"
             case MergeStep():
                 what = "sketch"
-            case Notice(text=text, topic=what) if text and topic_named(what).reveals_figures:
+            case Notice(text=text, topic=what) if text and topic_named(what).reveals_metrics:
                 if note.peer != self.overlay.my_id:
                     return
             case JobOffer() if not progress.author:  # its columns may have figures of own data
@@ -352,10 +365,10 @@ class LocalPeer:
         for peer in self.overlay.links:
             self.send(peer, self.train_state())
 
-    def limit_sharing(self, *, shares_metrics: bool, least_records: int) -> None:
-        """Take the owner's settings. The next round decides again which figures are withheld."""
+    def limit_sharing(self, *, shares_metrics: bool, min_records: int) -> None:
+        """Take the owner's settings. The next round decides again which metrics are withheld."""
         self.shares_metrics = shares_metrics
-        self.least_records = least_records
+        self.min_records = min_records
         self.progress.results.not_shared.clear()
 
     def share_metrics(self, held_out: int, trained_on: int) -> None:
@@ -367,26 +380,29 @@ class LocalPeer:
             return
         self._shared_at = now
         # A script's count is a lower bound: below the limit, it says nothing.
-        if not held_out and progress.results.counted >= self.least_records:
+        if not held_out and progress.results.counted >= self.min_records:
             held_out = progress.results.counted
         # The groups of the training records are not counted: few held-out ones stand for them.
         values = [
             self._unless_too_few(
-                "accuracy", progress.results.figures.get("accuracy_after"), held_out
+                "accuracy", progress.results.metrics.get("accuracy_after"), held_out
             ),
             self._unless_too_few(
                 TRAINING_LOSS,
-                progress.results.figures.get("loss"),
+                progress.results.metrics.get("loss"),
                 min(trained_on, held_out or trained_on),
             ),
         ]
-        accuracy, loss = (v if v is not None and math.isfinite(v) else None for v in values)
+        accuracy, loss = (
+            value if value is not None and math.isfinite(value) else None for value in values
+        )
         for peer in self.overlay.links:
             self.send(peer, Shared(progress.run, accuracy, loss))
 
     def _unless_too_few(self, name: str, value: float | None, groups: int) -> float | None:
-        """A figure of so many groups, if others may get it. The owner is told once if not."""
-        why = NO_MESSAGE if value is None else why_withheld(name, self.least_records, groups)
+        """Return a metric if it rests on enough `groups` of records to be shared; otherwise None.
+        The owner is told once why it is withheld."""
+        why = NO_MESSAGE if value is None else why_withheld(name, self.min_records, groups)
         not_shared = self.progress.results.not_shared
         if not why:
             not_shared.pop(name, None)
@@ -408,9 +424,9 @@ class LocalPeer:
                 run, state, 0, "", "", 0, progress.position.earlier, freezing=freezing
             )
         stall = progress.health.stall
-        company = progress.position.company
+        group_size = progress.position.group_size
         if progress.position.has_dropped_out:  # or the others would return to its round
-            company = min(company, 1.0)
+            group_size = min(group_size, 1.0)
         return TrainState(
             progress.run,
             STALLED if stall is not None and stall.is_skipped else str(progress.status.state),
@@ -419,8 +435,8 @@ class LocalPeer:
             progress.model.layout_text,
             0 if progress.is_private else about(progress.data.samples),
             progress.position.round + progress.position.earlier,
-            company,
-            progress.data.facts,
+            group_size,
+            progress.data.inputs_digest,
             progress.data.preparation,
             progress.data.depends_on_preparation,
             progress.model.frozen,

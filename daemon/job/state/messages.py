@@ -26,8 +26,9 @@ from overlay.wire.codec import Codec, Packed, since
 MAX_NOTE_BYTES = 48 * 1024
 MAX_VERSION = 2**53 - 1
 MAX_NOTICE = 32_768
-LENIENT = "~"
-MERGES_SINCE = 15  # the protocol version
+LENIENT = "~"  # before `TrainState.facts`: a different digest is tolerated in this run
+# Each …_SINCE is the first protocol version with that feature.
+MERGES_SINCE = 15
 JOBS_SINCE = 17
 PREPARATION_SINCE = 18
 FREEZING_SINCE = 18
@@ -89,22 +90,26 @@ _COMPARED = attrgetter("layout", "facts", "meaning", "preparation", "frozen")
 
 
 class TrainState(Packed, frozen=True, tag="train"):
-    """The sender's state of training. `run` is the job's version and digest ('3-1f…'), `round` the
-    number of completed rounds, `layout` the digest of the model's layout and `layout_text` a
-    description of it for display. `trained` is the number of rounds that trained the model, earlier
-    runs included; in the state `starting` it is that of the model that is being loaded. `company`
-    is the recent mean number of peers that trained together with the sender, itself included
-    (`progress`), 0 if the sender does not send it. `facts` is a digest of what must be equal at all
-    peers and is not in the job, such as the meaning of the inputs; '' if there is nothing. It
-    begins with LENIENT in runs that started before peers compared this digest. `preparation` is the
-    version of the sender's data preprocessing, 0 while it is not known; `depends_on_preparation`
-    says whether another version would give other inputs, None if the sender does not send it.
-    `frozen` is the digest of its frozen weights (`gossipd.script.frozen`), '' if it tells none,
-    and `freezing` the run's version of `model.freezing`, 0 where that makes no difference.
-    `changes_in_version_3`: versions 2 and 3 of the preparation give other pixels.
-    `meaning` has a script's facts one by one (`learner.protocol.tensors`), or is ''.
-    Where all members have one model (`Exchange.is_joint`), a sender that `is_spent` adds no more
-    updates: its script has ended, or its privacy budget is used up."""
+    """The sender's state of training. `run` is the job's version and digest ('3-1f…').
+
+    Progress: `round` is the number of completed rounds. `trained` is the number of rounds that
+    trained the model, earlier runs included; in the state `starting` it is that of the model that
+    is being loaded. `company` is the recent mean size of the sender's group, itself included
+    (`network_splits`), or 0 if the sender does not send it. Where all members have one model
+    (`Exchange.is_joint`), a sender that `is_spent` adds no more updates: its script has ended, or
+    its privacy budget is used up.
+
+    The model: `layout` is the digest of its layout, and `layout_text` describes that for display.
+    `frozen` is the digest of its frozen weights (`gossipd.script.frozen`), or ''. `freezing` is the
+    run's version of `model.freezing`, 0 where that makes no difference.
+
+    The inputs: `facts` is a digest of what must be equal at all peers and is not in the job, such
+    as the meaning of the inputs; '' if there is nothing. It begins with LENIENT in runs that
+    started before peers compared this digest. `meaning` has a script's entries one by one
+    (`learner.protocol.tensors`), or is ''. `preparation` is the version of the sender's data
+    preprocessing, 0 while it is not known. `depends_on_preparation` says whether another version
+    would give other inputs; None if the sender does not send it. `changes_in_version_3` says that
+    versions 2 and 3 give other pixels."""
 
     run: str
     state: str
@@ -149,7 +154,7 @@ class TrainState(Packed, frozen=True, tag="train"):
         if _COMPARED(self) == _COMPARED(other):  # the usual case, asked for often in each round
             return True
         is_lenient = LENIENT in (self.facts[:1], other.facts[:1])
-        has_same_inputs = (is_lenient or self.has_facts_of(other)) and self.prepares_like(other)
+        has_same_inputs = (is_lenient or self.has_inputs_of(other)) and self.prepares_like(other)
         # Runs of earlier releases go on as they began, with a warning.
         has_same_body = AS_RELEASED in (self.freezing, other.freezing) or self.has_body_of(other)
         return self.layout == other.layout and has_same_inputs and has_same_body
@@ -167,7 +172,9 @@ class TrainState(Packed, frozen=True, tag="train"):
         has_other_pixels = self.changes_in_version_3 or other.changes_in_version_3
         if has_other_pixels and len(named) > 1 and BY_RECORD in named:
             return False
-        versions = {SAME_INPUTS.get(one.preparation, one.preparation) for one in (self, other)}
+        versions = {
+            SAME_INPUTS.get(state.preparation, state.preparation) for state in (self, other)
+        }
         differ = len(versions - {0}) > 1
         return not (differ and (self.depends_on_preparation or other.depends_on_preparation))
 
@@ -194,10 +201,10 @@ class TrainState(Packed, frozen=True, tag="train"):
             self, layout=f"{self.layout}/{self.preparation}", layout_text=text[:128]
         )
 
-    def has_facts_of(self, other: TrainState) -> bool:
+    def has_inputs_of(self, other: TrainState) -> bool:
         """Whether the inputs of both models are the same, as far as they are known."""
-        mine, theirs = (state.facts.removeprefix(LENIENT) for state in (self, other))
-        return mean_the_same((mine, theirs), (self.meaning, other.meaning))
+        own_digest, other_digest = (state.facts.removeprefix(LENIENT) for state in (self, other))
+        return mean_the_same((own_digest, other_digest), (self.meaning, other.meaning))
 
 
 # What the receiver of an announcement does with the message.
@@ -403,10 +410,25 @@ class InJob(Packed, frozen=True, tag="in"):
 
 
 Note = (
-    JobState | JobRequest | JobOffer | TrainState | Announce | Passed | Have | Paired | Shared
-    | Notice | MergeStep | Fetched | InJob | GroupTerms | SumState
-    | NoticeOffer | NoticeRequest | NoticePage
-)  # fmt: skip
+    JobState
+    | JobRequest
+    | JobOffer
+    | TrainState
+    | Announce
+    | Passed
+    | Have
+    | Paired
+    | Shared
+    | Notice
+    | MergeStep
+    | Fetched
+    | InJob
+    | GroupTerms
+    | SumState
+    | NoticeOffer
+    | NoticeRequest
+    | NoticePage
+)
 
 NOTES = Codec(Note | AverageNote, max_bytes=MAX_NOTE_BYTES)
 

@@ -1,5 +1,6 @@
-"""What the neighbours reported about their training, and what follows from it: a round's partners,
-and the neighbours that are ahead or can give a model.
+"""Keeps what the neighbours have reported about their training, as `LocalPeer.view`. From these
+reports it finds a round's *partners* (whose models are mixed), the *leaders* (to whose round this
+peer has to jump) and the *donors* (that can give it a model).
 
 No tasks; the clock is an argument. Rules kept here:
 - each peer chooses its partners once per round and tells them. A message is mixed only if its
@@ -85,9 +86,13 @@ class View:
 
     @property
     def _neighbours(self) -> dict[str, Neighbour]:
-        return {p: report for p in self._reports if (report := self._of(p)) is not None}
+        return {
+            peer: report
+            for peer in self._reports
+            if (report := self._valid_report(peer)) is not None
+        }
 
-    def _of(self, peer: str) -> Neighbour | None:
+    def _valid_report(self, peer: str) -> Neighbour | None:
         report = self._reports.get(peer)
         is_shown = report is not None and self._is_valid(report) and not self.is_blocked(peer)
         return report if is_shown else None
@@ -141,7 +146,7 @@ class View:
     def on_missing(self, peer: str, number: int) -> None:
         """This peer completes round `number` without the message of a partner."""
         note = self.announced(peer, number)
-        neighbour = self._of(peer)
+        neighbour = self._valid_report(peer)
         if neighbour is not None and (note is None or note.pair == NOTHING):
             neighbour.left_out = number
 
@@ -153,7 +158,7 @@ class View:
 
     def merging(self, peer: str) -> MergeStep | None:
         """The last model that a neighbour has offered in the merge."""
-        neighbour = self._of(peer)
+        neighbour = self._valid_report(peer)
         return None if neighbour is None else neighbour.merging
 
     def on_shared(self, peer: str, note: Shared) -> None:
@@ -168,23 +173,23 @@ class View:
 
     def shared(self, peer: str) -> dict[str, float | None]:
         """A neighbour's accuracy and loss; None if it does not tell them."""
-        neighbour = self._of(peer)
+        neighbour = self._valid_report(peer)
         note = neighbour.shared if neighbour is not None else None
         return {"accuracy": note.accuracy if note else None, "loss": note.loss if note else None}
 
     def has_passed(self, peer: str, number: int) -> bool:
         """Whether a neighbour continued without this peer's message of round `number`."""
-        neighbour = self._of(peer)
+        neighbour = self._valid_report(peer)
         return neighbour is not None and number in neighbour.passed
 
     def is_slow(self, peer: str) -> bool:
         """Whether a neighbour finds the connection to this peer too slow for a round."""
-        neighbour = self._of(peer)
+        neighbour = self._valid_report(peer)
         return neighbour is not None and neighbour.slow
 
     def heard_at(self, peer: str) -> float:
         """When a neighbour last reported its state or announced a round."""
-        neighbour = self._of(peer)
+        neighbour = self._valid_report(peer)
         return neighbour.heard_at if neighbour is not None else 0.0
 
     def on_linked(self, peer: str) -> None:
@@ -199,7 +204,7 @@ class View:
 
     def lost_for_s(self, peer: str) -> float:
         """How long a neighbour has had no link, 0 if it has one."""
-        neighbour = self._of(peer)
+        neighbour = self._valid_report(peer)
         if neighbour is None or neighbour.valid_until == math.inf:
             return 0.0
         return self._clock() - (neighbour.valid_until - RETURN_S)
@@ -210,12 +215,12 @@ class View:
 
     def state(self, peer: str) -> TrainState | None:
         """The state that a neighbour last reported."""
-        neighbour = self._of(peer)
+        neighbour = self._valid_report(peer)
         return neighbour.state if neighbour is not None else None
 
     def round_of(self, peer: str) -> int:
         """The number of rounds that a neighbour has completed at least, 0 if unknown."""
-        neighbour = self._of(peer)
+        neighbour = self._valid_report(peer)
         if neighbour is None or neighbour.state is None:
             return 0
         return max(0, neighbour.progress(neighbour.state.run))
@@ -227,12 +232,16 @@ class View:
 
     def states(self) -> dict[str, TrainState]:
         """The last reported state of every neighbour."""
-        return {p: n.state for p, n in sorted(self._neighbours.items()) if n.state is not None}
+        return {
+            peer: neighbour.state
+            for peer, neighbour in sorted(self._neighbours.items())
+            if neighbour.state is not None
+        }
 
     def offers(self, peer: str, number: int) -> bool:
         """Whether a neighbour's message of round `number` is available for this peer to mix."""
         note = self.announced(peer, number)
-        neighbour = self._of(peer)
+        neighbour = self._valid_report(peer)
         return (
             note is not None
             and note.pair == MIX
@@ -247,7 +256,7 @@ class View:
 
     def announced(self, peer: str, number: int) -> Announce | None:
         """A neighbour's announcement of a round, None if there is none."""
-        neighbour = self._of(peer)
+        neighbour = self._valid_report(peer)
         return neighbour.announced.get(number) if neighbour is not None else None
 
     def early_s(self, partners: Collection[str], number: int, now: float) -> float:
@@ -255,7 +264,7 @@ class View:
         since_s = [
             now - neighbour.announced_at
             for peer in partners
-            if (neighbour := self._of(peer)) is not None
+            if (neighbour := self._valid_report(peer)) is not None
             and max(neighbour.announced, default=0) == number
         ]
         half = len(partners) // 2
@@ -264,72 +273,82 @@ class View:
     def work_s(self, peer: str) -> float:
         """How long a neighbour needs for a round, or has worked on this one so far; 0 if it is
         silent."""
-        neighbour = self._of(peer)
+        neighbour = self._valid_report(peer)
         now = self._clock()
         if neighbour is None or now > neighbour.heard_at + SILENT_S:
             return 0.0
         return max(neighbour.work_s, now - neighbour.announced_at)
 
-    def progress(self, run: str, *, liars: int = 0) -> int:
+    def progress(self, run: str, *, max_byzantine: int = 0) -> int:
         """The highest number of rounds that a neighbour of this run has completed, −1 without
-        neighbours. The `liars` highest reports may be false and are ignored."""
-        reported = sorted((n.progress(run) for n in self._neighbours.values()), reverse=True)
-        return reported[liars] if len(reported) > liars else -1
+        neighbours. The `max_byzantine` highest reports may be false and are ignored."""
+        reported = sorted(
+            (neighbour.progress(run) for neighbour in self._neighbours.values()), reverse=True
+        )
+        return reported[max_byzantine] if len(reported) > max_byzantine else -1
 
     def earlier(self, peer: str) -> int:
         """The number of rounds in which earlier runs trained a neighbour's model."""
-        neighbour = self._of(peer)
+        neighbour = self._valid_report(peer)
         return 0 if neighbour is None else neighbour.earlier
 
     def is_loading(self, run: str) -> bool:
         """Whether a neighbour of this run is loading a trained model."""
         return any(
-            s.run == run and s.state == "starting" and s.trained for s in self.states().values()
+            state.run == run and state.state == "starting" and state.trained
+            for state in self.states().values()
         )
 
     def partners(
-        self, mine: TrainState, linked: Iterable[str], *, lead: float, left_out: Container[str] = ()
+        self,
+        own_state: TrainState,
+        linked: Iterable[str],
+        *,
+        lead: float,
+        left_out: Container[str] = (),
     ) -> tuple[str, ...]:
-        """The partners in the round after `mine.round`: the `linked` peers that train the same run
-        with the same layout and are at most `lead` rounds away (see `tolerated_lead`; infinity in
-        async mode). `left_out`: those that this peer did not choose in its last round."""
+        """The partners in the round after `own_state.round`: the `linked` peers that train the same
+        run with the same layout and are at most `lead` rounds away (see `tolerated_lead`; infinity
+        in async mode). `left_out`: those that this peer did not choose in its last round."""
         return tuple(
             peer
             for peer in sorted(linked)
             if (state := self.state(peer)) is not None
-            and state.run == mine.run
-            and mine.fits(state)
-            and self._takes_part(peer, mine, lead, was_left_out=peer in left_out)
+            and state.run == own_state.run
+            and own_state.fits(state)
+            and self._takes_part(peer, own_state, lead, was_left_out=peer in left_out)
         )
 
-    def finished(self, mine: TrainState, linked: Iterable[str]) -> tuple[str, ...]:
+    def finished(self, own_state: TrainState, linked: Iterable[str]) -> tuple[str, ...]:
         """The `linked` peers that have finished the same run with the same layout."""
         return tuple(
             peer
             for peer in sorted(linked)
             if (state := self.state(peer)) is not None
-            and state.run == mine.run
+            and state.run == own_state.run
             and state.life.is_finished
-            and mine.fits(state)
+            and own_state.fits(state)
         )
 
-    def prepare_otherwise(self, mine: TrainState) -> dict[str, int]:
+    def prepare_otherwise(self, own_state: TrainState) -> dict[str, int]:
         """The neighbours of this run whose models are not mixed because they prepare their data by
         another version, with that version."""
         return {
             peer: state.preparation
             for peer, state in self.states().items()
-            if state.run == mine.run and not mine.prepares_like(state)
+            if state.run == own_state.run and not own_state.prepares_like(state)
         }
 
-    def _takes_part(self, peer: str, mine: TrainState, lead: float, *, was_left_out: bool) -> bool:
+    def _takes_part(
+        self, peer: str, own_state: TrainState, lead: float, *, was_left_out: bool
+    ) -> bool:
         neighbour = self._reports[peer]
         assert neighbour.state is not None
-        if mine.round + 1 in neighbour.announced:
+        if own_state.round + 1 in neighbour.announced:
             return True
         if not neighbour.state.life.is_active or neighbour.merging is not None:
             return False
-        behind = mine.round - neighbour.progress(mine.run)
+        behind = own_state.round - neighbour.progress(own_state.run)
         last = neighbour.announced.get(max(neighbour.announced, default=0))
         if was_left_out and behind == lead + 1 and last is not None and last.pair == MIX:
             # It still chooses this peer, so it does not see that it is behind, and will not jump.
@@ -339,21 +358,21 @@ class View:
 
     def may_announce(self, peer: str, run: str, number: int) -> bool:
         """Whether a neighbour is still training in a round, and may yet announce it."""
-        neighbour = self._of(peer)
+        neighbour = self._valid_report(peer)
         if neighbour is None or number in neighbour.announced or number in neighbour.passed:
             return False
         state = neighbour.state
         is_active = state is not None and state.run == run and state.life.is_active
         return is_active and neighbour.merging is None and neighbour.progress(run) < number
 
-    def leaders(self, mine: TrainState, *, lead: float, rounds: int) -> dict[str, int]:
+    def leaders(self, own_state: TrainState, *, lead: float, rounds: int) -> dict[str, int]:
         """The rounds of the neighbours to whose round this peer jumps (`network_splits`).
         `rounds`: those of the job."""
-        found = {}
+        leaders = {}
         for peer, neighbour in sorted(self._neighbours.items()):
             state = neighbour.state
-            round = neighbour.progress(mine.run)
-            if state is None or state.run != mine.run or not mine.fits(state):
+            round = neighbour.progress(own_state.run)
+            if state is None or state.run != own_state.run or not own_state.fits(state):
                 continue
             if not state.life.gives_model:
                 continue
@@ -363,25 +382,33 @@ class View:
                 continue  # version 12 runs ahead alone
             # A neighbour that does not wait for this peer will complete its announced round. Count
             # that round too, or an equally fast peer would never catch up with it.
-            goes_on = neighbour.left_out == mine.round < round
+            will_complete_round = neighbour.left_out == own_state.round < round
+            expected_round = round + 1 if will_complete_round else round
             if leads(
-                round + goes_on, state.company, my_round=mine.round, my_size=mine.company,
-                lead=lead, rounds=rounds,
-            ):  # fmt: skip
-                found[peer] = round
-        return found
+                expected_round,
+                state.company,
+                my_round=own_state.round,
+                my_size=own_state.company,
+                lead=lead,
+                rounds=rounds,
+            ):
+                leaders[peer] = round
+        return leaders
 
-    def donors(self, mine: TrainState, at_least: int, *, trained: bool = True) -> tuple[str, ...]:
+    def donors(
+        self, own_state: TrainState, at_least: int, *, trained: bool = True
+    ) -> tuple[str, ...]:
         """The neighbours that have completed `at_least` rounds and can give a model that fits this
         peer's; a `trained` one may come from an earlier run."""
+        min_trained = 1 if trained else 0
         return tuple(
             peer
             for peer, neighbour in sorted(self._neighbours.items())
             if neighbour.state is not None
             and neighbour.state.life.gives_model
-            and mine.fits(neighbour.state)
-            and (progress := neighbour.progress(mine.run)) >= at_least
-            and progress + neighbour.earlier >= trained
+            and own_state.fits(neighbour.state)
+            and (progress := neighbour.progress(own_state.run)) >= at_least
+            and progress + neighbour.earlier >= min_trained
         )
 
 

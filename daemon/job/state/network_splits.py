@@ -18,37 +18,42 @@ from daemon.job.state.round_result import RoundResult
 
 # In the store: the last runs that this peer has trained with others.
 TOGETHER = "together"
-# A group is small if the other one is SMALL times as large. It is far ahead if its lead is more
-# than the share FAR of the job's rounds.
-SMALL = 1.3
-FAR = 0.05
+# A group is small if the other one is SIZE_FACTOR times as large. It is far ahead if its lead is
+# more than the share FAR_SHARE of the job's rounds.
+SIZE_FACTOR = 1.3
+FAR_SHARE = 0.05
 # On a sparse graph, fast and slow peers of one group are a few rounds apart. That is never far.
 MAX_NEAR_ROUNDS = 4
 # The size of a group is a mean over about this time, or over some rounds if they are longer: when
 # groups meet, each still knows how large it was.
 MEAN_S = 60.0
-MAX_OF_A_ROUND = 0.3
+MAX_ROUND_WEIGHT = 0.3
 
 
 def leads(
     round: int, size: float, *, my_round: int, my_size: float, lead: float, rounds: int
 ) -> bool:
-    """Whether a peer with `my_round` jumps to `round` of a neighbour whose group has `size` peers.
-    They are partners if they are at most `lead` rounds apart. `rounds`: those of the job."""
+    """Whether a peer in `my_round` has to jump to the `round` of a neighbour.
+
+    `size` and `my_size` are the sizes of their groups. Peers that are at most `lead` rounds apart
+    are partners, and do not jump. `rounds` is the job's number of rounds."""
     ahead = round - my_round
     if abs(ahead) <= lead:
         return False
     if not size:  # protocol version 12 does not report it
         return ahead > 0
-    is_far = abs(ahead) > max(FAR * rounds, MAX_NEAR_ROUNDS)
+    is_far = abs(ahead) > max(FAR_SHARE * rounds, MAX_NEAR_ROUNDS)
     if ahead > 0:
-        return not (is_far and my_size >= SMALL * size)
-    return is_far and size >= SMALL * my_size
+        return not (is_far and my_size >= SIZE_FACTOR * size)
+    return is_far and size >= SIZE_FACTOR * my_size
 
 
 def size_after(size: float, members: int, round_s: float) -> float:
     """The mean size of a peer's group after a round, with so many training `members`."""
-    return size + min(MAX_OF_A_ROUND, round_s / MEAN_S) * (members - size) if size else members
+    if not size:
+        return members
+    weight = min(MAX_ROUND_WEIGHT, round_s / MEAN_S)
+    return size + weight * (members - size)
 
 
 def repeats(history: Sequence[RoundResult]) -> int:

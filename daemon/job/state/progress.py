@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal, cast
 
 from daemon.job.life import State, Status
-from daemon.job.state.falls import Fall
+from daemon.job.state.metric_drops import MetricDrop
 from daemon.job.state.roster import Site
 from daemon.job.state.round_result import IN_STATUS
 from daemon.job.state.waits import Waits
@@ -98,7 +98,7 @@ class LoadedData:
     since: int = 0  # the rounds up to this one were evaluated on other data
     changed: str = ""  # how the data have changed during the run, '' if they have not
     # The neighbours compare these with their own; see messages.TrainState.
-    facts: str = ""
+    inputs_digest: str = ""  # sent as `TrainState.facts`
     meaning: str = ""
     preparation: int = 0
     depends_on_preparation: bool = False
@@ -114,7 +114,7 @@ class Position:
     earlier: int = 0  # rounds in which earlier runs trained the model
     step: int = 0  # completed batches of the round's local work, during long rounds
     steps: int = 0
-    company: float = 0.0  # how many peers have trained together lately (`network_splits`)
+    group_size: float = 0.0  # how many peers have trained together lately (`network_splits`)
     was_joint: bool = False  # whether this peer has trained this run with others
     has_dropped_out: bool = False  # by a stall, a pause or a lost script, until it catches up
     is_spent: bool = False  # see messages.TrainState
@@ -130,15 +130,15 @@ class Position:
 
 @dataclass(slots=True)
 class Results:
-    """The newest figures; None: not known yet. Written by `figures`, `best_model` and `merge`, and
-    `not_shared` by `local_peer`."""
+    """The newest metrics; None: not known yet. Written by `status_metrics`, `best_model` and
+    `merge`, and `not_shared` by `local_peer`."""
 
-    figures: dict[str, Any] = field(default_factory=dict)  # newest values of RoundResult's metrics
+    metrics: dict[str, Any] = field(default_factory=dict)  # newest values of RoundResult's metrics
     pace_s: float = 0.0  # duration of a round, smoothed
     counted: int = 0  # the newest accuracy, if it is a script's own, rests on at least so many
-    not_shared: dict[str, Message] = field(default_factory=dict)  # why, by a figure's name
-    best: BestFigures | None = None  # round and figures of the best model (`best_model`)
-    last: ModelFigures | None = None  # the same of the last model (`figures`)
+    not_shared: dict[str, Message] = field(default_factory=dict)  # why, by a metric's name
+    best: BestFigures | None = None  # round and metrics of the best model (`best_model`)
+    last: ModelFigures | None = None  # round and metrics of the last model (`status_metrics`)
     not_chosen: str = ""  # why no best model is chosen at this peer, '' if one is
     # From the end of the last round on: how many models this peer has exchanged to merge them, and
     # whether all peers had the same then. The status compares them anew.
@@ -162,7 +162,9 @@ class Health:
     slow: str = ""  # why this peer is slow, as other peers get it (`learner.job.reasons`)
     alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one
     worse: Message = NO_MESSAGE  # how much the model has got worse
-    falls: tuple[Fall, ...] | None = None  # that show a collapse; None before a model is loaded
+    drops: tuple[MetricDrop, ...] | None = (
+        None  # that show a collapse; None before a model is loaded
+    )
     # By this site's own records. `Progress` has them without `own_`, after the study's verdict.
     own_warnings: list[Message] = field(default_factory=list)
     own_standing: Standing = ""
@@ -255,7 +257,7 @@ class Progress:
         health = self.health
         if not health.own_shortfall or self.ahead_in != self.run:
             return False
-        return not (health.is_harmed or health.worse or health.falls)
+        return not (health.is_harmed or health.worse or health.drops)
 
     def begin_run(self, run: str, author: str = "") -> None:
         """Forget the last run, because another one begins."""
@@ -280,8 +282,8 @@ class Progress:
         return (self.position.rounds - self.position.round) * self.results.pace_s
 
     def to_json(self) -> OwnProgress:
-        """The figures as returned by the control API, where parts are numbered from 1."""
-        figures = {name: self.results.figures.get(name) for name in IN_STATUS}
+        """The metrics as returned by the control API, where parts are numbered from 1."""
+        metrics = {name: self.results.metrics.get(name) for name in IN_STATUS}
         return {
             "state": self.state.value,
             "reason": str(self.reason),
@@ -322,5 +324,5 @@ class Progress:
             "learner_problem": str(self.health.failing),
             "checkpoint_round": self.checkpoint.round,
             "checkpoint_error": str(self.checkpoint.error),
-            **cast("RoundFigures", figures),
+            **cast("RoundFigures", metrics),
         }

@@ -1,5 +1,6 @@
-"""Where each site of a study's roster stands (`daemon.job.posting.readiness`), in the same words
-for all who show it."""
+"""Describes the roster of a study: its sites, each with its standing (ready, away, not approved,
+…). `daemon.job.posting.readiness` builds the roster, and the status and the page show it.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +12,7 @@ from gossipd.api.training import RosterSite
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.settings import Job
 
-NAMED = 6  # sites in a sentence
+MAX_NAMED = 6  # sites in a sentence
 
 
 class Standing(enum.StrEnum):
@@ -35,8 +36,9 @@ class Standing(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """`detail` says more about its `state`, if known. `peer` is the id of its member, None while
-    none is known. `expected`: this version of the job does not begin without it."""
+    """One site of a roster. `detail` says more about its `state`, if known. `peer` is the id of its
+    member, None while none is known. If it is `expected`, this version of the job does not begin
+    without it."""
 
     name: str
     state: Standing
@@ -61,14 +63,16 @@ def missing(roster: Iterable[Site]) -> list[Site]:
     return [site for site in roster if site.expected and site.state not in not_missing]
 
 
-def fewest_sites(job: Job) -> int:
-    """The fewest peers to which a job for several can be left."""
+def min_sites(job: Job) -> int:
+    """Return the minimum number of sites that must remain if a study leaves some out."""
     return max(2, replace(job, training=replace(job.training, min_peers=1)).peers_needed)
 
 
 def in_words(sites: list[Site], *, with_states: bool = True) -> str:
-    """'Zurich (not invited) and Budapest (away)'"""
-    named = [f"{site.name} ({site.state})" if with_states else site.name for site in sites[:NAMED]]
-    if len(sites) > NAMED:
-        named.append(f"{len(sites) - NAMED} more")
+    """List sites for a sentence, such as 'Zurich (not invited) and Budapest (away)'."""
+    named = [
+        f"{site.name} ({site.state})" if with_states else site.name for site in sites[:MAX_NAMED]
+    ]
+    if len(sites) > MAX_NAMED:
+        named.append(f"{len(sites) - MAX_NAMED} more")
     return " and ".join(filter(None, (", ".join(named[:-1]), *named[-1:])))

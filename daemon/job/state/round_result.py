@@ -32,7 +32,7 @@ class RoundResult:
     accuracy_after: float | None = None
     test_loss: float | None = None
     reported: Mapping[str, float] | None = None  # the task's other metrics, or a script's
-    # Accuracy, loss and the figure of `training.best_by` on the half of the held-out records that
+    # Accuracy, loss and the metric of `training.best_by` on the half of the held-out records that
     # chooses models, and on the other half, with the number of `groups`. If records are too few to
     # choose, `choosing` is empty and `reporting` is of all. None if a script gives only numbers.
     choosing: Mapping[str, float | None] | None = None
@@ -61,12 +61,12 @@ class RoundResult:
     exchange_s: float = 0.0  # the duration of an exchange that the round did not wait for
     has_others: bool = False  # whether the network has other peers that train
     is_restored: bool = False  # read from the store after a restart
-    seen: Evaluated | None = None  # the evaluation after the mixing
+    evaluation: Evaluated | None = None  # the evaluation after the mixing
 
     @property
     def scores(self) -> Scores | None:
         """What follows from the model's outputs, if they were looked at in this round."""
-        return None if self.seen is None else self.seen.scores
+        return None if self.evaluation is None else self.evaluation.scores
 
     @classmethod
     def from_json(cls, row: Mapping[str, Any]) -> RoundResult:
@@ -81,17 +81,18 @@ class RoundResult:
         return {key: value for key, value in row.items() if value is not None or key not in SPARSE}
 
     def with_halves(self, by: str) -> RoundResult:
-        """With `choosing` and `reporting` from its evaluation; `by` is `training.best_by`."""
+        """Return a copy with `choosing` and `reporting` filled in from its evaluation. `by` is the
+        job's `training.best_by`."""
         if (scores := self.scores) is None:
             return self
         names = [name for name in ("accuracy", "loss", by.removeprefix("-")) if name in scores.all]
 
         def kept(part: str) -> dict[str, float | None]:
-            figures: Mapping[str, float] = getattr(scores, part)
+            metrics: Mapping[str, float] = getattr(scores, part)
             groups, *of_classes = scores.counts[part]
-            if len(of_classes) == 1:  # those with an event, on which all figures rest
+            if len(of_classes) == 1:  # those with an event, on which all metrics rest
                 groups = of_classes[0]
-            return {name: figures.get(name) for name in names} | {"groups": groups}
+            return {name: metrics.get(name) for name in names} | {"groups": groups}
 
         if not scores.choosing:
             return replace(self, choosing={}, reporting=kept("all"))
@@ -102,10 +103,10 @@ class RoundResult:
         kept = {key: getattr(last, key) for key in STORED if key not in OF_MERGE}
         kept["reported"] = {**(last.reported or {}), **(self.reported or {})} or None
         own = {key: getattr(self, key) for key in OF_MERGE}
-        return RoundResult(self.round, **kept, **own, seen=self.seen)
+        return RoundResult(self.round, **kept, **own, evaluation=self.evaluation)
 
 
-_NOT_STORED = ("round", "early_s", "exchange_s", "has_others", "is_restored", "seen")
+_NOT_STORED = ("round", "early_s", "exchange_s", "has_others", "is_restored", "evaluation")
 STORED = tuple(field.name for field in fields(RoundResult) if field.name not in _NOT_STORED)
 # Rows have these only if they were measured.
 SPARSE = ("dropped", "choosing", "reporting", "steps", "effective_steps", "step_scale")

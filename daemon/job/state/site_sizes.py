@@ -1,4 +1,6 @@
-"""The training records of the sites of a run, as they told them (`daemon.job.posting.sizes`)."""
+"""Holds the number of training records of each site, and computes mixing weights from them.
+`daemon.job.posting.sizes` collects the numbers, in jobs that need them.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +13,9 @@ from overlay.topology.mixing_graph import Row
 
 @dataclass(frozen=True, slots=True)
 class SiteSizes:
-    """The `claims` of all sites by id, those of peer `me` included, and how much of each is
-    `counted` (`learner.job.sizes`). Both are empty in a job whose sites tell nothing. A partner
-    that has told no valid number counts as one record."""
+    """`claims` has the number that each site has announced, by id, including this peer (`me`).
+    `counted` has how much of each claim counts (`learner.job.sizes`). Both are empty if the job
+    shares no numbers. A partner without a valid claim counts as one record."""
 
     me: str = ""
     claims: Mapping[str, int] = field(default_factory=dict)

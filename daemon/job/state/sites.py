@@ -37,10 +37,10 @@ class Sites:
         self._remember = remember
         # A site without members has had one, which was revoked.
         self._members: dict[str, list[str]] = {}
-        self._sites: dict[str, str] = {}  # the same by member
+        self._sites: dict[str, str] = {}  # the site of each member
         self._former: dict[str, str] = {}
-        self._names = Counter[str]()
-        self._known_at = -1  # of the live members
+        self._names = Counter[str]()  # of the live members
+        self._known_at = -1  # the version of the member table at the last `follow`
         self.listed: set[str] = set()  # the names on all rosters so far, in lower case
         # What issuers tell: until when a site's ticket is valid (Unix time), and who has used one.
         self.invited: dict[str, int] = {}
@@ -53,7 +53,8 @@ class Sites:
         return self._sites.get(peer) or (site_of(record.chain) if record is not None else "")
 
     def ever_of(self, peer: str) -> str:
-        """The same, also for a former member that the member table has forgotten."""
+        """Return a member's site like `of`, also for a former member that the member table has
+        forgotten."""
         return self.of(peer) or self._former.get(peer, "")
 
     def held(self) -> list[str]:
@@ -71,7 +72,7 @@ class Sites:
         return [*filter(table.is_live, named)] or named[:1]
 
     def members_of_all(self, sites: Iterable[str]) -> frozenset[str]:
-        """The same of several sites."""
+        """Return the ids of the members of several sites."""
         return frozenset(peer for site in sites for peer in self.members_of(site))
 
     def is_excluded(self, site: str) -> bool:
@@ -93,11 +94,13 @@ class Sites:
         name = site if (record := table.get(peer)) is None else self.name_in(record)
         if site:
             return site if self._members.get(site) in ([peer], []) else short(peer)
-        return short(peer) if not name or self._names[name] > table.is_live(peer) else name
+        own_count = 1 if table.is_live(peer) else 0
+        is_ambiguous = self._names[name] > own_count
+        return short(peer) if not name or is_ambiguous else name
 
     def names(self, *, others: Iterable[Member] = (), ids: Iterable[str] = ()) -> MemberNames:
-        """What a user's word can mean now: the members, also a site's forgotten one, and these
-        `others`, such as relays and former members, and further `ids`."""
+        """Return the index that resolves a name that a user types. It has the members, a site's
+        forgotten member, the `others` (such as relays and former members), and further `ids`."""
         self.follow()
         table = self._overlay.members
         known = [KnownMember(peer) for peer in ids]
@@ -133,27 +136,34 @@ class Sites:
             self._sites = self._by_member()
             self._former = json.loads(self._store.get(FORMER, "{}"))
         self._known_at = table.version
-        self._names = Counter(r.name for r in table.live())
+        self._names = Counter(record.name for record in table.live())
         records = (row.record for row in table.members())
-        certified = {r.peer_id: site for r in records if (site := site_of(r.chain))}
-        self._keep(certified | {p: s for p, s in self._sites.items() if not certified.get(p)})
+        certified = {record.peer_id: site for record in records if (site := site_of(record.chain))}
+        self._keep(
+            certified
+            | {
+                peer: known_site
+                for peer, known_site in self._sites.items()
+                if not certified.get(peer)
+            }
+        )
 
     def _keep(self, claims: dict[str, str]) -> None:
         """Store the sites of these members, after all changes of keys and revocations."""
-        found: dict[str, list[str]] = {site: [] for site, ids in self._members.items() if not ids}
+        by_site: dict[str, list[str]] = {site: [] for site, ids in self._members.items() if not ids}
         for peer, site in claims.items():
-            now = self._overlay.members.revocations.successor(peer)
-            members = found.get(site, [])
-            stays = now and claims.get(now, site) == site
-            found[site] = sorted({*members, now}) if stays else members
-        found = dict([*found.items()][-MAX_KNOWN:])
-        self.listed.update(site.casefold() for site in found)
-        if found != self._members:
-            self._members = found
+            current_id = self._overlay.members.revocations.successor(peer)
+            members = by_site.get(site, [])
+            stays = current_id and claims.get(current_id, site) == site
+            by_site[site] = sorted({*members, current_id}) if stays else members
+        by_site = dict([*by_site.items()][-MAX_KNOWN:])
+        self.listed.update(site.casefold() for site in by_site)
+        if by_site != self._members:
+            self._members = by_site
             self._sites = self._by_member()
             gone = {peer: site for peer, site in claims.items() if peer not in self._sites}
             self._former = dict([*(self._former | gone).items()][-MAX_KNOWN:])
-            self._remember({STORED: json.dumps(found), FORMER: json.dumps(self._former)})
+            self._remember({STORED: json.dumps(by_site), FORMER: json.dumps(self._former)})
 
     def _by_member(self) -> dict[str, str]:
         return {peer: site for site, members in self._members.items() for peer in members}

@@ -1,4 +1,6 @@
-"""What the store knows of spent privacy budgets, for the ledger and for approvals."""
+"""Reads from the store how much privacy budget (ε) has been spent. The privacy ledger needs this,
+and so does the check whether an approval may move to a new run.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +17,11 @@ DECLARED = "privacy_declared"
 
 def declared(store: JobStore) -> dict[str, float]:
     """The ε that the owner has declared, by run."""
-    found: dict[str, float] = json.loads(store.get(DECLARED, "{}"))
-    return found
+    by_run: dict[str, float] = json.loads(store.get(DECLARED, "{}"))
+    return by_run
 
 
 def has_spent(store: JobStore, runs: Collection[str]) -> bool:
     """Whether one of these runs has spent any ε here, or may have since a backup."""
-    spent = {one.run for one in store.private_steps()} | declared(store).keys()
+    spent = {steps.run for steps in store.private_steps()} | declared(store).keys()
     return bool(store.get(EPSILON_UNKNOWN)) or not spent.isdisjoint(runs)

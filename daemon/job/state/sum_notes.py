@@ -1,4 +1,5 @@
-"""What members tell each other in a job with secure aggregation (`daemon.job.sums.agreement`).
+"""Defines the messages with which members agree on a secure sum (`daemon.job.sums.agreement`). The
+*joint* model is the one model that all members of such a job share.
 
 Each note tells a state, not a change, and replaces the sender's last note of its kind. So a note
 that was lost with a link is simply sent again. `GroupTerms` change rarely; a `SumState` changes
@@ -16,7 +17,7 @@ from overlay.wire.codec import Packed
 
 MAX_HEARD = 32  # the members from which a peer chooses a group
 MAX_EXPONENTS = 16
-MAX_EXPONENT = 2048  # beyond those of float64
+MAX_EXPONENT = 2048  # beyond the exponents of float64
 MAX_TEXT = 128
 
 Ids = Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_HEARD)]

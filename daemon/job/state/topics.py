@@ -21,19 +21,21 @@ U = TypeVar("U")
 
 @dataclass(frozen=True, slots=True)
 class Topic(Generic[T]):
-    """Notices on a topic that `is_stored` survive a restart. If it `reveals_figures` of a peer's
-    model or records, the record of what was sent has them. If it `needs_exchange`, they leave only
-    in a run whose exchange names the topic."""
+    """A topic of notices, with the codec for its values.
+
+    If it `is_stored`, its notices survive a restart. If it `reveals_metrics` of a peer's model or
+    records, they are entered into the record of what was sent. If it `needs_exchange`, they leave
+    only in a run whose exchange names the topic."""
 
     name: str
     codec: Codec[T]
     is_stored: bool = False
-    reveals_figures: bool = False
+    reveals_metrics: bool = False
     needs_exchange: bool = False
 
     def with_codec(self, codec: Codec[U]) -> Topic[U]:
         """Return the same topic with values of another type."""
-        return Topic(self.name, codec, self.is_stored, self.reveals_figures, self.needs_exchange)
+        return Topic(self.name, codec, self.is_stored, self.reveals_metrics, self.needs_exchange)
 
     def value_of(self, text: str) -> T | None:
         """Decode a notice's text. Returns None if the notice is withdrawn or malformed."""
@@ -56,16 +58,16 @@ def _declare(name: str, codec: Codec[T], **traits: bool) -> Topic[T]:
 
 
 # Rounded statistics of an owner's numeric columns, after `gossipctl data share`.
-FIGURES = _declare("figures", values.SCALES, reveals_figures=True)
+FIGURES = _declare("figures", values.SCALES, reveals_metrics=True)
 # What a site has gained by joining, after `gossipctl sites --show`.
-RESULTS = _declare("results", TEXT, is_stored=True, reveals_figures=True)
+RESULTS = _declare("results", TEXT, is_stored=True, reveals_metrics=True)
 # The round in which a peer would stop early, because the mixed model has stopped improving.
-END = _declare("end", values.LAST_ROUND, is_stored=True, reveals_figures=True)
+END = _declare("end", values.LAST_ROUND, is_stored=True, reveals_metrics=True)
 # How many training records a member has.
-RECORDS = _declare("records", values.RECORD_COUNT, is_stored=True, reveals_figures=True)
+RECORDS = _declare("records", values.RECORD_COUNT, is_stored=True, reveals_metrics=True)
 # A member's part in a run, for its record.
 STATEMENT = _declare(
-    statements.TOPIC, values.json_codec(statements.Statement), is_stored=True, reveals_figures=True
+    statements.TOPIC, values.json_codec(statements.Statement), is_stored=True, reveals_metrics=True
 )
 # That a member has done its rounds, and the hashes of its final model. The record of what was sent
 # has the statement, which tells the hash and the rounds too.
@@ -101,5 +103,5 @@ PROGRAM = _declare("program", values.RELEASE)
 
 
 def topic_named(name: str) -> Topic[Any]:
-    """Also for a topic of a later release, whose notices this peer only passes on."""
+    """Return a topic by its name. An unknown one is of a later release, and is treated as text."""
     return TOPICS.get(name) or Topic(name, TEXT)

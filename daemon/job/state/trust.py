@@ -64,13 +64,13 @@ class Trust:
             data = {"peer": peer, "cause": cause, "count": counts[cause], "detail": detail}
             self._report("peer.refused", data)
 
-    def check_tolerance(self, neighbours: int, liars: int) -> None:
-        """Report if the robust rule cannot tolerate `liars` among so many neighbours for some
-        rounds."""
-        problem = advice(liars, neighbours)
+    def check_tolerance(self, neighbours: int, max_byzantine: int) -> None:
+        """Report if the robust rule cannot tolerate `max_byzantine` among so many neighbours for
+        some rounds."""
+        problem = advice(max_byzantine, neighbours)
         self._short_rounds = self._short_rounds + 1 if problem else 0
         if self._short_rounds == SHORT_ROUNDS:
-            data = {"neighbours": neighbours, "liars": liars, "reason": problem}
+            data = {"neighbours": neighbours, "liars": max_byzantine, "reason": problem}
             self._report("robust.too_small", data)
 
     def add_round(self, given: Mapping[str, float], used: Mapping[str, float]) -> None:
@@ -105,7 +105,9 @@ class Trust:
 
     def to_json(self) -> TrustCounts:
         """The counts and blocks as returned by the control API."""
-        suspicious = {p: n for p, n in self._dropped.items() if n >= SUSPICIOUS_ROUNDS}
+        suspicious = {
+            peer: rounds for peer, rounds in self._dropped.items() if rounds >= SUSPICIOUS_ROUNDS
+        }
         return {
             "refused": {peer: dict(counts) for peer, counts in self._refused.items()},
             "suspicious": suspicious,

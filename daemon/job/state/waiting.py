@@ -1,4 +1,4 @@
-"""How long a round waits for its partners' messages.
+"""Decides how long a round waits for its partners' messages, from the progress of their transfers.
 
 Without I/O; times are arguments, in seconds. Rules kept here:
 - a round waits for a transfer that makes progress, unless most partners' transfers are much faster.

@@ -1,4 +1,6 @@
-"""How much of its time this peer waits for others, and for whom. Times are arguments."""
+"""Measures how long this peer waits for other peers, and for which ones, so that the status can
+name those that slow a run down. Without I/O; the time is an argument.
+"""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ from daemon.job.state.sum_notes import MAX_HEARD, GroupTerms, Joint, Ready, SumS
 from daemon.job.state.waiting import REPORT_S, SILENT_S
 from daemon.job.sums import events
 from daemon.job.sums.choice import best_group
-from daemon.job.sums.events import Awaited, Cause, Effect, Event, GiveUp, Mask, Tell, Waiting
+from daemon.job.sums.events import Awaited, Cause, Effect, Event, GiveUp, Mask, Send, Waiting
 from daemon.job.sums.members import Member
 from daemon.job.sums.reasons import why_left_out, why_no_group
 from daemon.job.sums.sitting_out import SittingOut
@@ -84,7 +84,7 @@ class Agreement:
         self._failed: _Sum | None = None  # the last sum, until its failure is judged
         self._summed = ""
         self._terms = GroupTerms(run, session, (), (), (), 0)
-        self._told: tuple[GroupTerms | None, SumState | None] = None, None
+        self._last_sent: tuple[GroupTerms | None, SumState | None] = None, None
         self._chosen_from: object = None
         self._now = 0.0
         self._report_at = -math.inf
@@ -101,13 +101,17 @@ class Agreement:
         self._note_culprits()
         self._propose()
         mask = self._mask()
-        return [*effects, *self._tell(), *mask]
+        return [*effects, *self._changed_notes(), *mask]
 
     @property
     def wake_at(self) -> float:
         """When the next `Tick` is due."""
         times = [*self._expected.values()]
-        times += [t for one in self._members.values() for t in (one.heard_until, one.avoided_until)]
+        times += [
+            until
+            for member in self._members.values()
+            for until in (member.heard_until, member.avoided_until)
+        ]
         if self._sum is not None:
             times.append(self._sum.began_s + FOLLOW_S)
         report_at = self._report_at if self._takes_part else math.inf
@@ -193,7 +197,7 @@ class Agreement:
                 if now >= self._report_at:
                     self._report_at = now + REPORT_S
                     if works and self._takes_part:
-                        self._told = None, None
+                        self._last_sent = None, None
             case events.Expected(peers):
                 for peer in sorted(peers - {self._me}):
                     self._expected.setdefault(peer, now + SILENT_S)
@@ -353,11 +357,13 @@ class Agreement:
                     return self._begin(mask)
         members = _digest(self.proposed)
         others = [standings[peer] for peer in self.proposed if peer != self._me]
-        if self._starting() or any(one.members != members or one.has_masked for one in others):
+        if self._starting() or any(
+            other.members != members or other.has_masked for other in others
+        ):
             return []
         mask = self._admitted(self.proposed)
         # After a failure, a note may be older than the failed sum, and its key deleted.
-        if mask is None or (self._failed and any(one.group != mask.group for one in others)):
+        if mask is None or (self._failed and any(other.group != mask.group for other in others)):
             return []
         return self._begin(mask)
 
@@ -393,14 +399,19 @@ class Agreement:
         return [peer for peer, until in self._expected.items() if self._now < until]
 
     def _standings(self, peers: Iterable[str]) -> Mapping[str, SumState]:
-        """Those that are known of other members."""
+        """Return the last `SumState` of each of these members, where one is known."""
         known = ((peer, self._members.get(peer)) for peer in peers)
-        return {peer: one.standing for peer, one in known if one and one.standing is not None}
+        return {
+            peer: member.standing
+            for peer, member in known
+            if member and member.standing is not None
+        }
 
-    # Telling.
+    # Sending notes.
 
-    def _tell(self) -> list[Effect]:
-        """The notes that have changed."""
+    def _changed_notes(self) -> list[Effect]:
+        """Return an effect for each of this peer's notes that has changed since it was last
+        sent."""
         mask: Mask | None
         if self._sum is not None:
             ids = tuple(self._sum.mask.members)
@@ -423,15 +434,17 @@ class Agreement:
             has_masked=self._sum is not None,
             summed=self._summed,
         )
-        told = self._told
-        self._told = (self._terms, standing)
-        notes = [note for note in self._told if note is not None and note not in told]
-        if told[1] is not None and told[1].joint != self.joint:
+        sent_before = self._last_sent
+        _, standing_before = sent_before
+        self._last_sent = (self._terms, standing)
+        notes = [note for note in self._last_sent if note is not None and note not in sent_before]
+        if standing_before is not None and standing_before.joint != self.joint:
             notes.reverse()  # or a member that has sat out would begin to train the old model
-        return [Tell(note) for note in notes]
+        return [Send(note) for note in notes]
 
     def _repeat(self, peer: str) -> list[Effect]:
-        return [Tell(note, peer) for note in self._told if note is not None]
+        """Send this peer's last notes to one member again."""
+        return [Send(note, peer) for note in self._last_sent if note is not None]
 
 
 def _digest(value: object) -> str:

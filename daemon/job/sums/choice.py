@@ -9,7 +9,7 @@ The best one is that in which, by this order:
 1. no member wants another one to sit out. So sitting out never stops the training;
 2. most members are approved by all. So newcomers do not displace a member that needs all
    its approved members;
-3. most members are;
+3. there are the most members;
 4. the members have excluded most others. If one member no longer hears another, or wants it to sit
    out, then the other one stays out, and not the one that noticed;
 5. the ids are lowest.
@@ -31,10 +31,14 @@ MAX_CLIQUES = 324
 def best_group(me: str, terms: Mapping[str, GroupTerms], idle: Set[str]) -> tuple[str, ...]:
     """The sorted ids of the best group with `me` in it, () if there is none. `terms` are those of
     the members that take part, `me` included. The `idle` ones add only zeros."""
-    for sits_out in (True, False) if any(its.sit_out for its in terms.values()) else (False,):
+    for sits_out in (
+        (True, False) if any(peer_terms.sit_out for peer_terms in terms.values()) else (False,)
+    ):
         links = _links(terms, sits_out=sits_out)
         cliques = islice(_cliques(frozenset({me}), links[me], frozenset(), links), MAX_CLIQUES)
-        groups = [one for clique in cliques for one in _groups(clique, terms, idle) if me in one]
+        groups = [
+            group for clique in cliques for group in _groups(clique, terms, idle) if me in group
+        ]
         if groups:
             return min((_rank(group, terms), tuple(sorted(group))) for group in groups)[1]
     return ()
@@ -54,8 +58,8 @@ def accepts(terms: GroupTerms, group: Set[str], idle: Set[str]) -> bool:
 def _links(terms: Mapping[str, GroupTerms], *, sits_out: bool) -> dict[str, frozenset[str]]:
     """For each member, the others that it wants to sum with, and that want to sum with it."""
     wanted = {
-        peer: set(its.hears).difference(its.sit_out if sits_out else (), [peer])
-        for peer, its in terms.items()
+        peer: set(peer_terms.hears).difference(peer_terms.sit_out if sits_out else (), [peer])
+        for peer, peer_terms in terms.items()
     }
     return {
         peer: frozenset(other for other in others if peer in wanted.get(other, ()))
@@ -110,7 +114,8 @@ def _best_known(
 
 
 def _rank(group: frozenset[str], terms: Mapping[str, GroupTerms]) -> tuple[int, int, int]:
-    """Lower is better."""
+    """Return the key by which groups are ordered, by rules 2 to 4 of this module. Lower is
+    better."""
     known_to_all = group.intersection(*(terms[peer].approved for peer in group))
     wanted = sum(len(terms[peer].hears) - len(terms[peer].sit_out) for peer in group)
     return -len(known_to_all), -len(group), wanted

@@ -1,5 +1,6 @@
-"""Run the agreement on groups (`Agreement`) at a live peer: give it the notes, the links and
-the time, and send what it tells.
+"""Connects the `Agreement` on a secure sum's group, which does no I/O, to a live peer. The driver
+passes it the members' notes, the changes of links and the time, and sends the notes that it
+returns.
 
 Rules kept here:
 - a member's notes count while its model fits this peer's. Those that arrive before its state does
@@ -25,7 +26,7 @@ from daemon.job.state.trust import SIZE
 from daemon.job.state.waiting import SILENT_S
 from daemon.job.sums import events
 from daemon.job.sums.agreement import Agreement
-from daemon.job.sums.events import Event, GiveUp, Mask, Tell
+from daemon.job.sums.events import Event, GiveUp, Mask, Send
 from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import Job
 from learner.protocol.sums import MAX_EXPONENT, MAX_WEIGHT, MIN_EXPONENT
@@ -87,7 +88,7 @@ class Driver:
             self.given_up = None
             self._is_summing = False
         for effect in agreement.handle(event, now):
-            if isinstance(effect, Tell):
+            if isinstance(effect, Send):
                 for peer in self._listeners if effect.to is None else {effect.to} & self._listeners:
                     local.send(peer, effect.note)
                 continue
@@ -184,12 +185,14 @@ class Driver:
         ]
 
     def _follow_states(self, linked: Collection[str]) -> None:
-        mine = self._local.train_state()
+        """Pass on the notes of the members whose models fit this peer's, and leave out the
+        others."""
+        own_state = self._local.train_state()
         expected = set()
         for peer in sorted(linked):
             if (state := self._local.view.state(peer)) is None:
                 continue
-            if state.run != self._run or not mine.fits(state):
+            if state.run != self._run or not own_state.fits(state):
                 self._leave_out(peer)
                 continue
             if state.life.is_active:
@@ -210,12 +213,14 @@ class Driver:
             self.handle(events.Gone(peer))
 
     def _works(self) -> bool:
+        """Whether this peer makes progress: it is not skipped because of a stall."""
         stall = self._local.progress.health.stall
         return stall is None or not stall.is_skipped
 
 
 def _can_be_masked(ready: Ready, job: Job) -> bool:
-    """Whether the learner takes these figures. Otherwise one member would fail every sum."""
+    """Whether the learner accepts a member's weight and exponents. Without this check, one member
+    could make every sum fail."""
     in_range = all(MIN_EXPONENT <= exponent <= MAX_EXPONENT for exponent in ready.exponents)
     kinds = 3 if job.algorithm.name == SCAFFOLD else 2
     return in_range and len(ready.exponents) == kinds and 1 <= ready.weight <= MAX_WEIGHT

@@ -1,4 +1,7 @@
-"""What goes into the agreement on a group (`Agreement`), and what comes out of it."""
+"""Defines the events that go into the `Agreement` on a secure sum's group, and the effects that
+come out of it. The *joint* model is the one that all members share, and a *donor* is a member from
+which this peer can fetch it.
+"""
 
 from __future__ import annotations
 
@@ -144,7 +147,7 @@ Event = (
 
 
 @dataclass(frozen=True, slots=True)
-class Tell:
+class Send:
     """Send a note to one member, or to all linked ones."""
 
     note: GroupTerms | SumState
@@ -185,7 +188,7 @@ class GiveUp:
     was_masked: bool = False
 
 
-Effect = Tell | Mask | GiveUp
+Effect = Send | Mask | GiveUp
 
 
 # What the agreement says when it is asked.

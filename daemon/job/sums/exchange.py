@@ -1,9 +1,9 @@
 """The exchange of a job with secure aggregation: each round is one masked sum of a group.
 
 After its local steps, a peer offers a new key (`driver`). Once the group is agreed, the learner
-masks the update and cuts it into shares. Member j adds everybody's share j (reduce-scatter), and
+masks the update and cuts it into shares. Member j adds share j of all members (reduce-scatter), and
 all fetch the resulting slices (all-gather; `transfers`). An undisturbed round so waits for three
-ways of the network: key, share, slice.
+one-way trips through the network: key, share, slice.
 
 Rules kept here:
 - the update stays in the learner. Only shares, slices and the joint model are served;
@@ -31,7 +31,7 @@ from daemon.job.state.sum_notes import GroupTerms, Joint, Ready, SumState
 from daemon.job.sums import events
 from daemon.job.sums.driver import Driver
 from daemon.job.sums.events import Cause, Mask, Waiting
-from daemon.job.sums.facts import Facts
+from daemon.job.sums.reporting import SumReporter
 from daemon.job.sums.transfers import SHARE, SLICE, Incoming, Served, all_reduce
 from daemon.storage.store import StoreFailed
 from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
@@ -61,7 +61,9 @@ class SumExchange:
 
     lockstep: ClassVar[bool] = True
     is_joint: ClassVar[bool] = True
-    ways: ClassVar[AllowedMessages] = AllowedMessages((SHARE, SLICE, MODEL), (GroupTerms, SumState))
+    allowed_messages: ClassVar[AllowedMessages] = AllowedMessages(
+        (SHARE, SLICE, MODEL), (GroupTerms, SumState)
+    )
     lead = 0  # a member that is a round ahead has another model
 
     def __init__(self, setup: Setup) -> None:
@@ -69,7 +71,7 @@ class SumExchange:
         self._local = setup.local
         self._job = setup.job
         self._driver = Driver(setup.local, run=setup.run, job=setup.job)
-        self._facts = Facts(setup.local, setup.run)
+        self._reporter = SumReporter(setup.local, setup.run)
         self._served = Served()
         self._models = self._new_outbox()
         self._has_model = False
@@ -136,7 +138,7 @@ class SumExchange:
         """Why this peer is in no group. Training would also spend private steps for nothing."""
         self._driver.follow()
         waiting = self._driver.agreement.waiting()
-        return self._facts.reason_of(waiting) if waiting.is_in_vain else ""
+        return self._reporter.reason_of(waiting) if waiting.is_in_vain else ""
 
     async def before_training(self, number: int) -> bool:
         """Begin round `number`. No algorithm of these jobs restarts when members change."""
@@ -163,13 +165,13 @@ class SumExchange:
                 members: commands.slice_bytes(self._setup.ready.message_bytes, members)
                 for members in range(MIN_MEMBERS, MAX_MEMBERS + 1)
             },
-            tell=driver.handle,
+            on_event=driver.handle,
             wake=self._local.touch_round,
         )
         try:
             self._offer(number, offered)
             incoming.ask(driver.agreement.proposed)
-            with self._facts.waiting():
+            with self._reporter.waiting():
                 problem = await self._sum(trained, incoming, offered)
             if problem:
                 driver.handle(events.Failed())
@@ -204,7 +206,7 @@ class SumExchange:
         weight = local.sizes.own if weighs_records(self._job) else 1
         ready = Ready(offered.key, float(weight), offered.exponents, offered.counts)
         joint = Joint(number - 1, local.progress.position.earlier, offered.digest)
-        self._facts.sums.repeats = offered.repeats
+        self._reporter.sums.repeats = offered.repeats
         self._driver.follow()
         self._driver.handle(events.Offered(joint, ready, bool(offered.repeats)))
 
@@ -285,13 +287,15 @@ class SumExchange:
             weights=weights,
             own_weight=own_weight,
             partners=others,
-            waited_s=trio.current_time() - began - self._facts.idle_s,
-            idle_s=self._facts.idle_s,
+            waited_s=trio.current_time() - began - self._reporter.idle_s,
+            idle_s=self._reporter.idle_s,
             early_s=driver.early_s(others, began),
             summed=others,
         )
-        self._local.progress.waits.add_wait(began + self._facts.idle_s, driver.ready_times(others))
-        self._facts.on_summed(mask, incoming.slow(trained.local_s))
+        self._local.progress.waits.add_wait(
+            began + self._reporter.idle_s, driver.ready_times(others)
+        )
+        self._reporter.on_summed(mask, incoming.slow(trained.local_s))
         self._served.keep_slice()
         averaged = await mix(gathered, counts=True)
         self.on_model_replaced()
@@ -310,14 +314,14 @@ class SumExchange:
         given_up = self._driver.given_up
         assert given_up is not None
         if has_work or given_up.cause is not Cause.WITHDRAWN:
-            self._facts.on_discarded(trained.round, given_up, problem)
+            self._reporter.on_discarded(trained.round, given_up, problem)
         averaged = await mix(Gathered(), counts=False)
         if problem:
             delay_s = self._delay_s
             self._delay_s = max(FIRST_DELAY_S, 2 * self._delay_s)
-            with self._facts.waiting(), trio.move_on_after(min(delay_s, MAX_DELAY_S)):
+            with self._reporter.waiting(), trio.move_on_after(min(delay_s, MAX_DELAY_S)):
                 while delay_s and not (self._local.pause or self.leaders()):
-                    self._facts.show(Waiting({}, f"the last sums have failed: {problem}"))
+                    self._reporter.show(Waiting({}, f"the last sums have failed: {problem}"))
                     await self._local.changed()
         return averaged
 
@@ -332,10 +336,10 @@ class SumExchange:
         while driver.given_up is None and not is_done():
             if trio.current_time() >= shown_at:
                 shown_at = trio.current_time() + SHOWN_S
-                self._facts.show((waiting or driver.agreement.waiting)())
+                self._reporter.show((waiting or driver.agreement.waiting)())
             with trio.move_on_at(shown_at):
                 await self._local.changed()
-        self._facts.show_nothing()
+        self._reporter.show_nothing()
         return driver.given_up is None
 
     async def _call(
@@ -344,11 +348,13 @@ class SumExchange:
         return await self._setup.learner.call(command, answer, payload)
 
     async def _describe(self, completed: int) -> Joint:
+        """Ask the learner for the digest of its joint model, which has `completed` rounds."""
         described, _ = await self._call(commands.DescribeJoint(), commands.JointDescribed)
         return Joint(completed, self._local.progress.position.earlier, described.digest)
 
     def _new_outbox(self) -> Outbox:
-        """One that never gets a round's message, and so serves only the joint model."""
+        """Return an outbox that never gets a round's message, and so serves only the joint
+        model."""
         ready = self._setup.ready
         take_model = self._setup.take_model
         return Outbox(

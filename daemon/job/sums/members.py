@@ -1,4 +1,5 @@
-"""What a peer knows of the other members of a secure job: their notes, and who is still heard.
+"""Tracks the other members of a job with secure aggregation, for the `Agreement`: their last notes,
+and whether they are still *heard*.
 
 A member is heard until it has been silent for SILENT_S, or without a link for RETURN_S. A member
 that works repeats its notes, so it is waited for however long its round takes.
@@ -29,14 +30,14 @@ class Member:
     avoided_until: float = -math.inf
 
     def on_standing(self, standing: SumState, now: float) -> None:
-        """It tells where it is."""
+        """Record the member's newest state in the round."""
         self.standing = standing
         self.is_linked = True
         self.heard_until = now + SILENT_S
 
     def take_report(self, note: GroupTerms | SumState, now: float) -> bool:
-        """Whether a note only says again what is known, as most notes of a long round do. If so, it
-        is recorded."""
+        """Return whether a note only repeats what is known, as most notes of a long round do. A
+        repeated state keeps the member heard."""
         if not self.is_linked or not self.is_heard(now):
             return False
         if note == self.standing:
@@ -44,29 +45,33 @@ class Member:
         return note in (self.terms, self.standing)
 
     def on_unlinked(self, now: float) -> None:
-        """Its link is lost."""
+        """Record that the link to the member is lost."""
         self.is_linked = False
         self.heard_until = min(self.heard_until, now + RETURN_S)
 
     def avoid(self, now: float) -> None:
-        """It did not give its model."""
+        """Do not ask the member for its model for a while, because it has failed to give it."""
         is_again = now < self.avoided_until + MAX_AVOIDED_S
         self.avoided_s = min(MAX_AVOIDED_S, 2 * self.avoided_s) if is_again else RETURN_S
         self.avoided_until = now + self.avoided_s
 
     def is_heard(self, now: float) -> bool:
-        """Whether it takes part, as far as this peer can tell."""
+        """Whether the member takes part, as far as this peer can tell."""
         return now < self.heard_until and self.standing is not None and self.standing.takes_part
 
-    def later_model(self, mine: Joint) -> Joint | None:
-        """Its joint model, if that wins over `mine`. An unknown digest equals every other."""
-        if self.standing is None or (theirs := self.standing.joint) <= mine:
+    def later_model(self, own_joint: Joint) -> Joint | None:
+        """Return the member's joint model if it wins over `own_joint`; otherwise None. An unknown
+        digest equals every other."""
+        if self.standing is None or (peer_joint := self.standing.joint) <= own_joint:
             return None
-        is_unknown = not mine.digest and theirs == Joint(mine.round, mine.earlier, theirs.digest)
-        return None if is_unknown else theirs
+        is_unknown = not own_joint.digest and peer_joint == Joint(
+            own_joint.round, own_joint.earlier, peer_joint.digest
+        )
+        return None if is_unknown else peer_joint
 
     def can_give(self, now: float) -> bool:
-        """Whether to ask it for its model. A member that does not take part sends no reports."""
+        """Whether to ask the member for its model. One that does not take part sends no reports, so
+        its silence does not count."""
         if self.standing is None or not self.is_linked or now < self.avoided_until:
             return False
         return now < self.heard_until or not self.standing.takes_part

@@ -1,4 +1,6 @@
-"""Why a peer finds no group for a secure sum, in words for its owner."""
+"""Explains to the owner why this peer is in no group for a secure sum, and so has to wait. `choice`
+has the rules for groups, and `GroupTerms` are each member's conditions.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,7 @@ def why_no_group(
 ) -> tuple[str, tuple[str, ...]]:
     """A reason with {} for some members, and those members. The arguments are those of
     `choice.best_group`, which found no group."""
-    present = {peer for peer, its in terms.items() if me in its.hears}
+    present = {peer for peer, peer_terms in terms.items() if me in peer_terms.hears}
     away = tuple(sorted(approved.members - present))
     resting = tuple(sorted(approved.members & idle))
     counted = len(approved.counted(present - idle))
@@ -30,19 +32,24 @@ def why_no_group(
     if terms[me].whole and (away or resting):
         return WHOLE + "; it waits for {}", away + resting
     if counted < approved.smallest:
-        few = (
+        too_few = (
             f"a secure sum needs updates of {approved.smallest} approved members, and has {counted}"
         )
-        later = present - approved.members - idle
-        if counted + len(later) >= approved.smallest:
-            return few + APPROVE, tuple(sorted(later))
+        unapproved = present - approved.members - idle
+        if counted + len(unapproved) >= approved.smallest:
+            return too_few + APPROVE, tuple(sorted(unapproved))
         if resting:
-            return few + "; no update comes from {} (script ended, or no private steps)", resting
-        return (few + "; it waits for {}", away) if away else (few, ())
+            return (
+                too_few + "; no update comes from {} (script ended, or no private steps)",
+                resting,
+            )
+        return (too_few + "; it waits for {}", away) if away else (too_few, ())
     wanted = present & approved.members if terms[me].whole else present
     if apart := tuple(sorted(peer for peer in wanted if not wanted <= set(terms[peer].hears))):
         return "too few members all reach each other for a secure sum; {} miss some", apart
-    if refusing := tuple(sorted(p for p in wanted if not accepts(terms[p], wanted, idle))):
+    if refusing := tuple(
+        sorted(member for member in wanted if not accepts(terms[member], wanted, idle))
+    ):
         return "{} approved other members than those present; their status says which", refusing
     return f"a secure sum has at most {MAX_MEMBERS} members, and this peer is not among them", ()
 
@@ -54,9 +61,11 @@ def why_left_out(
     if they may only lack a note that is on its way."""
     if not elsewhere:
         return None
-    if wishing := tuple(sorted(peer for peer, its in terms.items() if me in its.sit_out)):
-        return "this peer sits out some rounds, because it was lost during sums with {}", wishing
-    mutual = {peer for peer, its in terms.items() if me in its.hears}
+    if excluding := tuple(
+        sorted(peer for peer, peer_terms in terms.items() if me in peer_terms.sit_out)
+    ):
+        return "this peer sits out some rounds, because it was lost during sums with {}", excluding
+    mutual = {peer for peer, peer_terms in terms.items() if me in peer_terms.hears}
     if unreached := {other for peer in elsewhere for other in terms[peer].hears} - mutual:
         reason = "the others propose a group without this peer, as it has no connection to {}"
         return reason, tuple(sorted(unreached))

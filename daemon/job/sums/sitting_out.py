@@ -1,4 +1,5 @@
-"""Which members sit out, because sums have failed through them.
+"""Decides which members *sit out*: they are left out of the secure sums for some rounds, because
+earlier sums have failed through them.
 
 Each peer keeps its own count, from what it has seen itself: a member that crashes forgets, and
 what others say of it may be their own fault. Rules kept here:

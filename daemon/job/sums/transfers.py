@@ -1,5 +1,8 @@
 """Move the shares and slices of a group sum: fetch the other members', and serve this peer's.
 
+Each member cuts its masked update into *shares*, one for each member of the group. A member adds up
+the shares that it gets, and the result is its *slice* of the sum.
+
 Training with secure aggregation and `daemon.averaging` both use it, so it knows no model.
 
 Rules kept here:
@@ -60,8 +63,8 @@ class Served:
         """`shares`: one for each member, in the group's order. They are not copied."""
         view = memoryview(shares)
         size = len(shares) // len(mask.members)
-        for at, peer in enumerate(mask.members):
-            self._put(mask, SHARE, peer, view[at * size : (at + 1) * size])
+        for index, peer in enumerate(mask.members):
+            self._put(mask, SHARE, peer, view[index * size : (index + 1) * size])
 
     def put_slice(self, mask: Mask, own: Buffer) -> None:
         """`own`: this peer's slice of the sum."""
@@ -70,7 +73,7 @@ class Served:
 
     def keep_slice(self) -> None:
         """The open sum is complete. All have this peer's shares, since it has their slices."""
-        self._complete = {at: blob for at, blob in self._open.items() if at[1].startswith(SLICE)}
+        self._complete = {key: blob for key, blob in self._open.items() if key[1].startswith(SLICE)}
 
     def end_sum(self) -> None:
         """Serve nothing more of the open sum, except a slice that is kept."""
@@ -79,8 +82,8 @@ class Served:
     async def find(self, peer: str, want: Want) -> Blob:
         """The blob for a member. A request ahead waits until there is one, or until the member
         cancels it. Raises FetchFailed."""
-        at = peer, want.stream
-        while (blob := self._open.get(at) or self._complete.get(at)) is None:
+        key = peer, want.stream
+        while (blob := self._open.get(key) or self._complete.get(key)) is None:
             if not want.ahead:
                 raise FetchFailed("you are in no sum of this peer with that key")
             await self._added.park()
@@ -118,15 +121,15 @@ class Incoming:
         number: int,
         key: bytes,
         sizes: Mapping[int, int],
-        tell: Callable[[Event], None],
+        on_event: Callable[[Event], None],
         wake: Callable[[], None],
     ) -> None:
         """`number`: the round. `sizes`: of a slice in bytes, by the possible numbers of members.
-        `tell` gets `Arrived` and `Failed`, once the group is known. `wake` is called when all
+        `on_event` gets `Arrived` and `Failed`, once the group is known. `wake` is called when all
         shares or all slices are here."""
         self._local = local
         self._nursery = nursery
-        self._tell = tell
+        self._on_event = on_event
         self._run = run
         self._number = number
         self._key = key
@@ -179,11 +182,13 @@ class Incoming:
         slices = self._pieces[SLICE]
         sending_s = {peer: share.ended_at - share.began_at for peer, share in shares.items()}
         last_at = max(share.ended_at for share in shares.values())
-        late_s = {peer: max(0.0, one.ended_at - last_at) for peer, one in slices.items()}
+        late_s = {peer: max(0.0, piece.ended_at - last_at) for peer, piece in slices.items()}
         for durations_s in (sending_s, late_s):
             limit_s = max_duration_s(durations_s.values(), local_s)
-            if found := sorted(peer for peer, s in durations_s.items() if s > limit_s):
-                return tuple(found)
+            if slow_peers := sorted(
+                peer for peer, duration_s in durations_s.items() if duration_s > limit_s
+            ):
+                return tuple(slow_peers)
         return ()
 
     def close(self) -> None:
@@ -221,7 +226,7 @@ class Incoming:
                 except FetchFailed as error:
                     log.debug("no %s from %s: %s", kind, short(peer), error)
                     if self._is_hopeless(peer, piece, error) and not piece.scope.cancel_called:
-                        self._tell(Failed((peer,)))
+                        self._on_event(Failed((peer,)))
                         return
                     await trio.sleep(RETRY_S)
         if not piece.scope.cancel_called:
@@ -259,9 +264,9 @@ class Incoming:
         expected = mask.group, self._sizes[len(mask.members)]
         offers = [offer for pieces in self._pieces.values() if (offer := pieces[peer].offer)]
         if any((offer.layout, offer.size_bytes) != expected for offer in offers):
-            self._tell(Failed((peer,)))
+            self._on_event(Failed((peer,)))
         elif len(offers) == len(self._pieces):
-            self._tell(Arrived(peer))
+            self._on_event(Arrived(peer))
 
 
 async def all_reduce(

@@ -1,4 +1,5 @@
-"""Start a peer from the average of its neighbours' models, at their round.
+"""Starts a peer that joins a run, or has fallen behind, from the average of its neighbours' models
+and at their round. A model's *layout* is the names and shapes of its tensors.
 
 Rules kept here:
 - a model's weight is its samples × (1 + the rounds that trained it, earlier runs included);
@@ -22,7 +23,7 @@ import trio
 from daemon.job.exchange.downloads import ModelDownloads
 from daemon.job.exchange.inbox import BYTES_PER_VALUE, NEWEST
 from daemon.job.life import BOOTSTRAPPING, TRAINING, Activity, State
-from daemon.job.monitors.figures import evaluate_last
+from daemon.job.monitors.status_metrics import evaluate_last
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.round.counter import RoundCounter
 from daemon.job.round.modes import exchange_of
@@ -82,14 +83,14 @@ class Bootstrapper:
         self._run = run
         self._ready = ready
         self._tensors = tensors
-        self._liars = job.robust.liars if job.robust.active else 0
+        self._max_byzantine = job.robust.liars if job.robust.active else 0
         self._rounds = job.training.rounds
         self._parts = model_parts(job)
         self._names_preparation = bool(job.data.preparation) or job.trains_script
         self._is_lockstep = exchange_of(job).lockstep
         self._is_joint = exchange_of(job).is_joint
 
-    async def wait_for_neighbours(self, mine: TrainState) -> None:
+    async def wait_for_neighbours(self, own_state: TrainState) -> None:
         """Wait a limited time until the neighbours have sent their states of training. A peer
         without a trained model also waits for neighbours that are loading theirs.
 
@@ -99,60 +100,62 @@ class Bootstrapper:
         with trio.move_on_after(STATES_S):
             while not all_states_known(self._local.overlay, view, self._run):
                 await self._local.changed()
-        with trio.move_on_after(TOO_FEW_DONORS_S if self._liars else LOADING_S):
-            while mine.trained == 0 and view.is_loading(self._run):
+        with trio.move_on_after(TOO_FEW_DONORS_S if self._max_byzantine else LOADING_S):
+            while own_state.trained == 0 and view.is_loading(self._run):
                 await self._local.changed()
-        await self.check_layout(mine)
+        await self.check_layout(own_state)
 
-    async def check_layout(self, mine: TrainState) -> None:
+    async def check_layout(self, own_state: TrainState) -> None:
         """Raises LearnerFailed (layout) if a peer at round 0 has another layout than its
         neighbours. Of two peers that begin at the same time, the one that does not go first has to
         change. A peer without a trained model first takes over its neighbours' preparation of the
         data, and raises LearnerFailed (anew) to load them again."""
         view = self._local.view
-        liars = self._liars
-        if not mine.trained and not self._names_preparation:
+        max_byzantine = self._max_byzantine
+        if not own_state.trained and not self._names_preparation:
             states = self._local.view.states().values()
             store = self._local.store
-            if version := preparation.of_neighbours(mine, states, liars=liars):
+            if version := preparation.of_neighbours(own_state, states, max_byzantine=max_byzantine):
                 await store.in_thread(preparation.change, store, self._run, version)
-        if mine.round == 0 and (other := of_other_layout(view, mine, self._goes_first, liars)):
-            found = await self._difference_to(other)
-            raise LearnerFailed("layout", found, told=reasons.MODEL)
+        if own_state.round == 0 and (
+            other := of_other_layout(view, own_state, self._goes_first, max_byzantine)
+        ):
+            difference = await self._difference_to(other)
+            raise LearnerFailed("layout", difference, reason_code=reasons.MODEL)
 
     async def _difference_to(self, peer: str) -> Message:
         """How this peer's model differs from a neighbour's, for the user."""
         where = f"at {self._local.name_of(peer)}"
         if version := self._local.view.prepare_otherwise(self._local.train_state()).get(peer):
-            mine = self._local.progress.data.preparation
-            return preparation.difference(self._local.name_of(peer), version, mine)
+            own_version = self._local.progress.data.preparation
+            return preparation.difference(self._local.name_of(peer), version, own_version)
         try:
             with trio.fail_after(STATES_S):
-                _, theirs = await self._local.overlay.fetch(
+                _, peer_tensors = await self._local.overlay.fetch(
                     peer, self._run, TENSORS, NEWEST, check=_check_tensors
                 )
-            found = differences(decode(self._tensors), decode(theirs), where)
+            difference = differences(decode(self._tensors), decode(peer_tensors), where)
         except (FetchFailed, ValueError, trio.TooSlowError):
             state = self._local.view.state(peer)
-            found = (
+            difference = (
                 f"it has {self._ready.layout_text}, {where} {state.layout_text if state else '?'}"
             )
         return Message(
-            f"this peer's model is not the network's: {found}.",
+            f"this peer's model is not the network's: {difference}.",
             "Use the same model code or script, options, classes and data shape as the other peers",
         )
 
-    def round_of_less_trained(self, mine: TrainState) -> int | None:
+    def round_of_less_trained(self, own_state: TrainState) -> int | None:
         """The neighbours' round if they have started this run, but their models were trained for
         fewer rounds than this peer's own from an earlier run. The peer then keeps its model."""
         view = self._local.view
         others = self._donors(1)
-        if mine.round or len(others) <= self._liars:
+        if own_state.round or len(others) <= self._max_byzantine:
             return None
-        round = view.progress(self._run, liars=self._liars)
-        return round if mine.trained > round + max(map(view.earlier, others)) else None
+        round = view.progress(self._run, max_byzantine=self._max_byzantine)
+        return round if own_state.trained > round + max(map(view.earlier, others)) else None
 
-    async def start(self, mine: TrainState) -> int | None:
+    async def start(self, own_state: TrainState) -> int | None:
         """Start from the average of the neighbours' trained models: if this peer has completed
         rounds of this run, only of those of its `leaders`. Returns the round to continue at, None
         if there are no such neighbours.
@@ -161,34 +164,36 @@ class Bootstrapper:
         peer waits a limited time for more than 2b models."""
         until = trio.current_time() + TOO_FEW_DONORS_S
         while donors := (
-            self.leaders(mine, lead=1) if mine.round else self._donors(min(1, mine.trained))
+            self.leaders(own_state, lead=1)
+            if own_state.round
+            else self._donors(min(1, own_state.trained))
         ):
-            if len(donors) <= 2 * self._liars:
+            if len(donors) <= 2 * self._max_byzantine:
                 if trio.current_time() > until:
                     return None
-                reason = f"{len(donors)} neighbours have a model, and {self._liars} may lie"
+                reason = f"{len(donors)} neighbours have a model, and {self._max_byzantine} may lie"
                 self._stage.change(Activity(State.BOOTSTRAPPING, f"{reason}: waiting for more"))
             elif (started := await self.join(donors)) is not None:
                 return started
-            elif self._liars and trio.current_time() > until:
+            elif self._max_byzantine and trio.current_time() > until:
                 return None  # too few models arrived
             with trio.move_on_after(RETRY_S):
                 await self._local.changed()
         return None
 
-    def leaders(self, mine: TrainState, *, lead: int) -> tuple[str, ...]:
+    def leaders(self, own_state: TrainState, *, lead: int) -> tuple[str, ...]:
         """The neighbours to whose round this peer has to jump (`View.leaders`); empty if all of
         them may be Byzantine. In async mode, slower peers are at earlier rounds, which is no reason
         to go back. Nor does a peer go back that has only dropped out of its group."""
-        leaders = self._local.view.leaders(mine, lead=lead, rounds=self._rounds)
+        leaders = self._local.view.leaders(own_state, lead=lead, rounds=self._rounds)
         if not self._is_lockstep or self._local.progress.position.has_dropped_out:
-            leaders = {peer: round for peer, round in leaders.items() if round > mine.round}
-        return tuple(leaders) if len(leaders) > self._liars else ()
+            leaders = {peer: round for peer, round in leaders.items() if round > own_state.round}
+        return tuple(leaders) if len(leaders) > self._max_byzantine else ()
 
     def take_up_round(self, leaders: Sequence[str], *, at_least: int = 0) -> int:
         """Continue at the round of these neighbours, and return it. The models that they sent are
         of round `at_least`, and they may have continued since."""
-        leader = sorted(leaders, key=self._local.view.round_of, reverse=True)[self._liars]
+        leader = sorted(leaders, key=self._local.view.round_of, reverse=True)[self._max_byzantine]
         return self._counter.follow(leader, at_least=at_least)
 
     async def join(self, donors: Sequence[str]) -> int | None:
@@ -208,7 +213,7 @@ class Bootstrapper:
         return await self._take(donors, then=TRAINING)
 
     async def _take(self, donors: Sequence[str], *, then: Activity) -> int | None:
-        if len(donors) <= 2 * self._liars:
+        if len(donors) <= 2 * self._max_byzantine:
             return None
         with self._local.doing(BOOTSTRAPPING):
             round = await self._replace_model(donors)
@@ -252,19 +257,21 @@ class Bootstrapper:
             layout=ready.layout,
             size_bytes=BYTES_PER_VALUE * (ready.fragment_values if fragment else ready.dimension),
             rounds=self._rounds,
-            liars=self._liars,
+            max_byzantine=self._max_byzantine,
             refuse=self._local.trust.refuse,
             fragment=fragment,
         ).run()
-        if len(models) <= 2 * self._liars:
+        if len(models) <= 2 * self._max_byzantine:
             return None
-        # Ignore the `liars` highest rounds, which may be false.
-        newest = sorted((d.round for d in models.values()), reverse=True)[self._liars]
+        # Ignore the `max_byzantine` highest rounds, which may be false.
+        newest = sorted((donation.round for donation in models.values()), reverse=True)[
+            self._max_byzantine
+        ]
         if self._is_joint and newest < self._local.progress.position.round:
             return None  # the donor has gone back to a checkpoint since it told its round
         view = self._local.view
         weights = tuple(donation.weight(view.earlier(peer)) for peer, donation in models.items())
-        earlier = sorted(map(view.earlier, models), reverse=True)[self._liars]
+        earlier = sorted(map(view.earlier, models), reverse=True)[self._max_byzantine]
         payload: list[Payload] = [donation.model for donation in models.values()]
         command = Bootstrap(newest, weights, earlier, fragment, fragment == self._parts[-1])
         try:
@@ -289,26 +296,30 @@ def model_parts(job: Job) -> tuple[int, ...]:
 def all_states_known(overlay: Group, view: View, run: str) -> bool:
     """Whether all neighbours with a learner have sent their states in this run."""
     table = overlay.members
-    learners = {p for p in overlay.graph.wanted if (r := table.get(p)) is not None and r.learner}
+    learners = {
+        peer
+        for peer in overlay.graph.wanted
+        if (record := table.get(peer)) is not None and record.learner
+    }
     known = {peer for peer, state in view.states().items() if state.run == run}
     return {peer for peer in learners if not view.is_blocked(peer)} <= known
 
 
 def of_other_layout(
-    view: View, mine: TrainState, goes_first: Callable[[str], bool], liars: int = 0
+    view: View, own_state: TrainState, goes_first: Callable[[str], bool], max_byzantine: int = 0
 ) -> str | None:
-    """A neighbour with another layout than this peer's, if more than `liars` neighbours of this run
-    have models, and all of them have other layouts. A neighbour that does not go first counts only
-    if it has begun before this peer."""
-    mine_has_begun = mine.life.gives_model
+    """A neighbour with another layout than this peer's, if more than `max_byzantine` neighbours of
+    this run have models, and all of them have other layouts. A neighbour that does not go first
+    counts only if it has begun before this peer."""
+    has_begun = own_state.life.gives_model
     states = {
         peer: state
         for peer, state in view.states().items()
-        if state.run == mine.run
+        if state.run == own_state.run
         and state.layout
-        and (goes_first(peer) or state.trained or (state.life.gives_model and not mine_has_begun))
+        and (goes_first(peer) or state.trained or (state.life.gives_model and not has_begun))
     }
-    if len(states) <= liars or any(mine.fits(state) for state in states.values()):
+    if len(states) <= max_byzantine or any(own_state.fits(state) for state in states.values()):
         return None
     return next(iter(states))
 

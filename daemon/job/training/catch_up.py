@@ -1,4 +1,5 @@
-"""Where a peer starts, and how it catches up with the others after it was away.
+"""Chooses the model and round with which a peer starts, and lets it catch up after it was away. The
+*leaders* are the neighbours to whose round it has to jump.
 
 Rules kept here:
 - a peer without a trained model starts from the average of its neighbours' models (`bootstrap`);
@@ -50,28 +51,29 @@ class CatchUp:
         self._continues = setup.ready.continues
         self._retry_at = 0.0
 
-    async def start(self, mine: TrainState) -> None:
+    async def start(self, own_state: TrainState) -> None:
         """Choose the first model and round: the neighbours' average, or this peer's own model."""
         bootstrapper = self._bootstrapper
-        # A script's steps are lost while its daemon is down. After a start, no company is known.
+        # A script's steps are lost while its daemon is down. After a start, the group's size is
+        # unknown.
         position = self._local.progress.position
-        if self._job.trains_script and not position.company:
+        if self._job.trains_script and not position.group_size:
             position.drop_out()
         else:
             position.rejoin()
-        if (round := bootstrapper.round_of_less_trained(mine)) is None:
-            leaders = bootstrapper.leaders(mine, lead=1) if mine.round else ()
+        if (round := bootstrapper.round_of_less_trained(own_state)) is None:
+            leaders = bootstrapper.leaders(own_state, lead=1) if own_state.round else ()
             if leaders and self._keeps_model(leaders):
                 self._rejoin(leaders)
                 return
-            round = await bootstrapper.start(mine)
+            round = await bootstrapper.start(own_state)
         if round is not None:
             self._counter.continue_at(round)
-        if mine.round and not self._continues:
+        if own_state.round and not self._continues:
             return
         if round is not None and bootstrapper.taken_from:
             await self._first.on_joined(bootstrapper.taken_from, round)
-        elif not mine.trained and self._job.trains_script:
+        elif not own_state.trained and self._job.trains_script:
             await self._first.choose(bootstrapper.join)
         elif self._continues:
             await self._first.on_replaced(

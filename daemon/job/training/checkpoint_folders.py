@@ -1,5 +1,5 @@
-"""The checkpoint folders of all runs in the data directory, and the earlier run that a new run
-continues.
+"""Lists the checkpoint folders of all runs in the data directory, and decides which earlier run's
+model a new run may continue.
 
 Rules kept here:
 - every run keeps its last checkpoint until the owner deletes it; only the current run keeps two;
@@ -21,7 +21,12 @@ from gossipd.system.files import remove_tree
 from learner.job.defaults import continues, is_fallback
 from learner.job.reading import job_from_json
 from learner.job.settings import Job
-from learner.metadata.checkpoint_facts import Facts, NoCheckpoint, checkpoint_files, read_facts
+from learner.metadata.checkpoint_metadata import (
+    CheckpointMetadata,
+    NoCheckpoint,
+    checkpoint_files,
+    read_checkpoint_metadata,
+)
 from learner.schema import SchemaError
 
 # In the store: the last run that gave way to dpsgd (`daemon.job.training.defaults`).
@@ -46,13 +51,14 @@ PERSONAL = (
 @dataclass(frozen=True, slots=True)
 class SavedRun:
     """A run that has a checkpoint folder. `newest` is its newest readable checkpoint, saved at
-    `saved_at` (Unix seconds), with the metadata `facts`; None and 0 if none is readable."""
+    `saved_at` (Unix seconds), and `metadata` is that checkpoint's. They are None, 0 and None if no
+    checkpoint is readable."""
 
     folder: Path
     size_bytes: int
     newest: Path | None
     saved_at: float
-    facts: Facts | None
+    metadata: CheckpointMetadata | None
 
     @property
     def run(self) -> str:
@@ -63,7 +69,7 @@ class SavedRun:
     def job_name(self) -> str:
         """The name of the run's job, '' if the checkpoint does not contain it."""
         try:
-            return str(json.loads(self.facts.job)["name"]) if self.facts is not None else ""
+            return str(json.loads(self.metadata.job)["name"]) if self.metadata is not None else ""
         except (ValueError, KeyError, TypeError, RecursionError):
             return ""  # a checkpoint of version 0 of the data directory
 
@@ -72,7 +78,9 @@ class SavedRun:
         """The run's job; None if the checkpoint does not contain one that this version can read."""
         try:
             return (
-                job_from_json(self.facts.job, source="the checkpoint's job") if self.facts else None
+                job_from_json(self.metadata.job, source="the checkpoint's job")
+                if self.metadata
+                else None
             )
         except SchemaError:
             return None
@@ -103,7 +111,9 @@ def _saved_run(folder: Path) -> SavedRun:
     size = disk_usage(folder.parent.parent, folder.name)
     for path in checkpoint_files(folder):
         with contextlib.suppress(OSError, NoCheckpoint):
-            return SavedRun(folder, size, path, path.stat().st_mtime, read_facts(path))
+            return SavedRun(
+                folder, size, path, path.stat().st_mtime, read_checkpoint_metadata(path)
+            )
     return SavedRun(folder, size, None, 0.0, None)
 
 
@@ -128,22 +138,26 @@ def earlier_runs(
 ) -> tuple[tuple[str, str, bool], ...]:
     """The `runs` that the new `run` of `job` may continue, in the form of messages.Configure.
     `gave_way` is the value of GAVE_WAY."""
-    found = [
-        (str(saved.folder), saved.facts.layout, _is_same_training(job, saved, gave_way))
+    candidates = [
+        (str(saved.folder), saved.metadata.layout, _is_same_training(job, saved, gave_way))
         for saved in runs
-        if saved.facts is not None and _may_start_from(saved, job, run, gave_way)
+        if saved.metadata is not None and _may_start_from(saved, job, run, gave_way)
     ]
     # The model `values` is the input data of a consensus job, so another job's is not reused.
-    return tuple(one for one in found if one[2] or job.model.name != "values")
+    return tuple(
+        (folder, layout, is_same_training)
+        for folder, layout, is_same_training in candidates
+        if is_same_training or job.model.name != "values"
+    )
 
 
 def trained_before(job: Job, runs: Iterable[SavedRun], *, run: str, gave_way: str = "") -> int:
     """The number of rounds that trained the model from which the `run` of `job` will start, if its
     layout fits. The arguments as in `earlier_runs`."""
     trained = {
-        saved.run: saved.facts.trained
+        saved.run: saved.metadata.trained
         for saved in runs
-        if saved.facts is not None
+        if saved.metadata is not None
         and (saved.run == run or _may_start_from(saved, job, run, gave_way))
     }
     if run in trained:
@@ -186,7 +200,7 @@ def why_not_continued(job: Job, runs: Iterable[SavedRun]) -> str:
         return ""
     for saved in runs:
         before = saved.job
-        if before is None or saved.facts is None or not saved.facts.trained:
+        if before is None or saved.metadata is None or not saved.metadata.trained:
             continue
         if _model_of(before) == _model_of(job) and _has_same_columns(job, before):
             return why_exposed(job, before, saved.run)
@@ -202,9 +216,9 @@ def _has_same_columns(job: Job, earlier: Job | None) -> bool:
     """Whether the inputs of both jobs mean the same. With another scale or base, a model is of no
     use."""
     before = earlier or Job()
-    digests = {one.base and one.base.digest for one in (job, before)}
-    columns = [(one.data.columns, one.data.attached) for one in (job, before)]
-    return len(digests) == 1 and columns[0] == columns[1]
+    has_same_base = (job.base and job.base.digest) == (before.base and before.base.digest)
+    has_same_columns = job.data.columns == before.data.columns
+    return has_same_base and has_same_columns and job.data.attached == before.data.attached
 
 
 def _is_same_training(job: Job, saved: SavedRun, gave_way: str) -> bool:

@@ -12,12 +12,12 @@ from daemon.job.exchange.interface import Exchange, Setup
 from daemon.job.life import Activity, State
 from daemon.job.merging.one_model import OneModel
 from daemon.job.monitors.best_model import BestModel
-from daemon.job.monitors.figures import evaluate_last
 from daemon.job.monitors.monitors import Monitors
+from daemon.job.monitors.status_metrics import evaluate_last
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.round.counter import RoundCounter
-from daemon.job.state.falls import described
+from daemon.job.state.metric_drops import collapse_warning
 from daemon.job.state.status_keeper import Scope
 from daemon.job.training.ending import Ending
 from gossipd.messages import Message
@@ -30,7 +30,7 @@ TAKEN = "the model is that of peers that have ended separately, with more traini
 
 
 class Conclusion:
-    """What follows the merge of one run."""
+    """Performs the steps that follow the last round and the merge of one run."""
 
     def __init__(
         self,
@@ -66,10 +66,10 @@ class Conclusion:
         """Evaluate, save and report the final model. `is_new_model`: no recorded round made it."""
         job = self._job
         progress = self._local.progress
-        seen = await evaluate_last(self._local, self._learner)
-        if is_new_model and seen is not None:
-            await self._best.see_taken(seen)
-        self._monitors.on_finished(seen.scores if seen else None)
+        evaluation = await evaluate_last(self._local, self._learner)
+        if is_new_model and evaluation is not None:
+            await self._best.see_taken(evaluation)
+        self._monitors.on_finished(evaluation.scores if evaluation else None)
         await self._checkpoints.save()
         final = await self._one_model.post()
         self._local.contribution.on_end(final.sha256)
@@ -79,8 +79,8 @@ class Conclusion:
                 await self._one_model.until_confirmed()
             if differences := self._final_models.differences(job):
                 done = f"{done}; {differences}"
-            if progress.health.falls:
-                done = f"{done}; {described(progress.health.falls).text}"
+            if progress.health.drops:
+                done = f"{done}; {collapse_warning(progress.health.drops).text}"
             await self._learner.call(TellScript("finish", done), ScriptTold)
         self._report_end(reason)
 
@@ -116,7 +116,8 @@ class Conclusion:
 
     @property
     def may_resume(self) -> bool:
-        """A training script has ended, so it does not go on."""
+        """Whether training could go on if the other peers return. A job for scripts cannot, because
+        its script has ended."""
         is_over = self._monitors.stop or self._ending.is_agreed or self._job.trains_script
         return not is_over and self._local.progress.position.round < self._job.training.rounds
 
@@ -132,4 +133,8 @@ class Conclusion:
     def _finished_alone(self) -> set[str]:
         """The neighbours that have finished this job alone as well."""
         states = self._local.view.states().items()
-        return {p for p, s in states if (s.run, s.state) == (self._run, "finished alone")}
+        return {
+            peer
+            for peer, state in states
+            if (state.run, state.state) == (self._run, "finished alone")
+        }

@@ -1,5 +1,6 @@
-"""What a new learner is told, and what its run starts from: the job, this peer's part of the data,
-the earlier runs that it may continue, and the stored rounds.
+"""Prepares the start of a learner. `Configuration.command` builds the command that loads the job,
+with this peer's part of the data and the earlier runs that it may continue. `Configuration.start`
+takes the learner's reply, and reads the run's stored rounds.
 """
 
 from __future__ import annotations
@@ -14,8 +15,8 @@ from typing import Any
 import trio
 
 from daemon.config.settings import Config
-from daemon.job.monitors.figures import OF_HELD_OUT, forget_held_out
 from daemon.job.monitors.pace import REMEMBERED_ROUNDS
+from daemon.job.monitors.status_metrics import OF_HELD_OUT, forget_held_out
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.posted_job import PostedJob
@@ -81,7 +82,7 @@ class Configuration:
         me = self._local.overlay.my_id
         sites = self._local.sites
         named = job.model.site_intercepts or (job.study.sites if job.data.task.has_events else ())
-        return next((one for one in named if me in sites.members_of(one)), "")
+        return next((site for site in named if me in sites.members_of(site)), "")
 
     # Before the learner loads the job.
 
@@ -128,7 +129,7 @@ class Configuration:
             resume=True,
             threads=config.learner.threads_of_each,
             device=config.learner.device,
-            least_records=self._local.least_records,
+            least_records=self._local.min_records,
             last_device=await self._store.in_thread(self._store.get, "device"),
             lie=config.lie.attack,
             accomplices=self._accomplices(),
@@ -199,7 +200,7 @@ class Configuration:
         remembered = int(await self._store.in_thread(self._store.get, "part", "-1"))
         local = self._local
         part = await claim_part(
-            local.overlay, job.partition, own, remembered, within_s=local.told_within_s
+            local.overlay, job.partition, own, remembered, within_s=local.claim_spread_s
         )
         if own is None:
             self._local.remember({"part": str(part)})
@@ -222,7 +223,7 @@ class Configuration:
         progress = self._local.progress
         if ready.device and not ready.device_warning:
             local.remember({"device": ready.device})
-        progress.data.facts = await self._facts(posted.run, ready)
+        progress.data.inputs_digest = await self._inputs_digest(posted.run, ready)
         progress.model.frozen = ready.frozen
         progress.data.meaning = ready.meaning
         if ready.notes and ready.notes != progress.data.notes:
@@ -232,7 +233,9 @@ class Configuration:
         await self._note_start(ready)
         history = await self._history(posted.run) if ready.round else []
         history = [
-            _without_figures(result) if has_changed or result.round <= ready.data_since else result
+            _without_held_out_metrics(result)
+            if has_changed or result.round <= ready.data_since
+            else result
             for result in history
         ]
         return Start(
@@ -249,8 +252,8 @@ class Configuration:
         )
 
     async def prepared(self, ready: Configured, choice: Choice) -> Configured:
-        """The learner's reply, once its data are prepared as the run needs. Raises
-        LearnerFailed."""
+        """Confirm the version of the data preparation, and return the learner's reply with the
+        notes on that. Raises LearnerFailed."""
         notes = await self._store.in_thread(choice.confirm, ready)
         progress = self._local.progress
         progress.data.preparation = choice.version
@@ -277,7 +280,7 @@ class Configuration:
         return True
 
     async def _note_start(self, ready: Configured) -> None:
-        """What the run's record says of this learner's data and first model."""
+        """Record this learner's data and first model in this peer's contribution to the run."""
         digest = ""
         with suppress(StoreFailed):  # the store reports a full disk, and training goes on
             digest = await self._store.in_thread(data_digest, self._store, ready.fingerprint)
@@ -295,7 +298,7 @@ class Configuration:
         rows = await store.in_thread(lambda: store.rounds(run, since=0, limit=REMEMBERED_ROUNDS))
         return [RoundResult.from_json(row) for row in rows]
 
-    async def _facts(self, run: str, ready: Configured) -> str:
+    async def _inputs_digest(self, run: str, ready: Configured) -> str:
         """The digest of the model's inputs, which neighbours compare with theirs. In a run that an
         earlier release began without this comparison, a difference is tolerated."""
         if not ready.facts:
@@ -312,7 +315,8 @@ class Configuration:
         return run in known.split() or any(result.mixed for result in history)
 
 
-def _without_figures(result: RoundResult) -> RoundResult:
-    """A round that was evaluated on other data: later rounds are not compared with it."""
-    none: dict[str, Any] = dict.fromkeys(OF_HELD_OUT)
-    return dataclasses.replace(result, **none)
+def _without_held_out_metrics(result: RoundResult) -> RoundResult:
+    """Clear the metrics of a round that was evaluated on other data, so that later rounds are not
+    compared with it."""
+    cleared: dict[str, Any] = dict.fromkeys(OF_HELD_OUT)
+    return dataclasses.replace(result, **cleared)

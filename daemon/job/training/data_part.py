@@ -44,14 +44,14 @@ def configured_part(own: tuple[int | None, int | None], partition: Partition) ->
 
 def free_part(parts: int, me: str, others: Iterable[Record], remembered: int) -> int | None:
     """The part to claim: the remembered one if it is free, else the lowest free one, else None."""
-    taken = {r.part for r in others if r.peer_id != me and r.part >= 0}
+    taken = {record.part for record in others if record.peer_id != me and record.part >= 0}
     candidates = [remembered, *range(parts)] if 0 <= remembered < parts else range(parts)
     return next((part for part in candidates if part not in taken), None)
 
 
 def must_yield(part: int, me: str, others: Iterable[Record]) -> bool:
     """Whether a live member with a lower id claims the same part."""
-    return any(r.part == part and r.peer_id < me for r in others)
+    return any(record.part == part and record.peer_id < me for record in others)
 
 
 async def claim_part(

@@ -1,7 +1,9 @@
 """Chooses the algorithm of a job for scripts that names none, and remembers that it was a choice.
 
+The choice is between scaffold, which corrects the drift between sites, and plain dpsgd.
+
 `learner.job.defaults` has the rule. A posted job always names its algorithm, so that a member with
-an older release can read it once it has dpsgd. What was left open, and why the job has not
+an older release can read it once it has dpsgd. What was left open, and why the job does not use
 scaffold, is in a notice of the job's author on the topic DEFAULTS.
 
 Rules kept here:
@@ -39,7 +41,7 @@ from learner.job.defaults import (
     NAME,
     TOO_OLD,
     WEIGHTING,
-    ScriptFacts,
+    ScriptTraits,
     choose,
     open_keys,
     without_correction,
@@ -57,12 +59,15 @@ MAX_REASON = 300  # characters
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """The `keys` of [algorithm] that gossipd has chosen for a run, the `reason` why it has not
-    scaffold, what the submitter's `script` has said, and whether the run `gives_way`."""
+    """What gossipd has chosen for a run.
+
+    `keys` are the chosen settings of [algorithm]. `reason` says why the run does not use scaffold.
+    `script` is what the submitter's script has reported. `gives_way` is true if the run is about to
+    be replaced by one with dpsgd."""
 
     keys: tuple[str, ...] = ()
     reason: str = ""
-    script: ScriptFacts = field(default_factory=ScriptFacts)
+    script: ScriptTraits = field(default_factory=ScriptTraits)
     gives_way: bool = False
 
 
@@ -73,7 +78,7 @@ def _decode(text: str) -> Choice:
         return Choice(
             tuple(key for key in (NAME, WEIGHTING) if key in table["keys"]),
             printable(str(table["reason"])[:MAX_REASON]),
-            ScriptFacts(str(script["uncorrected"]), bool(script["has_samples"])),
+            ScriptTraits(str(script["uncorrected"]), bool(script["has_samples"])),
             bool(table["gives_way"]),
         )
     except (KeyError, TypeError) as error:
@@ -101,7 +106,7 @@ class Defaults:
         self._protocols = protocols
 
     def current(self) -> Choice | None:
-        """Return the choice for the current run; None if its author has told none."""
+        """Return the choice for the current run; None if its author has announced none."""
         posted = self._board.posted
         if posted is None or not posted.job.trains_script:
             return None
@@ -111,19 +116,21 @@ class Defaults:
         return None
 
     def choose(
-        self, job: Job, runs: Sequence[SavedRun], script: ScriptFacts | None = None
+        self, job: Job, runs: Sequence[SavedRun], script: ScriptTraits | None = None
     ) -> tuple[Job, Choice]:
         """Return a submitted job with its algorithm, and the choice. `runs` are the saved ones, the
         newest first. `script` is given if the submitter's script submits the job."""
         keys = open_keys(job)
-        facts = script or ScriptFacts()
+        traits = script or ScriptTraits()
         posted = self._board.posted
         last = self.current()
         if job.algorithm_keys is None and job.trains_script and posted and last:
             before = posted.job.algorithm
-            keys = tuple(k for k in last.keys if getattr(job.algorithm, k) == getattr(before, k))
-            facts = script or last.script
-            is_decided = facts == last.script or self._has_trained(posted, runs)
+            keys = tuple(
+                key for key in last.keys if getattr(job.algorithm, key) == getattr(before, key)
+            )
+            traits = script or last.script
+            is_decided = traits == last.script or self._has_trained(posted, runs)
             if script is not None and is_decided and keys == last.keys:
                 return job, last
         if NAME not in keys:
@@ -131,11 +138,11 @@ class Defaults:
         job, reason = choose(
             job,
             keys,
-            script=facts,
+            script=traits,
             earlier=self._last_trained(runs),
             older_member=self._older_member(job, counts=lambda peer: True),
         )
-        return job, Choice(keys, reason[:MAX_REASON], facts)
+        return job, Choice(keys, reason[:MAX_REASON], traits)
 
     def announce(self, posted: PostedJob, choice: Choice) -> None:
         """Tell all members the choice for a job that this peer has submitted."""
@@ -148,7 +155,8 @@ class Defaults:
         return any(state.run == posted.run and state.round for state in states)
 
     def _has_trained(self, posted: PostedJob, runs: Sequence[SavedRun]) -> bool:
-        """The same, also while the learner has not loaded its checkpoint."""
+        """Whether the run has begun or has saved a round. The saved round counts while the learner
+        has not loaded its checkpoint."""
         is_saved = any(saved.run == posted.run for saved in _with_rounds(runs))
         return is_saved or self._has_begun(posted)
 
@@ -229,6 +237,8 @@ class Defaults:
         save: Callable[[], Awaitable[None]],
         post: Post,
     ) -> None:
+        """Announce that the run gives way, save it, and submit the job again with dpsgd for
+        `member`."""
         self.announce(posted, replace(choice, gives_way=True))
         self._local.remember({GAVE_WAY: posted.run})
         if self._has_begun(posted):
@@ -250,11 +260,11 @@ class Defaults:
 
 
 def in_words(job: Job, choice: Choice | None) -> str:
-    """Say why a job that names no algorithm has not scaffold; '' if it has, or names one."""
+    """Say why a job that names no algorithm does not use scaffold; '' if it has, or names one."""
     if choice is None or not choice.reason:
         return ""
     return f"this job uses {job.algorithm.name}, not {SCAFFOLD}: {choice.reason}"
 
 
 def _with_rounds(runs: Sequence[SavedRun]) -> list[SavedRun]:
-    return [saved for saved in runs if saved.facts is not None and saved.facts.round]
+    return [saved for saved in runs if saved.metadata is not None and saved.metadata.round]

@@ -1,4 +1,4 @@
-"""Whether a run has had its last round, and why.
+"""Decides whether a run has had its last round, and why. The `Loop` asks before each round.
 
 Rules kept here:
 - rounds that a peer has repeated alone count towards the job's rounds;
@@ -8,7 +8,7 @@ Rules kept here:
   it would use up the job;
 - a peer ends at once if others have finished with a model that would prevail over its own anyway;
 - a run with a joint model also ends when too few members can still add an update. It would wait
-  for ever otherwise: ended scripts and peers without a privacy budget hide nobody in a sum.
+  for ever otherwise: ended scripts and peers without a privacy budget hide no update in a sum.
 """
 
 from __future__ import annotations
@@ -65,14 +65,20 @@ class Ending:
             return self._may_return()
         if not self._exchange.lockstep or self._exchange.is_joint:
             return set()
-        mine = local.train_state()
+        own_state = local.train_state()
         not_ended = local.other_learners() - local.members.ended - local.members.left_out
         linked = not_ended & local.overlay.links.keys()
-        training = local.view.partners(mine, linked, lead=math.inf)
-        if any(local.view.round_of(peer) >= mine.round - self._exchange.lead for peer in training):
+        training = local.view.partners(own_state, linked, lead=math.inf)
+        if any(
+            local.view.round_of(peer) >= own_state.round - self._exchange.lead for peer in training
+        ):
             return set()
         is_merging = any(local.view.merging(peer) is not None for peer in linked)
-        if is_merging or not_ended & self._final_models.done() or local.view.finished(mine, linked):
+        if (
+            is_merging
+            or not_ended & self._final_models.done()
+            or local.view.finished(own_state, linked)
+        ):
             return set()
         return linked | (not_ended & local.overlay.graph.wanted)  # a link may be down for a moment
 
@@ -136,6 +142,8 @@ class Ending:
 
     @property
     def _is_outvoted(self) -> bool:
+        """Whether others have finished with a model that would prevail, even if all remaining
+        members trained all their rounds (`posting.final_models`)."""
         local = self._local
         job = self._job
         finished = {
@@ -154,6 +162,7 @@ class Ending:
 
     @property
     def _lacks_updates(self) -> bool:
+        """Whether too few members can still add an update for a secure sum."""
         local = self._local
         if not self._exchange.is_joint or not local.have_too_few_updates(self._job.peers_needed):
             return False

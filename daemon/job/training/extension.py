@@ -44,7 +44,7 @@ NO_TOTALS = Stage(
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """A study's answer in a few sentences. It `judges_model` if it has figures of the model."""
+    """A study's answer in a few sentences. It `judges_model` if it has metrics of the model."""
 
     tone: Tone
     message: Message

@@ -1,4 +1,5 @@
-"""The stored runs whose ε did not hold: private runs with `data.augment`, trained before 0.3.0.
+"""Finds the stored runs whose privacy guarantee ε did not hold, so that their owner can be warned.
+These are private runs with `data.augment` that were trained before release 0.3.0.
 
 Those releases changed each picture by the job's seed and the picture's position. So one picture
 more changed all pictures after it, and a step's sum moved by many times the clip.
@@ -46,17 +47,25 @@ def failed_runs(store: JobStore, data_dir: Path) -> list[str]:
     remembers what it finds, because the owner can delete both."""
     private = {taken.run for taken in store.private_steps()}
     unmarked = {run for run in private if not store.get(SOUND + run)}
-    saved = [one for one in saved_runs(data_dir) if one.run in unmarked] if unmarked else []
+    saved = (
+        [saved_run for saved_run in saved_runs(data_dir) if saved_run.run in unmarked]
+        if unmarked
+        else []
+    )
     known = {*store.get(FAILED).split()}
-    found = {one.run for one in saved if (job := one.job) and _is_private_and_augmented(job)}
-    if found - known:
+    failed = {
+        saved_run.run
+        for saved_run in saved
+        if (job := saved_run.job) and _is_private_and_augmented(job)
+    }
+    if failed - known:
         with suppress(StoreFailed):
-            store.put({FAILED: " ".join(sorted(known | found))})
-    return sorted(known | found)
+            store.put({FAILED: " ".join(sorted(known | failed))})
+    return sorted(known | failed)
 
 
 def notice(runs: Sequence[str]) -> str:
-    """What their owner is told, '' if there is no run."""
+    """Return the warning for the owner of these runs; '' if there is no run."""
     if not runs:
         return ""
     return (

@@ -19,8 +19,8 @@ from daemon.job.state.local_peer import LocalPeer
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 
 REPEATS = 3
-LOOK_S = 2.0
-LONGEST_PROOF_S = 3600.0  # a learner that makes progress has recovered after this time at most
+POLL_S = 2.0
+MAX_RECOVERY_S = 3600.0  # a learner that makes progress has recovered after this time at most
 WORKING = (State.STARTING, State.BOOTSTRAPPING, State.TRAINING)
 MEMORY = Remedy(
     "the system kills a process when memory is used up: give gossipd more (the limit of its"
@@ -72,12 +72,12 @@ class Failures:
         if not self._last:
             return
         progress = self._local.progress
-        (lives_s, rounds) = zip(*self._last, strict=True)
-        await trio.sleep(min(2 * max(lives_s), LONGEST_PROOF_S))
+        (lifetimes_s, rounds) = zip(*self._last, strict=True)
+        await trio.sleep(min(2 * max(lifetimes_s), MAX_RECOVERY_S))
         while not progress.is_ready or (  # noqa: ASYNC110 (the end of a round wakes no task)
             progress.state in WORKING and progress.position.round <= max(rounds)
         ):
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_S)
         self.forget()
 
     def forget(self) -> None:

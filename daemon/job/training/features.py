@@ -1,5 +1,7 @@
-"""The start of a job with a pretrained base, which may take hours: the features of all records are
-computed first (`learner.data.features`).
+"""Handles the slow start of a job with a frozen pretrained model (its *base*). The learner first
+computes the base's outputs (the *features*) for all records, which may take hours
+(`learner.data.features`). This module shows the progress, and lets the first round wait for the
+members that are not ready.
 
 Rules kept here:
 - no time limit applies. The owner sees how far it is, and can pause or stop without a loss;
@@ -33,7 +35,7 @@ from learner.protocol.messages import Working
 LAST_ONES_S = 600.0
 FIRST_WEIGHTS_S = 10.0  # a guess: a model that needs longer has long rounds, too
 TIDY_S = 600.0  # also the time in which all jobs of a starting daemon claim their features
-NAMED = 3  # members in a sentence
+MAX_NAMED = 3  # members in a sentence
 
 
 @contextlib.contextmanager
@@ -80,32 +82,37 @@ class FirstRound:
         self._local = local
         self._run = run
         self._has_roster = bool(job.study.sites)
-        self._liars = job.robust.liars if job.robust.active else 0
+        self._max_byzantine = job.robust.liars if job.robust.active else 0
         self._began = trio.current_time()
         self._preparing_until = math.inf
         self._fetching_until = math.inf if job.trains_script else -math.inf
         self.until = math.inf
 
     def sites(self) -> str:
-        """For which sites of a roster it waits (`daemon.job.posting.readiness`), or ''."""
+        """Say for which sites of the study's roster the first round waits; '' if for none
+        (`daemon.job.posting.readiness`)."""
         progress = self._local.progress
         if not self._has_roster or progress.start.has_begun:
             return ""
         return f"the study waits for {in_words(missing(progress.start.roster)) or 'its sites'}"
 
     def waits(self) -> str:
-        """For whom it waits, '' if it does not."""
+        """Say for which members the first round waits; '' if it does not wait."""
         return self._waits_for_records() or self._waits_for_weights()
 
     def _waits_for_weights(self) -> str:
         local = self._local
         now = trio.current_time()
-        if local.progress.position.round or not any(
+        if local.progress.position.round:
+            return ""
+        is_neighbour_fetching = any(
             (state.run, state.state) == (self._run, "bootstrapping") and peer in local.overlay.links
             for peer, state in local.view.states().items()
-        ):
+        )
+        if not is_neighbour_fetching:
             return ""
-        self.until = self._fetching_until = min(self._fetching_until, now + FIRST_WEIGHTS_S)
+        self._fetching_until = min(self._fetching_until, now + FIRST_WEIGHTS_S)
+        self.until = self._fetching_until
         return "a neighbour is fetching the first weights" if now < self.until else ""
 
     def _waits_for_records(self) -> str:
@@ -118,18 +125,24 @@ class FirstRound:
             or self._have_others_begun()
         ):
             return ""
-        if len(local.members.preparing) <= self._liars and self._preparing_until == math.inf:
+        if (
+            len(local.members.preparing) <= self._max_byzantine
+            and self._preparing_until == math.inf
+        ):
             self._preparing_until = now + max(LAST_ONES_S, now - self._began)
         self.until = self._preparing_until
         if now >= self.until:
             return ""
-        names = local.progress.start.awaited = tuple(
-            sorted(map(local.name_of, local.members.preparing))
-        )
-        more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
-        return f"the records of {', '.join(names[:NAMED])}{more} are not prepared yet"
+        names = tuple(sorted(map(local.name_of, local.members.preparing)))
+        local.progress.start.awaited = names
+        more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
+        return f"the records of {', '.join(names[:MAX_NAMED])}{more} are not prepared yet"
 
     def _have_others_begun(self) -> bool:
         states = self._local.view.states().values()
-        begun = [s for s in states if s.run == self._run and (s.round or s.state == "training")]
-        return len(begun) > self._liars
+        begun = [
+            state
+            for state in states
+            if state.run == self._run and (state.round or state.state == "training")
+        ]
+        return len(begun) > self._max_byzantine

@@ -1,4 +1,4 @@
-"""The weights from which a new run of training scripts starts.
+"""Chooses the weights from which a new run of training scripts starts.
 
 Scripts choose their initial weights themselves, and models that begin differently cannot be
 averaged well. So all take those of one peer. Rules kept here:
@@ -6,7 +6,7 @@ averaged well. So all take those of one peer. Rules kept here:
   its script, it is the live member with the lowest id;
 - the founder's script is awaited for FOUNDER_S, and as long as training could not begin anyway;
 - a neighbour that has begun goes before all of them, also at the founder: it would not change;
-- releases before FOUNDER_SINCE know only the lowest id, and wait for it. So does everybody whose
+- releases before FOUNDER_SINCE know only the lowest id, and wait for it. So does each peer whose
   founder is such a neighbour;
 - with possible Byzantine neighbours, no peer's weights are taken. The scripts then have to start
   from the same ones by themselves;
@@ -37,7 +37,7 @@ FOUNDER_S = 120.0
 # How long a script waits for the weights of the member with the lowest id; it may have no script.
 LOWEST_ID_S = 10.0
 RETRY_S = 1.0
-NAMED = 3  # members in a sentence
+MAX_NAMED = 3  # members in a sentence
 STORED = "first_weights"
 # States of a founder whose script may still attach.
 EXPECTED = (State.IDLE, State.STARTING, State.NO_SCRIPT, State.FAILED)
@@ -46,7 +46,7 @@ StartFrom = Callable[[Sequence[str]], Awaitable[int | None]]
 
 
 class FirstWeights:
-    """Those of one run at this peer."""
+    """Chooses the first weights of one run at this peer, and tells its script and its owner."""
 
     def __init__(
         self, local: LocalPeer, learner: Learner, *, run: str, job: Job, founder: str | None
@@ -79,7 +79,7 @@ class FirstWeights:
             donors = sorted(begun, key=lambda peer: peer != self._founder)
             for donor in donors if is_joint else donors[:1]:
                 if await start_from([donor]) is not None:
-                    await self.on_replaced(f"those of {self._as_giver(donor)}")
+                    await self.on_replaced(f"those of {self._describe_donor(donor)}")
                     return
             awaited = self._awaited(trio.current_time() - began)
             if is_joint and not awaited:
@@ -95,23 +95,23 @@ class FirstWeights:
     async def on_joined(self, donors: Sequence[str], round: int) -> None:
         """This peer starts from the average of the donors' trained models."""
         names = sorted(map(self._local.name_of, donors))
-        more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
+        more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
         when = f"after round {round}" if round else "of an earlier run"
-        await self.on_replaced(f"the model {when}, from {', '.join(names[:NAMED])}{more}")
+        await self.on_replaced(f"the model {when}, from {', '.join(names[:MAX_NAMED])}{more}")
 
     async def on_replaced(self, by: str) -> None:
         """Tell the script and the status whose weights this peer starts from."""
         if self._job.trains_script:
             self._show(by)
             with contextlib.suppress(LearnerFailed):  # the status says it
-                told = TellScript("say", f"this script's weights are replaced by {by}")
-                await self._learner.call(told, ScriptTold)
+                command = TellScript("say", f"this script's weights are replaced by {by}")
+                await self._learner.call(command, ScriptTold)
 
     def _show(self, text: str) -> None:
         self._local.progress.start.first_weights = text
         self._local.remember({STORED: json.dumps({"run": self._run, "text": text})})
 
-    def _as_giver(self, donor: str) -> str:
+    def _describe_donor(self, donor: str) -> str:
         name = self._local.name_of(donor)
         if donor == self._founder:
             return f"{name}, who founded the run"
@@ -125,9 +125,13 @@ class FirstWeights:
     def _awaited(self, waited_s: float) -> str | None:
         """For whose weights this peer waits, as the reason of its state; None if its own count."""
         overlay = self._local.overlay
-        mine = self._local.train_state()
-        states = {p: s for p, s in self._local.view.states().items() if s.run == self._run}
-        ready = {peer for peer, state in states.items() if state.layout and mine.fits(state)}
+        own_state = self._local.train_state()
+        states = {
+            peer: state
+            for peer, state in self._local.view.states().items()
+            if state.run == self._run
+        }
+        ready = {peer for peer, state in states.items() if state.layout and own_state.fits(state)}
         if any(states[peer].state == "bootstrapping" for peer in ready):
             return ""  # it has found a neighbour that has begun
         if self._founder == self._me:

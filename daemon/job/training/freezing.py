@@ -1,4 +1,6 @@
-"""Choose the version of `model.freezing` for a run: how a model is divided into head and body.
+"""Chooses the version of `model.freezing` for a run. A job can freeze a model's *body* and train
+only its *head*. Releases have divided models into these parts in two ways (AS_RELEASED, then
+BY_OUTPUTS), and all peers of a run must use the same.
 
 Rules kept here:
 - a job that names a version uses it, and a job with a base the newest;
@@ -20,17 +22,17 @@ from daemon.job.state.messages import FREEZING_SINCE
 from daemon.job.training.bootstrap import STATES_S, all_states_known
 from daemon.job.training.checkpoint_folders import SavedRun
 from learner.job.settings import AS_RELEASED, BY_OUTPUTS, Model
-from learner.metadata.checkpoint_facts import FREEZING, NoCheckpoint, read_meaning
+from learner.metadata.checkpoint_metadata import FREEZING, NoCheckpoint, read_meaning
 
 
 async def choose(local: LocalPeer, posted: PostedJob, runs: Sequence[SavedRun]) -> int:
-    """The version, or 0 if it makes no difference to the job. `runs`: those that it may go on with,
-    the last saved first."""
+    """Return the version, or 0 if it makes no difference to the job. `runs` are the saved runs that
+    it may continue, the last saved first."""
     job = posted.job
     model = posted.job.model
     if not job.depends_on_freezing or model.freezing:
         return model.freezing
-    trained = [saved for saved in runs if saved.facts and saved.facts.trained]
+    trained = [saved for saved in runs if saved.metadata and saved.metadata.trained]
     own = [saved for saved in trained if saved.run == posted.run]
     if not own and job.training.start != "fresh" and not job.trains_script:
         own = [saved for saved in trained if saved.job and saved.job.model == model]
@@ -41,17 +43,23 @@ async def choose(local: LocalPeer, posted: PostedJob, runs: Sequence[SavedRun]) 
         while not all_states_known(local.overlay, local.view, posted.run):
             await local.changed()
     states = local.view.states()
-    here = [state for state in states.values() if state.run == posted.run]
-    votes = [state.freezing for state in here if state.trained and state.freezing]
+    in_run = [state for state in states.values() if state.run == posted.run]
+    votes = [state.freezing for state in in_run if state.trained and state.freezing]
     if votes:
         return max((AS_RELEASED, BY_OUTPUTS), key=votes.count)
     has_older = any(local.overlay.version_of(peer) < FREEZING_SINCE for peer in states)
-    return AS_RELEASED if has_older or any(s.freezing == AS_RELEASED for s in here) else BY_OUTPUTS
+    return (
+        AS_RELEASED
+        if has_older or any(state.freezing == AS_RELEASED for state in in_run)
+        else BY_OUTPUTS
+    )
 
 
 def refusal(local: LocalPeer, model: Model) -> str:
-    """Why a job with this model cannot be submitted, or ''. It would end the network's job, and
-    then fail at every peer. Of own code, only the learner can tell."""
+    """Return why a job that would freeze a body with random weights cannot be submitted, or ''.
+
+    Such a job would replace the network's job, and then fail at every peer. For a model from the
+    owner's code, only the learner can check this."""
     has_body = model.name in ("mlp", "cnn", "table") and model.options.get("hidden") not in (0, [])
     is_random = (has_body or model.name.startswith("torchvision:")) and not model.base
     overlay = local.overlay
@@ -61,6 +69,7 @@ def refusal(local: LocalPeer, model: Model) -> str:
 
 
 def _of_saved_run(saved: SavedRun) -> int:
+    """Read the version from a run's newest checkpoint."""
     with contextlib.suppress(OSError, NoCheckpoint):
         if saved.newest is not None and read_meaning(saved.newest).get(FREEZING) != BY_OUTPUTS:
             return AS_RELEASED

@@ -1,4 +1,6 @@
-"""How a peer gets the model that all members have, if its exchange `is_joint`.
+"""Brings a peer to the *joint model*: the one model that all members share in a job with secure
+aggregation (`Exchange.is_joint`). A *donor* is a neighbour that gives its model, and the *leaders*
+are the neighbours whose joint model is later than this peer's.
 
 Rules kept here:
 - a peer that joins, returns or has missed a round takes the model of one donor, bit for bit. It
@@ -40,19 +42,25 @@ class JointModel:
         self._first = first
         self._taken = "", -1  # the last donor, and the round of its model
 
-    async def start(self, mine: TrainState) -> None:
+    async def start(self, own_state: TrainState) -> None:
         """Choose the first model. The exchange has not heard the neighbours yet, so their states
         say who is ahead. Otherwise a peer that joins would train its first round in vain."""
         view = self._local.view
-        ranks = {peer: (view.round_of(peer), view.earlier(peer)) for peer in view.donors(mine, 0)}
-        ahead = [peer for peer in ranks if ranks[peer] > (mine.round, mine.trained - mine.round)]
+        ranks = {
+            peer: (view.round_of(peer), view.earlier(peer)) for peer in view.donors(own_state, 0)
+        }
+        ahead = [
+            peer
+            for peer in ranks
+            if ranks[peer] > (own_state.round, own_state.trained - own_state.round)
+        ]
         for donor in sorted(self._in_turn(ahead), key=ranks.__getitem__, reverse=True):
             if (round := await self._take([donor])) is not None:
-                if not mine.round or self._continues:
+                if not own_state.round or self._continues:
                     await self._first.on_joined([donor], round)
                 break
         else:
-            if not mine.trained and self._job.trains_script:
+            if not own_state.trained and self._job.trains_script:
                 await self._first.choose(self._take, is_joint=True)
             elif self._continues:
                 await self._first.on_replaced(
@@ -66,7 +74,8 @@ class JointModel:
         return self._exchange.leaders()
 
     def goes_back(self, leaders: tuple[str, ...]) -> bool:
-        """Never: of two joint models, the later one wins."""
+        """Return False: of two joint models the later one wins, so no peer goes back to an earlier
+        round."""
         return False
 
     async def follow(self, leaders: tuple[str, ...]) -> bool:
@@ -97,6 +106,7 @@ class JointModel:
         return round
 
     def _in_turn(self, donors: Sequence[str]) -> list[str]:
-        """From the id after this peer's on, so that several peers do not all ask the same one."""
+        """Sort donors so that the id after this peer's comes first. So several peers do not all ask
+        the same donor."""
         me = self._local.overlay.my_id
         return sorted(donors, key=lambda donor: (donor < me, donor))

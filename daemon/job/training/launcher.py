@@ -14,7 +14,7 @@ import trio
 
 from daemon.config.settings import Config
 from daemon.job.life import LAUNCHING, STARTING, Activity, State
-from daemon.job.monitors.figures import show_checkpoint
+from daemon.job.monitors.status_metrics import show_checkpoint
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import Learner
@@ -112,16 +112,16 @@ class Launcher:
                         posted, continuable, choice.version, on_delay=partial(_show_delay, stage)
                     )
                     with features.following(local):
-                        ready, tensors = await learner.call(
+                        configured, tensors = await learner.call(
                             command, Configured, between=partial(self._while_loading, stage)
                         )
                     await self._extension.check_records(learner)
                     self.is_configured = True
-                    ready = await configuration.prepared(ready, choice)
+                    configured = await configuration.prepared(configured, choice)
                     stage.change(STARTING)
                     start = await configuration.start(
                         posted,
-                        ready,
+                        configured,
                         tensors,
                         stage=stage,
                         await_script=partial(self._await_script, stage),
@@ -138,7 +138,7 @@ class Launcher:
                 finally:
                     # Before the nursery closes, because the learner cannot answer after it.
                     if self.current is not None and progress.run == posted.run:
-                        show_checkpoint(progress.results, self.current.checkpoints.figures)
+                        show_checkpoint(progress.results, self.current.checkpoints.metrics)
                     self.current = None
                     progress.is_ready = False
         finally:

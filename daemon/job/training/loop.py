@@ -24,8 +24,8 @@ from daemon.job.life import TRAINING, Activity, State
 from daemon.job.merging.merge import MergeAtEnd
 from daemon.job.merging.one_model import OneModel
 from daemon.job.monitors.best_model import BestModel
-from daemon.job.monitors.figures import add_round, evaluate_last
 from daemon.job.monitors.monitors import Monitors
+from daemon.job.monitors.status_metrics import add_round, evaluate_last
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.privacy.ledger import Ledger
@@ -139,9 +139,8 @@ class Loop:
         self._monitors = Monitors(
             local, job=job, ready=ready, history=history, privacy_warning=lambda: ledger.warning
         )
-        self._work = work = Work(
-            local, learner, checkpoints, self._monitors, job=job, samples=ready.samples
-        )
+        work = Work(local, learner, checkpoints, self._monitors, job=job, samples=ready.samples)
+        self._work = work
         self._counter = counter
         self._ending = Ending(
             setup, exchange, counter=counter, monitors=self._monitors, final_models=final_models
@@ -150,7 +149,8 @@ class Loop:
             setup, exchange, work=work, counter=counter, ledger=ledger, paces=paces, lies=start.lies
         )
         founder = start.posted.brief()["author"]
-        self._first = first = FirstWeights(local, learner, run=setup.run, job=job, founder=founder)
+        first = FirstWeights(local, learner, run=setup.run, job=job, founder=founder)
+        self._first = first
         self._bootstrapper = Bootstrapper(
             local,
             learner,
@@ -226,10 +226,11 @@ class Loop:
             await self._one_model.post()
 
     async def _begin(self) -> None:
-        mine = self._local.train_state()
+        """Wait for the neighbours' states, and choose the first model and round."""
+        own_state = self._local.train_state()
         async with self._layout_errors():
-            await self._bootstrapper.wait_for_neighbours(mine)
-        await self._catch_up.start(mine)
+            await self._bootstrapper.wait_for_neighbours(own_state)
+        await self._catch_up.start(own_state)
         if self._ready.continues:
             await self._checkpoints.save()  # from now on this run does not need the earlier one
 
@@ -240,7 +241,7 @@ class Loop:
         local = self._local
         position = local.progress.position
         wanted = self._job.peers_needed
-        is_evaluated = not position.round + position.earlier  # an untrained model needs no figures
+        is_evaluated = not position.round + position.earlier  # an untrained model needs no metrics
         while True:
             unsure = await self._ledger.unsure()  # first, because changes meanwhile would be missed
             ready = local.ready_trainers() if wanted > 1 else 1
@@ -321,20 +322,22 @@ class Loop:
             async with self._layout_errors():
                 await self._bootstrapper.check_layout(local.train_state())
         elif self._job.trains_script and self._counter.repeats >= MISSED_ROUNDS:
-            mine = local.train_state()
-            if (other := of_other_layout(local.view, mine, self._first.goes_first)) is not None:
+            own_state = local.train_state()
+            if (
+                other := of_other_layout(local.view, own_state, self._first.goes_first)
+            ) is not None:
                 await self._work.warn("layers", OTHER_LAYERS.format(local.name_of(other)))
 
     async def _warn_of_preparation(self) -> None:
         """Warn while a neighbour prepares its data with another version of the preparation."""
         local = self._local
-        mine = self._local.train_state()
-        others = local.view.prepare_otherwise(mine) if mine.trained else {}
+        own_state = self._local.train_state()
+        others = local.view.prepare_otherwise(own_state) if own_state.trained else {}
         if (peer := next(iter(others), None)) is None:
             self._monitors.end_warning(PREPARATION)
             return
-        found = preparation.difference(local.name_of(peer), others[peer], mine.preparation)
-        await self._work.warn(PREPARATION, found)
+        warning = preparation.difference(local.name_of(peer), others[peer], own_state.preparation)
+        await self._work.warn(PREPARATION, warning)
 
     @asynccontextmanager
     async def _layout_errors(self) -> AsyncIterator[None]:

@@ -1,5 +1,5 @@
-"""Which of this peer's jobs have a learner now: as many as `learner.jobs_at_once` allows. The
-others take turns. The right to have a learner is called a place.
+"""Decides which of this peer's jobs may have a learner now. Only `learner.jobs_at_once` jobs can,
+so the jobs take turns. The right to have a learner is called a *place*.
 
 Rules kept here:
 - all peers assign the turns by the clock and in the same order, so that the partners of a job train
@@ -34,7 +34,7 @@ class Places:
         self._touch = touch
         self._count = count
         self._clock = clock
-        self._wanting: dict[str, int] = {}  # and the priority
+        self._wanting: dict[str, int] = {}  # the priority of each job that wants a place
 
     def want(self, job: str, priority: int | None) -> None:
         """A job has something to train, or (None) not any more."""

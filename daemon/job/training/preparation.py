@@ -1,4 +1,6 @@
-"""Choose the version of the data preparation (`gossipd.inputs.preparation`) for a run.
+"""Chooses the version of the data preparation for a run. The *preparation* turns records into a
+model's inputs (`gossipd.inputs.preparation`). It has changed between releases, and a trained model
+needs the version with which it was trained.
 
 Rules kept here:
 - a job that names a version uses it. Any other run keeps the version with which it began here;
@@ -32,7 +34,7 @@ from gossipd.inputs.preparation import (
 )
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from learner.job import reasons
-from learner.metadata.checkpoint_facts import NoCheckpoint, read_meaning
+from learner.metadata.checkpoint_metadata import NoCheckpoint, read_meaning
 from learner.protocol.messages import Configured
 
 UNKNOWN = 0
@@ -50,7 +52,9 @@ class Choice:
         """`runs`: those that the job may go on with, the last saved first. Reads the disk."""
         self._store = store
         self._posted = posted
-        self._runs = {saved.run: saved for saved in runs if saved.facts and saved.facts.trained}
+        self._runs = {
+            saved.run: saved for saved in runs if saved.metadata and saved.metadata.trained
+        }
         self._fixed = posted.job.data.preparation or remembered(store, posted.run)
         earlier = earlier_runs(posted.job, self._runs.values(), run=posted.run)
         likely = posted.run if posted.run in self._runs or not earlier else Path(earlier[0][0]).name
@@ -69,7 +73,7 @@ class Choice:
             differs = ready.continues and _other_inputs(trained_with, self._fixed, ready, has_base)
             return (CHANGED.format(now=self._fixed, before=trained_with),) if differs else ()
         if trained_with == UNKNOWN and ready.depends_on_preparation:
-            raise LearnerFailed("job", question(run), told=reasons.PREPARATION)
+            raise LearnerFailed("job", question(run), reason_code=reasons.PREPARATION)
         wanted = trained_with or self.version
         if wanted != self.version:
             change(self._store, self._posted.run, wanted)
@@ -95,8 +99,8 @@ def of_saved_run(store: JobStore, saved: SavedRun) -> int:
     # Version 17 saved every run that it opened, so the rounds must tell which release trained it.
     # Before it, a round's metrics had no key for the merge.
     ends = store.first_and_last_round(saved.run)
-    found = {AS_SEEN if "merged" in row else AS_STORED for row in ends}
-    return found.pop() if len(found) == 1 else UNKNOWN
+    versions = {AS_SEEN if "merged" in row else AS_STORED for row in ends}
+    return versions.pop() if len(versions) == 1 else UNKNOWN
 
 
 def remembered(store: JobStore, run: str) -> int:
@@ -105,7 +109,7 @@ def remembered(store: JobStore, run: str) -> int:
 
 
 def remember(store: JobStore, run: str, version: int) -> None:
-    """Raises StoreFailed."""
+    """Store the version of a run. Raises StoreFailed."""
     store.put({_key(run): str(version)})
 
 
@@ -118,27 +122,29 @@ def change(store: JobStore, run: str, version: int) -> NoReturn:
     raise LearnerFailed("anew", f"the run needs version {version} of the preparation")
 
 
-def of_neighbours(mine: TrainState, states: Iterable[TrainState], *, liars: int) -> int:
+def of_neighbours(
+    own_state: TrainState, states: Iterable[TrainState], *, max_byzantine: int
+) -> int:
     """The version that a peer without a trained model takes over from its neighbours, or UNKNOWN
     if it keeps its own. Untrained neighbours that merely use the default do not count."""
-    found = [
+    versions = [
         state.preparation
         for state in states
-        if state.run == mine.run and state.layout and state.preparation in VERSIONS
+        if state.run == own_state.run and state.layout and state.preparation in VERSIONS
         if state.trained or state.depends_on_preparation is None or state.preparation != UNNAMED
     ]
-    is_agreed = len(set(found)) == 1 and len(found) > liars
-    return found[0] if is_agreed and found[0] != mine.preparation else UNKNOWN
+    is_agreed = len(set(versions)) == 1 and len(versions) > max_byzantine
+    return versions[0] if is_agreed and versions[0] != own_state.preparation else UNKNOWN
 
 
-def difference(name: str, theirs: int, mine: int) -> Message:
+def difference(name: str, peer_version: int, own_version: int) -> Message:
     """Say why a neighbour's model is not mixed, and what to do."""
     return Message(
-        f"{name} prepares its data by version {theirs} and this peer by version {mine}, so their"
+        f"{name} prepares its data by version {peer_version} and this peer by version {own_version}, so their"
         " models are not mixed",
         Remedy(
-            f"take the version with which the run began: gossipctl train prepare {theirs} here, or"
-            f" gossipctl train prepare {mine} at {name} (it needs gossipd 0.2 or later)",
+            f"take the version with which the run began: gossipctl train prepare {peer_version} here, or"
+            f" gossipctl train prepare {own_version} at {name} (it needs gossipd 0.2 or later)",
             page=f"{ASK_OPERATOR} to choose the version with which the run began",
         ),
         page=f"{name} prepares its data in another way, so your models are not mixed",

@@ -26,7 +26,7 @@ from daemon.job.exchange.interface import Exchange, Setup
 from daemon.job.merging.exchange import STREAM as MERGE
 from daemon.job.merging.exchange import MergeExchange
 from daemon.job.merging.merge import MergeAtEnd
-from daemon.job.monitors.figures import evaluate_last
+from daemon.job.monitors.status_metrics import evaluate_last
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.notices import Notices
 from daemon.job.privacy.ledger import IMPORT, Ledger
@@ -103,7 +103,8 @@ class Run:
         self._has_ended = False
         public = replace(ready, samples=0 if job.privacy.active else about(ready.samples))
         # Requests from outside the run are not watched: a long export is no lack of progress.
-        learner = self._watched = WatchedLearner(local, learner, job)
+        self._watched = WatchedLearner(local, learner, job)
+        learner = self._watched
         setup = Setup(local, learner, nursery, run, job, public, self._take_model)
         self.exchange = exchange_of(job)(setup)
         self._counter = RoundCounter(

@@ -175,7 +175,7 @@ class Supervisor:
 
     async def save(self, *, evaluates: bool = False) -> None:
         """Save a checkpoint, also in the middle of a round, before the learner ends. If it
-        `evaluates`, the checkpoint gets its model's figures, which the status then shows."""
+        `evaluates`, the checkpoint gets its model's metrics, which the status then shows."""
         run = self.current
         progress = self._local.progress
         if run is None or progress.state in (State.STARTING, State.BOOTSTRAPPING):
@@ -184,7 +184,7 @@ class Supervisor:
         with trio.move_on_after(SAVE_TIMEOUT_S) as scope:
             with contextlib.suppress(LearnerDied):
                 await run.checkpoints.save()  # first, so that a slow evaluation loses no work
-                if evaluates and run.checkpoints.figures is None and not progress.checkpoint.error:
+                if evaluates and run.checkpoints.metrics is None and not progress.checkpoint.error:
                     await run.checkpoints.save(evaluates=True)
         if scope.cancelled_caught:
             reason = f"the learner does not answer; saved is round {progress.checkpoint.round or 0}"
@@ -270,7 +270,7 @@ class Supervisor:
         return self._obstacle(self._board.posted) is None
 
     def why_not_run(self) -> str:
-        """The reason if it may not, or ''."""
+        """Return why the current job may not run here, or ''."""
         obstacle = self._obstacle(self._board.posted)
         return "" if obstacle is None else f"{obstacle.state}: {obstacle.reason}"
 
@@ -335,11 +335,14 @@ class Supervisor:
 
 
 def _reason_code(error: LearnerFailed) -> str:
-    """The reason for the other peers."""
-    return error.told or {"data": reasons.UNREADABLE, "layout": reasons.MODEL}.get(error.kind, "")
+    """Return the code that tells the other members why this peer's learner has failed."""
+    return error.reason_code or {"data": reasons.UNREADABLE, "layout": reasons.MODEL}.get(
+        error.kind, ""
+    )
 
 
 def _first(group: BaseExceptionGroup[Any]) -> BaseException:
+    """Return the first exception in a group, however deeply it is nested."""
     error: BaseException = group
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]

@@ -20,11 +20,11 @@ from gossipd.system.files import whole_file
 from learner.data.held_out.digests import Digests
 from learner.job.data_sources import BUILT_IN
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
-from learner.metadata.checkpoint_facts import (
+from learner.metadata.checkpoint_metadata import (
     RECORDS,
     NoCheckpoint,
     checkpoint_files,
-    read_facts,
+    read_checkpoint_metadata,
     read_meaning,
 )
 from learner.schema import SchemaError
@@ -107,7 +107,7 @@ def past_of(folder: Path, source_override: str) -> Past:
         is_lost = True
     for path in checkpoint_files(folder):
         try:
-            facts, meaning = read_facts(path), read_meaning(path)
+            facts, meaning = read_checkpoint_metadata(path), read_meaning(path)
             job = job_from_json(facts.job, source="the checkpoint", limit=MAX_WHOLE_JOB_BYTES)
             samples = _samples_in(path)
         except (OSError, NoCheckpoint, SchemaError, safetensors.SafetensorError):

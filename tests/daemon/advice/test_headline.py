@@ -120,7 +120,7 @@ async def test_a_peer_without_links_says_since_when_it_is_cut_off(peers, small_j
         job = dataclasses.replace(small_job, training=training, partition=Partition("iid", 5))
         a = await start("a", job=job)
         others = [await start(name) for name in "bcde"]
-        await a.until(lambda: len(a.overlay.links) == 4 and a.progress.results.figures.get("mixed"))
+        await a.until(lambda: len(a.overlay.links) == 4 and a.progress.results.metrics.get("mixed"))
         assert said(a) == ("good", "Training goes well.", "")
         start.cut_off("a")
         await a.until(lambda: "cut off" in said(a)[1], 10)

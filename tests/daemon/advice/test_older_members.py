@@ -31,7 +31,7 @@ def job(small_job):
 @pytest.fixture
 def join_old(monkeypatch):
     """join_old(start, a, protocol): bob joins, takes no job, and tells no version."""
-    tell, on_note = MemberVersions.tell, JobSpreader.on_note
+    tell, on_note = MemberVersions.announce, JobSpreader.on_note
 
     def is_old(part):
         return part._local.overlay.members.me.name == "bob"

@@ -45,7 +45,7 @@ def busy(node):
     node.local.progress.status = Status(State.TRAINING)
     node.local.progress.position.round = 7
     node.local.progress.round_at = 2e9
-    node.local.progress.results.figures = {
+    node.local.progress.results.metrics = {
         "loss": 0.5, "accuracy_before": 0.8, "accuracy_after": 0.9, "consensus_distance": 1e-9,
         "round_s": 0.5, "wait_s": 0.1, "mixed": 3, "reported": {"perplexity": 12.0},
     }  # fmt: skip
@@ -94,7 +94,7 @@ def test_the_names_of_the_first_release_are_served_as_well(busy):
 
 
 def test_a_script_cannot_make_any_number_of_series(busy):
-    busy.local.progress.results.figures["reported"] = {f"f{n}": 1.0 for n in range(1000)}
+    busy.local.progress.results.metrics["reported"] = {f"f{n}": 1.0 for n in range(1000)}
     assert render(busy).count("gossipd_reported{") == MAX_REPORTED
 
 

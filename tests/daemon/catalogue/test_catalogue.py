@@ -55,7 +55,7 @@ async def test_two_jobs_train_beside_each_other(peers):
         await c.until(lambda: of(b) is not None and of(c) is not None)
         assert trainers(a) == [a.id]
         await b.catalogue.join(of(b), Terms(joined=True))
-        await b.until(lambda: round_of(b) > 5 and of(b).local.progress.results.figures.get("mixed"))
+        await b.until(lambda: round_of(b) > 5 and of(b).local.progress.results.metrics.get("mixed"))
         assert trainers(b) == sorted([a.id, b.id])
         assert {of(a).local.progress.part, of(b).local.progress.part} == {0, 1}
         # Who does not take part has neither a learner for it nor messages about its rounds.

@@ -59,14 +59,14 @@ def written_fields(source):
 
 def test_each_form_of_a_write_is_seen():
     sources = [
-        "local.progress.results.figures = {}",
-        "self._results.figures |= newest",
-        "results.figures, other.value = {}, 0",
-        "results.figures['loss'] = 1",
-        "results.figures.clear()",
+        "local.progress.results.metrics = {}",
+        "self._results.metrics |= newest",
+        "results.metrics, other.value = {}, 0",
+        "results.metrics['loss'] = 1",
+        "results.metrics.clear()",
     ]
     for source in sources:
-        assert written_fields(source) == {("results", "figures")}
+        assert written_fields(source) == {("results", "metrics")}
 
 
 def test_each_field_has_one_writing_module():

@@ -9,7 +9,7 @@ from torch.nn.utils import prune
 
 import gossipd
 from gossipd.script.frozen import CHUNK
-from gossipd.script.private_steps import Privately
+from gossipd.script.private_steps import PrivateTraining
 from learner.protocol.messages import Snapshot
 
 
@@ -178,8 +178,8 @@ def test_steps_after_the_end_are_reported_once(said):
         ({"shared": [torch.ones(1)]}, "must be a torch.nn.Parameter"),
         ({"shared": [nn.ReLU()]}, "this ReLU cannot be shared"),
         ({"shared": True}, "shared takes a list"),
-        ({"shared": "1.*", "privately": Privately(0.1, print)}, "would get no noise"),
-        ({"shared": nn.PReLU(), "privately": Privately(0.1, print)}, "would get no noise"),
+        ({"shared": "1.*", "privately": PrivateTraining(0.1, print)}, "would get no noise"),
+        ({"shared": nn.PReLU(), "privately": PrivateTraining(0.1, print)}, "would get no noise"),
     ],
 )
 def test_a_declaration_that_cannot_hold_is_refused(options, text):

@@ -5,13 +5,13 @@ import json
 import pytest
 
 from gossipd.script.handshake import Hello
-from learner.job.defaults import ScriptFacts, choose, continues, is_fallback, open_keys
+from learner.job.defaults import ScriptTraits, choose, continues, is_fallback, open_keys
 from learner.job.reading import job_from_json, job_from_table
 from learner.job.sizes import counted
 from learner.schema import as_table
 from learner.script.greeting import privacy_warnings
 
-COUNTS = ScriptFacts(has_samples=True)
+COUNTS = ScriptTraits(has_samples=True)
 
 
 def script_job(**sections):
@@ -47,10 +47,10 @@ def test_posted_jobs_their_copies_and_built_in_jobs_leave_nothing_open():
 @pytest.mark.parametrize(
     ("sections", "script", "weighting"),
     [
-        ({}, ScriptFacts(), "equal"),
+        ({}, ScriptTraits(), "equal"),
         ({}, COUNTS, "samples"),
         ({"algorithm": {"weighting": "equal"}}, COUNTS, "equal"),
-        ({"algorithm": {"weighting": "samples"}}, ScriptFacts(), "samples"),
+        ({"algorithm": {"weighting": "samples"}}, ScriptTraits(), "samples"),
         ({"gossip": {"mixing": "uniform"}}, COUNTS, "equal"),
         ({"gossip": {"wire": "int8"}, "training": {"round_s": 5}}, COUNTS, "samples"),
         ({"privacy": {"secure_aggregation": True}}, COUNTS, "equal"),
@@ -78,7 +78,7 @@ def test_a_job_whose_checks_refuse_scaffold_gets_dpsgd(sections, word):
 
 
 def test_so_does_one_with_a_script_or_a_member_that_cannot_correct():
-    *algorithm, reason = chosen(script_job(), ScriptFacts("no optimizer", has_samples=True))
+    *algorithm, reason = chosen(script_job(), ScriptTraits("no optimizer", has_samples=True))
     assert algorithm == ["dpsgd", "equal"]
     assert "no optimizer" in reason
     *algorithm, reason = chosen(script_job(), older_member="ann")
@@ -108,7 +108,7 @@ def test_a_job_that_sets_mu_and_no_name_still_means_quasi_global_momentum():
 
 def test_a_continued_run_keeps_its_weighting_whatever_the_script_says():
     earlier = script_job(algorithm={"name": "scaffold", "weighting": "samples"})
-    script = ScriptFacts("no optimizer")
+    script = ScriptTraits("no optimizer")
     assert chosen(script_job(), script, earlier=earlier) == ("scaffold", "samples", "")
 
 

@@ -8,7 +8,7 @@ import torch
 from torch import nn
 
 from learner.errors import LearnerError
-from learner.metadata.checkpoint_facts import Facts
+from learner.metadata.checkpoint_metadata import CheckpointMetadata
 from learner.model import checkpoint
 from learner.model.checkpoint import Checkpoint
 
@@ -21,7 +21,7 @@ def make(round=1):
         "half": torch.ones(3, dtype=torch.bfloat16),
         "random.torch": torch.get_rng_state(),
     }
-    return Checkpoint(Facts(round, "{}", "layout", round + 2), tensors)
+    return Checkpoint(CheckpointMetadata(round, "{}", "layout", round + 2), tensors)
 
 
 def newest(directory):
@@ -33,7 +33,7 @@ def test_a_checkpoint_is_read_back_whole(tmp_path):
     checkpoint.save(tmp_path / "new" / "folder", saved)
     found, warnings = newest(tmp_path / "new" / "folder")
     assert warnings == []
-    assert found.facts == Facts(4, "{}", "layout", 6)
+    assert found.metadata == CheckpointMetadata(4, "{}", "layout", 6)
     assert found.tensors.keys() == saved.tensors.keys()
     assert all(torch.equal(found.tensors[name], saved.tensors[name]) for name in saved.tensors)
 
@@ -54,7 +54,7 @@ def test_the_two_newest_are_kept_by_the_order_of_writing(tmp_path):
     for round in (9, 3, 5):
         checkpoint.save(tmp_path, make(round))
     assert len(list(tmp_path.iterdir())) == 2
-    assert newest(tmp_path)[0].facts.round == 5
+    assert newest(tmp_path)[0].metadata.round == 5
 
 
 def test_stale_temporaries_are_removed(tmp_path):
@@ -73,7 +73,7 @@ def test_a_damaged_newest_falls_back_to_the_one_before_and_says_so(tmp_path, dam
     broken = {"empty": b"", "truncated": data[:-9], "header": b"\xff" + data[1:]}
     path.write_bytes(broken.get(damage, flipped))
     found, warnings = newest(tmp_path)
-    assert found.facts.round == 1
+    assert found.metadata.round == 1
     assert len(warnings) == 1
     assert "damaged" in warnings[0]
 
@@ -104,12 +104,12 @@ def test_a_full_disk_keeps_the_last_checkpoint_and_leaves_nothing_behind(
     monkeypatch.undo()
     assert caught.value.kind == "disk"
     assert list(tmp_path.iterdir()) == [path]
-    assert newest(tmp_path)[0].facts.round == 1
+    assert newest(tmp_path)[0].metadata.round == 1
 
 
 def test_safetensors_tells_why_a_file_cannot_be_written(tmp_path):
     resource = pytest.importorskip("resource")
-    large = Checkpoint(Facts(1, "{}", "layout", 1), {"weights": torch.zeros(50_000)})
+    large = Checkpoint(CheckpointMetadata(1, "{}", "layout", 1), {"weights": torch.zeros(50_000)})
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (10_000, hard))
     try:

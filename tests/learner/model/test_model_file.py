@@ -8,7 +8,7 @@ import torch
 from torch import nn
 
 from learner.errors import LearnerError
-from learner.metadata.checkpoint_facts import read_metadata
+from learner.metadata.checkpoint_metadata import read_metadata
 from learner.model import checkpoint, model_file
 
 
@@ -53,7 +53,7 @@ def test_what_was_exported_is_read_back(path, model):
 def test_an_export_with_the_largest_header_of_safetensors_is_read_back(path, model):
     checkpoint.export(path, model, {"inputs": ["x" * 99_990_000]})
     assert read_metadata(path)["format"] == "pt"
-    assert model_file.checkpoint_facts(path) is None
+    assert model_file.checkpoint_metadata(path) is None
     assert model_file.load(path, model.state_dict()).keys() == model.state_dict().keys()
 
 

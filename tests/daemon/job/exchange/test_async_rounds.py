@@ -125,7 +125,7 @@ async def test_a_peer_without_partners_trains_alone(peers, job):
     async with peers() as start:
         peer = await start("a", job=lonely)
         await peer.until_state("finished")
-        assert peer.progress.results.figures["neighbours"] == 0
+        assert peer.progress.results.metrics["neighbours"] == 0
 
 
 # Neighbours that speak version 12 or 13, in jobs with ad-psgd.

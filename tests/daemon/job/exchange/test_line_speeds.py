@@ -44,13 +44,13 @@ def test_a_line_is_slow_only_if_it_costs_a_round_much_time(own_s, told_s, work_s
     speeds = LineSpeeds()
     speeds.measure([transfer(0, own_s)], work_s=work_s)
     for peer, time_s in enumerate(told_s):
-        speeds.on_told(str(peer), time_s)
+        speeds.on_announced(str(peer), time_s)
     assert speeds.is_slow(speeds.own_s) == is_slow
 
 
 def test_a_line_stays_slow_after_a_round_with_long_work_or_few_partners():
     speeds = LineSpeeds()
-    speeds.on_told("fast", 1)
+    speeds.on_announced("fast", 1)
     for work_s in (1, 9):
         speeds.measure([transfer(0, 10)], work_s=work_s)
         assert speeds.is_slow(speeds.own_s)
@@ -67,9 +67,9 @@ def test_a_line_becomes_slower_only_after_many_measurements():
 @pytest.mark.parametrize(("is_blocked", "rounds"), [(True, 0), (False, KEPT_MEASUREMENTS)])
 def test_the_time_of_a_neighbour_ends_when_it_is_blocked_or_long_gone(is_blocked, rounds):
     speeds, slow = LineSpeeds(lambda peer: is_blocked and peer == "gone"), []
-    speeds.on_told("gone", 1e-9)
+    speeds.on_announced("gone", 1e-9)
     for _ in range(rounds + 1):
-        speeds.on_told("here", 10)
+        speeds.on_announced("here", 10)
         speeds.measure([transfer(0, 10)], work_s=0)
         slow.append(speeds.is_slow(speeds.own_s))
     assert slow == [*[True] * rounds, False]

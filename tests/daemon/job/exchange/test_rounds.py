@@ -49,7 +49,7 @@ class Local(LocalPeer):
             fetch=self.fetch,
         )
         super().__init__(overlay, None, EventLog(), SentLog(None, None), PlannedSteps())
-        self.gate.begin_run(RUN, RoundExchange.ways)
+        self.gate.begin_run(RUN, RoundExchange.allowed_messages)
         self.delays, self.still, self.told = {}, {}, []
         self.trust.refuse = lambda *told: pytest.fail(f"refused: {told}")
         self.progress.run, self.progress.is_ready = RUN, True

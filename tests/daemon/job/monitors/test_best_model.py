@@ -13,7 +13,7 @@ from daemon.job.monitors.best_model import FILE, SET_ASIDE, STORED, BestModel
 from gossipd.inputs.model_file import METADATA
 from learner.data import dataset
 from learner.data.held_out import choosing
-from learner.metadata.checkpoint_facts import read_meaning
+from learner.metadata.checkpoint_metadata import read_meaning
 from learner.metadata.model_figures import (
     BEST,
     EXPORTED,

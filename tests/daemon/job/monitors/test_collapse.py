@@ -8,7 +8,7 @@ import pytest
 from daemon.advice.doctor import examine
 from daemon.advice.headline import headline
 from daemon.job.monitors.collapse import COLLAPSED, Collapse
-from daemon.job.state.falls import ACCURACY
+from daemon.job.state.metric_drops import ACCURACY
 from daemon.job.state.round_result import RoundResult
 from learner.job.reading import job_from_table
 from learner.protocol.messages import Evaluated
@@ -69,7 +69,7 @@ def test_healthy_courses_are_no_collapse():
     assert not warned(rounds("loss", [*[1e-8] * 20, *[0.02] * 20]))  # at a site with one class
     assert not warned(rounds("accuracy_after", [*SCORES, *[0.5] * 9], reporting={"groups": 8}))
     rates = rounds("lr", [*SCORES, 0, 0, 0, 0])
-    assert not warned([dataclasses.replace(result, seen=None) for result in rates])
+    assert not warned([dataclasses.replace(result, evaluation=None) for result in rates])
 
 
 def test_a_new_partner_may_lower_the_accuracy():

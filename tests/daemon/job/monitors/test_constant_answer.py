@@ -35,7 +35,9 @@ def warned(each, job: Job = JOB):
     """The rounds after which there is a warning, and the monitor."""
     monitor, rounds = ConstantAnswer(job, has_held_out=True), []
     for number, one in enumerate(each, 1):
-        result = RoundResult(number, loss=0.7, seen=Evaluated(number, 0.5, 0.7, 200, scores=one))
+        result = RoundResult(
+            number, loss=0.7, evaluation=Evaluated(number, 0.5, 0.7, 200, scores=one)
+        )
         rounds += [number] * bool(monitor.add(result).warnings[NO_BETTER])
     return rounds, monitor
 
@@ -103,7 +105,7 @@ def test_the_cause_follows_from_the_evidence(found, training_loss, job, told):
 def test_neighbours_that_ruin_the_model_are_the_cause():
     monitor = ConstantAnswer(JOB, has_held_out=True)
     seen = Evaluated(1, 0.5, 3.0, 200, scores=scores(3.0))
-    monitor.add(RoundResult(1, loss=0.1, accuracy_before=0.9, accuracy_after=0.5, seen=seen))
+    monitor.add(RoundResult(1, loss=0.1, accuracy_before=0.9, accuracy_after=0.5, evaluation=seen))
     assert "neighbours costs it 40 points" in str(monitor.end(None).warnings[NO_BETTER])
 
 

@@ -25,7 +25,7 @@ async def test_training_reports_the_spectral_gap_of_its_graph(peers, small_job, 
         for peer in running:
             await peer.until(
                 lambda peer=peer: (
-                    peer.progress.results.figures.get("spectral_gap")
+                    peer.progress.results.metrics.get("spectral_gap")
                     == pytest.approx(gap, abs=0.01)
                 )
             )

@@ -20,7 +20,13 @@ from gossipd_study.totals.exchange import WAYS as OF_TOTALS
 from overlay.transfer.data_link import FetchFailed
 from tests.daemon.job.training.test_joint_model import members, secure
 
-DECLARED = ANY_JOB + RoundExchange.ways + AsyncExchange.ways + SumExchange.ways + OF_TOTALS
+DECLARED = (
+    ANY_JOB
+    + RoundExchange.allowed_messages
+    + AsyncExchange.allowed_messages
+    + SumExchange.allowed_messages
+    + OF_TOTALS
+)
 SOURCE = Path(daemon.__file__).parent
 HINT = "say what it reveals: put it into ANY_JOB, or into the `ways` of the exchanges that send it"
 
@@ -72,17 +78,19 @@ def test_nothing_is_sent_past_the_gate():
 
 def test_a_masked_sum_has_these_ways_and_no_more():
     """Before you add one: can a member's own model or update be read from it?"""
-    assert SumExchange.ways == AllowedMessages(("share", "slice", "model"), (GroupTerms, SumState))
+    assert SumExchange.allowed_messages == AllowedMessages(
+        ("share", "slice", "model"), (GroupTerms, SumState)
+    )
     assert set(ANY_JOB.streams) == {"columns", "base", "tensors"}
-    gossip = RoundExchange.ways + AsyncExchange.ways
+    gossip = RoundExchange.allowed_messages + AsyncExchange.allowed_messages
     assert not {*gossip.notes, *gossip.topics} & {*ANY_JOB.notes, *ANY_JOB.topics}
 
 
 def test_an_ending_run_does_not_get_the_ways_of_the_next_one():
     gate = Gate()
     assert not gate.passes_blob("1-a", "model")
-    gate.begin_run("1-a", SumExchange.ways)
-    gate.begin_run("2-b", RoundExchange.ways)
+    gate.begin_run("1-a", SumExchange.allowed_messages)
+    gate.begin_run("2-b", RoundExchange.allowed_messages)
     assert gate.passes_blob("2-b", "round")
     assert gate.passes_blob("2-b", "model 3")
     assert gate.passes_note(Announce("2-b", 1, "mix", 1), me="me")
@@ -130,7 +138,7 @@ async def test_the_last_notes_of_an_ending_run_are_no_warning(peers, caplog):
     async with peers() as start:
         a, b = await members(start, "ab")
         for run in ("1-a", "2-b"):
-            a.local.gate.begin_run(run, SumExchange.ways)
+            a.local.gate.begin_run(run, SumExchange.allowed_messages)
         a.local.send(b.id, GroupTerms("1-a", 1, (), (), (), 3))
         assert "is not sent" not in caplog.text
         a.local.send(b.id, Announce("2-b", 1, "mix", 2))

@@ -353,13 +353,13 @@ def test_a_restarted_learner_may_announce_a_round_again(view):
 def test_the_highest_rounds_that_may_be_false_are_ignored(view, rounds, said):
     for peer, number in zip((A, B, C, "d" * 52), rounds, strict=False):
         view.on_state(peer, state(number=number))
-    assert tuple(view.progress(RUN, liars=liars) for liars in range(4)) == said
+    assert tuple(view.progress(RUN, max_byzantine=liars) for liars in range(4)) == said
 
 
 def test_another_run_is_no_progress(view):
     view.on_state(A, state(number=9))
     view.on_state(B, state(number=8, run="2-other"))
-    assert view.progress(RUN, liars=1) == -1
+    assert view.progress(RUN, max_byzantine=1) == -1
     assert view.progress(RUN) == 9
 
 

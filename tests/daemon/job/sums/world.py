@@ -12,7 +12,7 @@ from daemon.job.state.sum_notes import Joint, Ready
 from daemon.job.state.waiting import STALL_S
 from daemon.job.sums import events
 from daemon.job.sums.agreement import Agreement
-from daemon.job.sums.events import GiveUp, Mask, Tell
+from daemon.job.sums.events import GiveUp, Mask, Send
 
 WORK_S, LEG_S = 4.0, 0.05
 FIRST = Joint(0, 0, "first")
@@ -86,7 +86,7 @@ class Peer:
         machine, world = self.machine, self.world
         effects = machine.handle(event, world.now)
         for effect in effects:
-            if isinstance(effect, Tell):
+            if isinstance(effect, Send):
                 world.send(self, effect)
         if self.wake_at is None or machine.wake_at < self.wake_at:
             self._set_timer()
@@ -248,7 +248,7 @@ class World:
         notes, self._first_notes = self._first_notes, {}
         begun_s, self.begun_s = self.begun_s, 0.0
         for (sender, _), tell in notes.items():
-            self.send(sender, Tell(tell.note))
+            self.send(sender, Send(tell.note))
         self.begun_s = begun_s
 
     def after(self, seconds, action):

@@ -4,15 +4,15 @@ import random
 
 import pytest
 
-from daemon.job.monitors.course import WINDOW, WORSE, Course
+from daemon.job.monitors.decline import WINDOW, WORSE, Decline
 from daemon.job.state.round_result import RoundResult
 
 
 class Watched:
-    """A Course, with its current warning."""
+    """A Decline, with its current warning."""
 
     def __init__(self, samples):
-        self.course, self.warning = Course(samples), ""
+        self.course, self.warning = Decline(samples), ""
 
     def add(self, number, figures):
         """Returns whether the warning begins with this round."""

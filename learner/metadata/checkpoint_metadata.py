@@ -1,7 +1,7 @@
 """Read the metadata of checkpoint files without loading their tensors. No torch.
 
 A checkpoint is a safetensors file: eight bytes with the length of a JSON header, the header, and
-raw numbers. The `Facts` are JSON in the header's metadata.
+raw numbers. `CheckpointMetadata` is stored as JSON in the header's metadata.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class NoCheckpoint(ValueError):
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
+class CheckpointMetadata:
     """A checkpoint's metadata. `round`: completed rounds of its run. `job`: the run's job as it was
     posted (JSON). `layout`: the digest of the model's layout. `trained`: in how many rounds the
     model was trained, earlier runs included."""
@@ -45,25 +45,25 @@ class Facts:
         return json.dumps(asdict(self), sort_keys=True)
 
 
-def facts_from(metadata: object) -> Facts:
-    """The facts in a safetensors file's metadata. Raises NoCheckpoint."""
+def parse_checkpoint_metadata(metadata: object) -> CheckpointMetadata:
+    """Decode a checkpoint's entry in the metadata of a safetensors file. Raises NoCheckpoint."""
     try:
         table = json.loads(metadata["gossipd"])  # type: ignore[index]
         # Files of version 0 of the data directory do not have `trained`, and `job` is a digest.
-        found = Facts(**{"trained": table["round"], **table})
+        parsed = CheckpointMetadata(**{"trained": table["round"], **table})
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         raise NoCheckpoint(f"its metadata are no checkpoint's ({error!r:.100})") from None
-    numbers, texts = (found.round, found.trained), (found.job, found.layout)
+    numbers, texts = (parsed.round, parsed.trained), (parsed.job, parsed.layout)
     if not all(type(n) is int and 0 <= n < MAX_ROUNDS for n in numbers) or not all(
         isinstance(text, str) for text in texts
     ):
         raise NoCheckpoint("its metadata are no checkpoint's")
-    return found
+    return parsed
 
 
-def read_facts(path: Path) -> Facts:
+def read_checkpoint_metadata(path: Path) -> CheckpointMetadata:
     """The metadata of the checkpoint `path`. Raises NoCheckpoint or OSError."""
-    return facts_from(read_metadata(path))
+    return parse_checkpoint_metadata(read_metadata(path))
 
 
 def read_meaning(path: Path) -> dict[str, Any]:

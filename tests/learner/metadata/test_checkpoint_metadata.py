@@ -5,17 +5,17 @@ import pytest
 import torch
 
 from learner.errors import LearnerError
-from learner.metadata.checkpoint_facts import (
-    Facts,
+from learner.metadata.checkpoint_metadata import (
+    CheckpointMetadata,
     NoCheckpoint,
     checkpoint_files,
-    facts_from,
-    read_facts,
+    parse_checkpoint_metadata,
+    read_checkpoint_metadata,
 )
 from learner.model import checkpoint, model_file
 from learner.model.checkpoint import Checkpoint
 
-FACTS = Facts(3, '{"name":"é"}', "layout", 5)
+FACTS = CheckpointMetadata(3, '{"name":"é"}', "layout", 5)
 
 
 @pytest.fixture
@@ -25,14 +25,16 @@ def saved(tmp_path):
 
 
 def test_a_checkpoints_facts_are_read_without_its_tensors(saved):
-    assert read_facts(saved) == FACTS
+    assert read_checkpoint_metadata(saved) == FACTS
     assert checkpoint_files(saved.parent) == [saved]
     assert checkpoint_files(saved.parent / "none") == []
 
 
 def test_in_the_first_version_trained_equals_round():
     text = json.dumps({"round": 3, "job": "0123456789abcdef", "layout": "l"})
-    assert facts_from({"gossipd": text}) == Facts(3, "0123456789abcdef", "l", 3)
+    assert parse_checkpoint_metadata({"gossipd": text}) == CheckpointMetadata(
+        3, "0123456789abcdef", "l", 3
+    )
 
 
 @pytest.mark.parametrize(
@@ -46,14 +48,14 @@ def test_in_the_first_version_trained_equals_round():
 )  # fmt: skip
 def test_invalid_metadata_raises_no_checkpoint(text):
     with pytest.raises(NoCheckpoint):
-        facts_from({"gossipd": text})
+        parse_checkpoint_metadata({"gossipd": text})
 
 
 @pytest.mark.parametrize("data", [b"", b"\xff" * 9, struct.pack("<Q", 2) + b"[]", b"\0" * 8])
 def test_a_damaged_file_raises_no_checkpoint(tmp_path, data):
     (tmp_path / "file").write_bytes(data)
     with pytest.raises(NoCheckpoint):
-        read_facts(tmp_path / "file")
+        read_checkpoint_metadata(tmp_path / "file")
 
 
 # Only the model is read from a checkpoint file, which is untrusted.
@@ -64,7 +66,7 @@ def load(path, layout="layout"):
 
 
 def test_a_checkpoints_model_is_read_from_its_file(saved):
-    assert model_file.checkpoint_facts(saved) == FACTS
+    assert model_file.checkpoint_metadata(saved) == FACTS
     assert load(saved)["x"].equal(torch.arange(4.0)[None])
 
 

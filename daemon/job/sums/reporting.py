@@ -1,5 +1,7 @@
-"""What an owner is told about the masked sums of a run: the last group, for whom this peer waits,
-and the rounds that it has lost (`Progress.sums`, the state's reason, the event `sum.failed`)."""
+"""Reports the secure sums of a run to the owner: the last group, the members that this peer waits
+for, and the rounds that it has lost. These appear in `Progress.sums`, in the state's reason, and in
+the event `sum.failed`.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +20,14 @@ from daemon.job.sums.events import GiveUp, Mask, Waiting
 STORED = "discarded"  # in the store: the run, how many of its rounds, and why the last one
 
 
-class Facts:
+class SumReporter:
     """Keeps `Progress.sums` of one run."""
 
     def __init__(self, local: LocalPeer, run: str) -> None:
         self._local = local
         self._run = run
-        self.sums = local.progress.sums = Sums()
+        self.sums = Sums()
+        local.progress.sums = self.sums
         stored_run, *lost = json.loads(local.store.get(STORED, "[null]"))
         if stored_run == run:
             self.sums.discarded, self.sums.last_failure = lost
@@ -75,8 +78,8 @@ class Facts:
             self.idle_s += now - self._shown_at
             activity = Activity(State.WAITING, self.reason_of(waiting))
         elif awaited:
-            each = sorted(f"{self._local.name_of(peer)} {why}" for peer, why in awaited.items())
-            activity = Activity(State.TRAINING, f"the sum waits: {'; '.join(each)}")
+            clauses = sorted(f"{self._local.name_of(peer)} {why}" for peer, why in awaited.items())
+            activity = Activity(State.TRAINING, f"the sum waits: {'; '.join(clauses)}")
         self._shown_at = now
         self._scope.change(activity)
 

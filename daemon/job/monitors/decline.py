@@ -1,4 +1,4 @@
-"""Whether the model gets worse on the owner's held-out records.
+"""Warns the owner if the model slowly gets worse on the held-out records.
 
 Without I/O. A single evaluation says little, so means of WINDOW successive ones are compared, and a
 fall counts only if it is larger than chance. The best rounds are chosen on one half of the records,
@@ -27,7 +27,7 @@ ERRORS = 3.0
 MIN_RISE = 0.1  # of the loss, relative, if there is no accuracy
 
 
-class _Seen(NamedTuple):
+class _Evaluation(NamedTuple):
     """An evaluation's accuracy or negative loss, on the records that choose and that report."""
 
     round: int
@@ -35,7 +35,7 @@ class _Seen(NamedTuple):
     reporting: float
 
 
-class Course:
+class Decline:
     """The evaluations of one run. `samples` counts the held-out records where rounds do not."""
 
     def __init__(self, samples: int) -> None:
@@ -44,42 +44,47 @@ class Course:
 
     def _begin(self, chosen_on: str) -> None:
         self._chosen_on = chosen_on
-        self._last: deque[_Seen] = deque(maxlen=WINDOW)
-        self._best = _Seen(0, -math.inf, -math.inf)  # means of a window
+        self._last: deque[_Evaluation] = deque(maxlen=WINDOW)
+        self._best = _Evaluation(0, -math.inf, -math.inf)  # means of a window
         self._earlier_sum = 0.0
         self._earlier = 0  # of the evaluations before the window
 
     def add(self, result: RoundResult) -> Verdict:
         """Warn while the last evaluations are worse than earlier ones."""
-        if result.seen is not None:  # all that is known of a script that returns only numbers
-            self._samples = max(self._samples, result.seen.counted)
+        if result.evaluation is not None:  # all that is known of a script that returns only numbers
+            self._samples = max(self._samples, result.evaluation.counted)
         reporting = result.reporting or {
             "accuracy": result.accuracy_after,
             "loss": result.test_loss,
         }
-        seen = _Seen(result.round, _value(result.choosing or reporting), _value(reporting))
-        if not math.isfinite(seen.choosing + seen.reporting):
+        evaluation = _Evaluation(
+            result.round, _value(result.choosing or reporting), _value(reporting)
+        )
+        if not math.isfinite(evaluation.choosing + evaluation.reporting):
             return Verdict()
-        chosen_on = SAME if result.choosing is None else OTHER if result.choosing else ""
+        chosen_on = SAME
+        if result.choosing is not None:
+            chosen_on = OTHER if result.choosing else ""
         if chosen_on != self._chosen_on:
             self._begin(chosen_on)
         if len(self._last) == WINDOW:
             self._earlier_sum += self._last[0].reporting
             self._earlier += 1
-        self._last.append(seen)
+        self._last.append(evaluation)
         if len(self._last) < WINDOW or (not chosen_on and self._earlier < WINDOW):
             return Verdict({WORSE: NO_MESSAGE})
-        now = _Seen(
+        now = _Evaluation(
             self._last[WINDOW // 2].round,
-            statistics.fmean(one.choosing for one in self._last),
-            statistics.fmean(one.reporting for one in self._last),
+            statistics.fmean(recent.choosing for recent in self._last),
+            statistics.fmean(recent.reporting for recent in self._last),
         )
         if now.choosing > self._best.choosing:
             self._best = now
-        return Verdict({WORSE: self._fall(now.reporting, reporting)})
+        return Verdict({WORSE: self._warning(now.reporting, reporting)})
 
-    def _fall(self, now: float, reporting: Mapping[str, float | None]) -> Message:
-        """What is worse than before, if anything."""
+    def _warning(self, now: float, reporting: Mapping[str, float | None]) -> Message:
+        """Return a warning if the recent mean `now` is clearly worse than before; otherwise an
+        empty one."""
         before = self._best.reporting
         then = f"around round {self._best.round} it was {{}}"
         if self._chosen_on == SAME:
@@ -104,7 +109,11 @@ class Course:
         )
 
 
-def _value(figures: Mapping[str, float | None]) -> float:
-    accuracy = figures.get("accuracy")
-    loss = figures.get("loss")
-    return accuracy if accuracy is not None else math.nan if loss is None else -loss
+def _value(metrics: Mapping[str, float | None]) -> float:
+    """Return the accuracy, or else the negative loss, so that higher is better. NaN without
+    both."""
+    accuracy = metrics.get("accuracy")
+    loss = metrics.get("loss")
+    if accuracy is not None:
+        return accuracy
+    return math.nan if loss is None else -loss

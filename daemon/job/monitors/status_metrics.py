@@ -1,7 +1,7 @@
-"""Keeps the newest figures of the status: those of the rounds, and those of the last model.
+"""Keeps the newest metrics of the status: those of the rounds, and those of the last model.
 
 While rounds go on, the status has the newest evaluation and names its round. When the model stands
-still (a pause, a wait, the end, an import), the figures are those of exactly the weights that
+still (a pause, a wait, the end, an import), the metrics are those of exactly the weights that
 `gossipctl model export` writes, or there are none. After a stop, they are the checkpoint's.
 """
 
@@ -27,12 +27,12 @@ def add_round(progress: Progress, result: RoundResult) -> None:
     results = progress.results
     newest = {key: value for key, value in result.to_json().items() if value is not None}
     if result.reported:
-        newest["reported"] = {**results.figures.get("reported", {}), **result.reported}
-    results.figures |= newest
+        newest["reported"] = {**results.metrics.get("reported", {}), **result.reported}
+    results.metrics |= newest
     if result.accuracy_after is not None:
-        results.counted = result.seen.counted if result.seen is not None else 0
-    if result.seen is not None:
-        _add_evaluation(results, result.seen, is_mixed=False)
+        results.counted = result.evaluation.counted if result.evaluation is not None else 0
+    if result.evaluation is not None:
+        _add_evaluation(results, result.evaluation, is_mixed=False)
     progress.round_at = time.time()
     round_s = result.round_s or 0.0
     if result.merged is None:
@@ -47,7 +47,7 @@ async def evaluate_last(
     last mixing. Raises LearnerDied."""
     progress = local.progress
     try:
-        seen, _ = await learner.call(Evaluate(if_changed=True), Evaluated)
+        evaluation, _ = await learner.call(Evaluate(if_changed=True), Evaluated)
     except LearnerFailed as error:  # the next round meets it again; a pause or the end goes on
         progress.results.last = None
         local.report(
@@ -59,30 +59,36 @@ async def evaluate_last(
             },
         )
         return None
-    _add_evaluation(progress.results, seen, is_mixed=is_mixed)
-    return seen
+    _add_evaluation(progress.results, evaluation, is_mixed=is_mixed)
+    return evaluation
 
 
-def _add_evaluation(results: Results, seen: Evaluated, *, is_mixed: bool) -> None:
-    """`is_mixed`: the figures also replace those after the last round's mixing."""
-    results.last = cast("ModelFigures", seen.last) or None
-    if not seen.last:
+def _add_evaluation(results: Results, evaluation: Evaluated, *, is_mixed: bool) -> None:
+    """`is_mixed`: the metrics also replace those after the last round's mixing."""
+    results.last = cast("ModelFigures", evaluation.last) or None
+    if not evaluation.last:
         return
-    results.not_chosen = seen.not_chosen
+    results.not_chosen = evaluation.not_chosen
     if is_mixed:
-        results.figures |= {"accuracy_after": seen.accuracy, "test_loss": seen.test_loss}
-        results.counted = seen.counted
-        if seen.figures:
-            results.figures["reported"] = {**results.figures.get("reported", {}), **seen.figures}
+        results.metrics |= {
+            "accuracy_after": evaluation.accuracy,
+            "test_loss": evaluation.test_loss,
+        }
+        results.counted = evaluation.counted
+        if evaluation.figures:
+            results.metrics["reported"] = {
+                **results.metrics.get("reported", {}),
+                **evaluation.figures,
+            }
 
 
 def show_checkpoint(results: Results, saved: Figures | None) -> None:
     """A learner has ended or started, so the last model is that of a checkpoint. `saved` are its
-    figures, if they are known."""
+    metrics, if they are known."""
     results.last = cast("ModelFigures | None", saved)
 
 
 def forget_held_out(results: Results) -> None:
-    """The data have changed, so the figures of the earlier held-out records are void."""
+    """The data have changed, so the metrics of the earlier held-out records are void."""
     for name in OF_HELD_OUT:
-        results.figures.pop(name, None)
+        results.metrics.pop(name, None)

@@ -1,0 +1,77 @@
+"""Describes a collapse of the model, which `monitors.collapse` detects. A *drop* is a sudden change
+for the worse in one metric. This module stores drops, and words the warning for the owner.
+
+Drops are stored, because a collapse may be older than the rounds that are read after a restart.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass
+from typing import Any
+
+from gossipd.messages import NO_MESSAGE, Message, Remedy
+
+DROPS_KEY = "collapse"  # the key in the store
+ACCURACY = "accuracy on held-out records"
+LOSS = "loss on held-out records"
+TRAINING_LOSS = "training loss"
+
+FIND_CAUSE = "ask all owners what changed then, such as extreme values in their data"
+START_ANEW = Remedy(
+    "if it does not recover, correct that or lower the learning rate, and train anew:"
+    " gossipctl job submit FILE --fresh",
+    page="if it does not recover, ask the founder to train anew",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class MetricDrop:
+    """A metric that went from `before` to `after` by a round. It has recovered at `limit`."""
+
+    name: str
+    round: int
+    before: float
+    after: float
+    limit: float
+
+    def lasts_at(self, value: float) -> bool:
+        """Tell whether a later value is still on the bad side of the limit."""
+        return value < self.limit if self.after < self.before else value > self.limit
+
+
+def metrics_of(row: Mapping[str, Any]) -> dict[str, float]:
+    """Return the measured metrics in a round's row (`RoundResult.to_json`), the clearest first."""
+    metrics = {
+        ACCURACY: row.get("accuracy_after"),
+        **(row.get("reported") or {}),
+        LOSS: row.get("test_loss"),
+        TRAINING_LOSS: row.get("loss"),
+    }
+    return {name: value for name, value in metrics.items() if value is not None}
+
+
+def collapse_warning(drops: Sequence[MetricDrop]) -> Message:
+    """Tell the owner of the clearest drop. The message is empty if there is none."""
+    if not drops:
+        return NO_MESSAGE
+    drop = min(drops, key=lambda drop: (drop.name == TRAINING_LOSS, drop.name != ACCURACY))
+    verb = "fell" if drop.after < drop.before else "rose"
+    change = f"from {drop.before:.3g} to {drop.after:.3g}"
+    if drop.name == ACCURACY and drop.before <= 1:
+        change = f"from {100 * drop.before:.1f} % to {100 * drop.after:.1f} %"
+    # A script may also have changed what its loss means.
+    has = "seems to have" if drop.name == TRAINING_LOSS else "has"
+    text = f"the model {has} collapsed: by round {drop.round}, its {drop.name} {verb} {change}"
+    return Message(text, FIND_CAUSE, START_ANEW)
+
+
+def encode_drops(drops: Sequence[MetricDrop], run: str) -> str:
+    """Return the value of DROPS_KEY."""
+    return json.dumps({run: [asdict(drop) for drop in drops]})
+
+
+def decode_drops(stored: str, run: str) -> tuple[MetricDrop, ...]:
+    """Return a run's drops from the value of DROPS_KEY, which may be ''."""
+    return tuple(MetricDrop(**fields) for fields in json.loads(stored or "{}").get(run, ()))
