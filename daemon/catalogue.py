@@ -253,7 +253,7 @@ class Catalogue:
                 self._participation.announce(job, None)
             group = added.peer.group
             group.follow()
-            now = set(filter(group.has_both, group.links))
+            now = set(filter(group.is_trained_with, group.links))
             for peer in now - added.met:
                 added.job.dispatcher.linked(peer)
             added.met = now

@@ -87,9 +87,9 @@ class Dispatcher:
                     self._spreader.on_note(peer, note)
             case TrainState():
                 self._check_round(note)
-                if local.view.on_state(
-                    peer, note.from_version(local.overlay.version_of(peer)), now
-                ):
+                state = note.from_version(local.overlay.version_of(peer))
+                has_restarted = local.view.on_state(peer, state, now)
+                if has_restarted:
                     for exchange in self.exchanges:
                         exchange.on_restarted(peer)
             case Shared():

@@ -78,9 +78,10 @@ class LocalJob:
         older: Callable[[], frozenset[str]],
         first: LocalPeer | None = None,
     ) -> None:
-        """`config` is that for this job, and has its id. `start_learner` as in Supervisor. `places`
-        and `bases` are shared with the other jobs of this peer. `protocols` as in Defaults, and
-        `older` as in MemberWatch. An added job gets this peer in the network's `first` job."""
+        """`config` has this job's settings and its id. `start_learner` opens a learner process.
+        `places` and `bases` are shared with the other jobs of this peer. `protocols` returns the
+        members' protocol versions, and `older` the members whose releases are too old for studies.
+        For an added job, `first` is this peer's state in the network's first job."""
         self.local = local
         self.config = config
         self.id = config.job
@@ -342,6 +343,8 @@ class LocalJob:
             return await self._provide(peer, want)
 
     async def _provide(self, peer: str, want: Want) -> Blob:
+        """Check that the neighbour may have the blob, get it from the part that has it, and record
+        that it was sent."""
         if self.local.trust.blocks(peer):
             raise FetchFailed("this peer's owner has blocked you")
         if not self.local.gate.may_fetch(peer, want.stream):

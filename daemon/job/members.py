@@ -1,5 +1,7 @@
 """What the members do in the current run, as one value that is computed from their notices.
 
+A *notice* is a signed message of one member to all others (`posting.notices`).
+
 Without I/O; the time is an argument. `daemon.job.posting.member_watch` collects the inputs, and
 keeps the result in `LocalPeer.members`. The work is linear in the number of members.
 

@@ -103,14 +103,14 @@ def made():
             trained=0,
         )
         job = Job(training=Training(rounds=ROUNDS), robust=Robust(liars=liars))
-        setup = SimpleNamespace(local=local, job=job, ready=ready)
+        setup = SimpleNamespace(local=local, job=job, configured=ready)
         exchange = SimpleNamespace(is_joint=False)
         return Bootstrapper(
             local,
             local,
             run=RUN,
             job=job,
-            ready=ready,
+            configured=ready,
             tensors=b"[]",
             goes_first=lambda peer: peer < local.overlay.my_id,
             stage=local.stage,
@@ -259,7 +259,7 @@ async def test_as_many_donors_as_may_be_byzantine_are_not_waited_for_long(
     four = (A, B, C, D)
     _, local = made(liars, {peer: state(9) for peer in four})
     local.delays = dict(zip(four, delays, strict=True))
-    assert await fetched(local, four, liars=liars) == (list(models), pytest.approx(after))
+    assert await fetched(local, four, max_byzantine=liars) == (list(models), pytest.approx(after))
 
 
 async def test_on_slow_connections_the_last_necessary_model_is_waited_for(made, clock):
@@ -274,7 +274,7 @@ async def test_after_a_donors_failure_a_byzantine_one_cannot_delay_the_start(mad
     four = (A, B, C, D)
     _, local = made(1, {peer: state(9) for peer in four}, {p: offer(9) for p in (A, B, D)})
     local.delays = dict(zip(four, (1, 2, 3, 900), strict=True))
-    assert await fetched(local, four, liars=1) == ([A, B], pytest.approx(3 + STRAGGLER_S))
+    assert await fetched(local, four, max_byzantine=1) == ([A, B], pytest.approx(3 + STRAGGLER_S))
 
 
 async def test_a_donor_much_slower_than_most_is_skipped(made, clock):

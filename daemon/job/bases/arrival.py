@@ -223,13 +223,14 @@ class Arrival:
         else:
             hub_reason = f"its download failed ({self._hub_error})"
         if self.base.gated:
-            way = self.base.way_through_gate
+            advice = self.base.way_through_gate
             if self.base.revision:
-                way += " as the user that runs gossipd"
+                advice += " as the user that runs gossipd"
             return Message(
                 f"the base {self.base.name} is gated, so no peer passes it on, and {hub_reason}",
                 Remedy(
-                    f"{way}, or name the folder of your own copy in bases.folders in {config.file}",
+                    f"{advice}, or name the folder of your own copy in bases.folders"
+                    f" in {config.file}",
                     page=f"{ASK_OPERATOR} to get access to it",
                 ),
             )

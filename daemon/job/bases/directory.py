@@ -55,12 +55,15 @@ class BaseDirectory:
 
         # No await in this loop, so that no job finds a base that is half deleted.
         for path in sorted(self.folder.glob("*")):
-            if (match := ENTRY.fullmatch(path.name)) is None or match[1] in used:
+            if (match := ENTRY.fullmatch(path.name)) is None:
+                continue
+            digest = match[1]
+            if digest in used:
                 continue
             with contextlib.suppress(OSError):
-                if match[1] in self._once_used or path.stat().st_ctime < time.time() - UNCLAIMED_S:
+                if digest in self._once_used or path.stat().st_ctime < time.time() - UNCLAIMED_S:
                     files.replace(path, path.with_name(f".unused-{path.name}"))
-                    self.forget(match[1])
+                    self.forget(digest)
         unused = list(self.folder.glob(".unused-*"))  # also after a crash
         return sum([await trio.to_thread.run_sync(_delete, path) for path in unused])
 

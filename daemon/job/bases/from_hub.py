@@ -38,6 +38,7 @@ async def from_hub(folder: Path, base: Base, on_progress: Callable[[int], None])
     variables = {"HF_HUB_CACHE": str(cache / "hub"), "HF_XET_CACHE": str(cache / "xet")}
 
     async def watch() -> None:
+        """Report the progress, and end the download if it stalls or grows too large."""
         nonlocal problem
         largest_size = 0
         grown_at = trio.current_time()

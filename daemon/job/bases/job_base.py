@@ -123,6 +123,7 @@ class JobBase:
             self._local.touch()
 
     async def _fetch(self, arrival: Arrival) -> None:
+        """Try the sources again and again until the base is here, and report the outcome."""
         local = self._local
         began = trio.current_time()
         had_problem = False

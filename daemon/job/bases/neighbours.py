@@ -93,7 +93,10 @@ class FromNeighbours:
         for peer in sorted(result.wrong):
             self.refused[peer] = trio.current_time()
             peer_name = local.name_of(peer)
-            reason = f"{peer_name} has sent other bytes for {name} of {self._base.name} than the job pins"
+            reason = (
+                f"{peer_name} has sent other bytes for {name} of {self._base.name}"
+                " than the job pins"
+            )
             local.report("base.refused", {"peer": peer, "name": peer_name, "reason": reason})
 
     def _is_refused(self, peer: str) -> bool:

@@ -62,13 +62,13 @@ class AsyncExchange:
         local = setup.local
         nursery = setup.nursery
         run = setup.run
-        ready = setup.ready
+        configured = setup.configured
         self._local = local
         self._run = run
         self._job = setup.job
         self._outbox = Outbox(
-            layout=ready.layout,
-            samples=ready.samples,
+            layout=configured.layout,
+            samples=configured.samples,
             take_model=setup.take_model,
             rounds=lambda: 1,
         )
@@ -76,14 +76,14 @@ class AsyncExchange:
             local,
             nursery,
             run=run,
-            ready=ready,
+            configured=configured,
             newest=self._outbox.newest,
             accepts=self._accepts,
             share=self._share,
             ratio=lambda peer: local.sizes.ratio(peer) if weighs_records(setup.job) else 1.0,
             at_once=self._at_once,
         )
-        self._older_pairs = OlderPairs(local, nursery, run=run, ready=ready)
+        self._older_pairs = OlderPairs(local, nursery, run=run, configured=configured)
         self._lags = AsyncLags(local, setup.job)
         self._row: Row = {}  # of the newest message's round
         self._partners: tuple[str, ...] = ()  # whose messages this peer mixes
@@ -269,14 +269,17 @@ class AsyncExchange:
 
     def _weight(self, peer: str) -> float:
         """Return a neighbour's mixing weight, by the rules of this module."""
-        given = self._row.get(peer)
+        graph_weight = self._row.get(peer)
         sizes = self._local.sizes
         partners = {*self._partners}.difference(self._lags.ignored)
         if weighs_records(self._job):
             others = sorted(partners - {peer}, key=sizes.of, reverse=True)
-            together = [peer, *(others[: self._at_once() - 1] if given is None else others)]
-            return min(1.0, sizes.weights(together, self._row, {peer: 0.0})[1][peer])
-        return 1 / (1 + min(len(partners), self._at_once())) if given is None else given
+            together = [peer, *(others[: self._at_once() - 1] if graph_weight is None else others)]
+            _, weights = sizes.weights(together, self._row, {peer: 0.0})
+            return min(1.0, weights[peer])
+        return (
+            1 / (1 + min(len(partners), self._at_once())) if graph_weight is None else graph_weight
+        )
 
     def _is_older(self, peer: str) -> bool:
         return self._local.overlay.version_of(peer) < BY_EDGES

@@ -44,15 +44,15 @@ CHANGES = "changes"
 class Copies:
     """Serves this peer's copy, and tracks the copies of its neighbours."""
 
-    def __init__(self, ready: Configured, take_model: TakeModel) -> None:
-        self._layout = ready.layout
-        self._samples = ready.samples
+    def __init__(self, configured: Configured, take_model: TakeModel) -> None:
+        self._layout = configured.layout
+        self._samples = configured.samples
         self._take_model = take_model
-        self._changes_bytes = ready.message_bytes
-        self._copy_bytes = 4 * ready.values + ready.message_bytes
+        self._changes_bytes = configured.message_bytes
+        self._copy_bytes = 4 * configured.values + configured.message_bytes
         self._held: dict[str, tuple[str, int]] = {}  # series and round of each neighbour's copy
         self._lock = trio.Lock()  # one copy serves all neighbours that wait for it
-        self._start = ready.start
+        self._start = configured.start
         self.on_model_replaced()
         self._is_from_start = bool(self._start)  # whether the first changes belong to that copy
 

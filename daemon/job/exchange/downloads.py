@@ -88,6 +88,7 @@ class ModelDownloads:
         return self._donations
 
     async def _fetch(self, peer: str) -> None:
+        """Download one donor's model. A donor that fails or stays silent is dropped."""
         transfer = self._transfers[peer]
 
         def progress(received: int, size: int) -> None:

@@ -77,8 +77,8 @@ class Edge:
 
 @dataclass(frozen=True, slots=True)
 class Exchanged:
-    """A completed exchange: both messages, float32 [values] as bytes, the weight of their
-    difference, and the transfer's duration. `offer` is the neighbour's, `sent` this peer's round of
+    """A completed exchange. Both messages are float32 [values] as bytes, and `weight` is that of
+    their difference. `offer` describes the neighbour's message, and `sent` is the round of
     `own_message`."""
 
     peer: str
@@ -99,7 +99,7 @@ class Edges:
         nursery: trio.Nursery,
         *,
         run: str,
-        ready: Configured,
+        configured: Configured,
         newest: Callable[[str], Blob | None],
         accepts: Callable[[str], bool],
         share: Callable[[str], float] = lambda peer: HALF,
@@ -107,15 +107,21 @@ class Edges:
         at_once: Callable[[], int] = lambda: 1,
         check: Callable[[Offer], None] | None = None,
     ) -> None:
-        """`newest(peer)`: this peer's last message for a neighbour, the true one for ''.
-        `accepts(peer)`: whether this peer exchanges with a neighbour that asks. `share(peer)`: the
-        largest weight that this peer gives to their difference. `ratio(peer)`: how many times as
-        much as this peer the neighbour counts. `check` replaces the comparison of an offer with the
-        layout and size in `ready`."""
+        """The callbacks take a neighbour's id:
+
+        `newest` returns this peer's last message for it; for '' it returns the true message, also
+        at an attacker. `accepts` says whether to exchange with it when it asks. `share` returns the
+        largest weight that this peer gives to their difference. `ratio` returns how many times as
+        much as this peer it counts.
+
+        `at_once` returns how many exchanges may be open. `check` replaces the comparison of an
+        offer with the layout and size in `configured`."""
         self._local = local
         self._nursery = nursery
         self._run = run
-        self._check = check or (lambda offer: check_fit(offer, ready.layout, ready.message_bytes))
+        self._check = check or (
+            lambda offer: check_fit(offer, configured.layout, configured.message_bytes)
+        )
         self._newest = newest
         self._accepts = accepts
         self._share = share
@@ -320,7 +326,8 @@ class Edges:
         peer = edge.peer
         if offer is None or peer_message is None or edge.weight is None:
             return
-        duration_s = self._durations_s[peer] = edge.transfer.duration_s(trio.current_time())
+        duration_s = edge.transfer.duration_s(trio.current_time())
+        self._durations_s[peer] = duration_s
         self._alone_s[peer] = duration_s / len(self._open)
         self._transfers[peer] = edge.transfer
         self._completed[peer] = Exchanged(

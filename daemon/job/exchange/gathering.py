@@ -113,7 +113,9 @@ class Gathering:
             )
             if not may_any_arrive:
                 break
-            training = [p for p in missing if self._local.view.may_announce(p, self._run, number)]
+            training = [
+                peer for peer in missing if self._local.view.may_announce(peer, self._run, number)
+            ]
             self._local.progress.waits.wait_for(training, now)
             soon_s = max(MIN_CHECK_S, max_lost_s) if any(lost_s.values()) else CHECK_S
             with trio.move_on_at(min(until, now + min(CHECK_S, soon_s))):

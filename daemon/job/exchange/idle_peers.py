@@ -132,11 +132,15 @@ class LockstepLags:
         view = local.view
         if not self.own(trained.round) or local.overlay.graph.topology.period == 1:
             return
-        while not (local.pause or trained.is_run_over()) and any(
-            view.may_announce(peer, local.progress.run, trained.round - 1)
-            and trio.current_time() < view.heard_at(peer) + SILENT_S
-            for peer in view.partners(local.train_state(), local.overlay.links, lead=lead)
-        ):
+
+        def is_still_training(peer: str) -> bool:
+            may_announce = view.may_announce(peer, local.progress.run, trained.round - 1)
+            return may_announce and trio.current_time() < view.heard_at(peer) + SILENT_S
+
+        while not (local.pause or trained.is_run_over()):
+            partners = view.partners(local.train_state(), local.overlay.links, lead=lead)
+            if not any(map(is_still_training, partners)):
+                return
             with trio.move_on_after(CHECK_S):
                 await local.changed()
 
@@ -173,14 +177,15 @@ class LockstepLags:
         own_message: OwnMessage,
         previous: OwnMessage | None,
     ) -> Gathered:
-        """Apply the rules of this module. `stepped` is as in OwnMessage, for each sender."""
+        """Return `gathered` with the weights that the rules of this module give. `stepped` has, for
+        each sender, the last round whose steps are in its message."""
         newest = max(own_message.stepped, *stepped.values())
-        follows = own_message.stepped < newest
+        is_behind = own_message.stepped < newest
         fresh = {peer: gathered.weights[peer] for peer in stepped if stepped[peer] == newest}
         if is_complete(self._local, number):
-            return mean_of(gathered, fresh, with_own=not follows)
+            return mean_of(gathered, fresh, with_own=not is_behind)
         if self._job.gossip.sends_changes:
-            return mean_of(gathered, stepped, with_own=False) if follows else gathered
+            return mean_of(gathered, stepped, with_own=False) if is_behind else gathered
 
         earlier: dict[str, Payload] = {}
         for peer in stepped:
@@ -189,11 +194,11 @@ class LockstepLags:
             elif stepped[peer] < own_message.stepped and previous is not None:
                 earlier[peer] = previous.vectors
         compared = {peer: gathered.weights[peer] for peer in earlier}
-        if follows:
+        if is_behind:
             share = math.fsum(fresh.values()) or 1.0
             compared = {peer: weight / share for peer, weight in compared.items()}
             fresh = scaled(fresh, 1.0)
-        compared = capped(compared, MAX_COMPARED_IDLE if follows else MAX_COMPARED)
+        compared = capped(compared, MAX_COMPARED_IDLE if is_behind else MAX_COMPARED)
         senders = sorted(stepped, key=lambda peer: peer in earlier)  # see `Gathered.earlier`
         return replace(
             gathered,

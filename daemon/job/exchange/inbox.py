@@ -2,6 +2,9 @@
 trains. `Inbox` keeps them until their round, and `Gathered` is what a round passes to the learner
 to mix.
 
+A neighbour *announces* each message with a small note, and then *offers* it with its size and
+*layout* (a digest of the tensors' names and shapes). To request it *ahead* means before it exists.
+
 Rules kept here:
 - a message is requested ahead, so that it travels as soon as it exists. If that was not possible or
   has failed, it is requested when its sender announces it. Only an announced message is mixed;
@@ -239,11 +242,14 @@ class Inbox:
         request = incoming.requests.get(version)
         if request is None or (request.stream != stream and not request.is_announced):
             incoming.cancel(version)
-            request = incoming.requests[version] = Request(version, stream)
+            request = Request(version, stream)
+            incoming.requests[version] = request
             self._nursery.start_soon(self._fetch, peer, incoming, request)
         return request
 
     async def _fetch(self, peer: str, incoming: Incoming, request: Request) -> None:
+        """Fetch one requested message. A request that was made ahead may fail without harm: it is
+        made again once the message is announced."""
         version = request.version
         stream = request.stream
 

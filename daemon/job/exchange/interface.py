@@ -46,7 +46,7 @@ class Setup:
     nursery: trio.Nursery  # for transfers in the background; it ends with the learner
     run: str
     job: Job
-    ready: Configured  # the learner's reply to Configure
+    configured: Configured  # the learner's reply to Configure
     take_model: TakeModel
 
 

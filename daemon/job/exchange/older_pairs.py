@@ -39,12 +39,12 @@ class OlderPairs:
     """Serves this peer's model to such neighbours, and fetches their opposite steps."""
 
     def __init__(
-        self, local: LocalPeer, nursery: trio.Nursery, *, run: str, ready: Configured
+        self, local: LocalPeer, nursery: trio.Nursery, *, run: str, configured: Configured
     ) -> None:
         self._local = local
         self._nursery = nursery
         self._run = run
-        self._ready = ready
+        self._configured = configured
         self._model: Blob | None = None  # until a neighbour fetches it
         self._steps: list[Buffer] = []  # for the next mixing
         self._fetching: Counter[str] = Counter()  # steps that are being fetched, by peer
@@ -74,8 +74,10 @@ class OlderPairs:
         return steps
 
     async def _fetch_step(self, peer: str, round: int) -> None:
+        """Fetch a neighbour's opposite step, and keep it for the next mixing."""
+
         def check(offer: Offer) -> None:
-            check_fit(offer, self._ready.layout, self._ready.message_bytes)
+            check_fit(offer, self._configured.layout, self._configured.message_bytes)
 
         try:
             _, step = await self._local.overlay.fetch(

@@ -145,7 +145,8 @@ class Outbox:
         model = self._model
         if model is None or self._model_of != (moment, fragment):
             number, vector = await self._take_model(fragment)
-            model = self._model = self._blob(vector, number)
+            model = self._blob(vector, number)
+            self._model = model
             self._model_of = moment, fragment
         return model
 

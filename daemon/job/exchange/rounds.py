@@ -75,12 +75,12 @@ class RoundExchange:
         nursery = setup.nursery
         run = setup.run
         job = setup.job
-        ready = setup.ready
+        configured = setup.configured
         take_model = setup.take_model
         self._local = local
         self._run = run
         self._job = job
-        self._ready = ready
+        self._configured = configured
         self._slow = SlowLines()
         self._exchanged: tuple[str, ...] = ()  # see Gathered
         self.epoch = 0  # a digest of the participating peers
@@ -89,13 +89,13 @@ class RoundExchange:
         self._receivers = Receivers()
         self._lags = LockstepLags(local, job)
         # With gossip.wire topk, messages are changes of copies.
-        self._copies = Copies(ready, take_model) if job.gossip.sends_changes else None
+        self._copies = Copies(configured, take_model) if job.gossip.sends_changes else None
         self._inbox = Inbox(
             local.overlay,
             nursery,
             run=run,
-            layout=ready.layout,
-            size_bytes=ready.message_bytes,
+            layout=configured.layout,
+            size_bytes=configured.message_bytes,
             changed=local.touch_round,
             refuse=local.trust.refuse,
             check=None if self._copies is None else self._copies.check,
@@ -110,8 +110,8 @@ class RoundExchange:
             send_note=self._send_note,
         )
         self._outbox = Outbox(
-            layout=ready.layout,
-            samples=ready.samples,
+            layout=configured.layout,
+            samples=configured.samples,
             take_model=take_model,
             rounds=lambda: self.lead + 1,
         )
@@ -289,7 +289,7 @@ class RoundExchange:
         sizes = self._local.sizes  # as they were announced, also if others arrive meanwhile
         weighs = weighs_records(self._job)
         self._announce(number, receivers, sizes.around(partners, row) if weighs else 0.0)
-        if self._ready.message_bytes <= EARLY_BYTES and number < self._job.training.rounds:
+        if self._configured.message_bytes <= EARLY_BYTES and number < self._job.training.rounds:
             self._ask(number + 1, mixing=partners)
         began = trio.current_time()
         view = self._local.view
@@ -303,7 +303,9 @@ class RoundExchange:
         await self._background.keep_pace(began - local_s)
         if partners == receivers:  # along one-way edges, senders do not hear that a line is slow
             self._background.measure(local_s)
-        slow = tuple(p for p in partners if self._gathering.is_slow(p) and p not in received)
+        slow = tuple(
+            peer for peer in partners if self._gathering.is_slow(peer) and peer not in received
+        )
         notes = {peer: view.announced(peer, number) for peer in received}
         if weighs:
             around = {peer: note.around if note else 0.0 for peer, note in notes.items()}
@@ -404,4 +406,4 @@ class RoundExchange:
 
     def _is_of_another_epoch(self, peer: str, number: int) -> bool:
         epoch = self._local.view.epoch(peer, number)
-        return self._ready.keeps_sum and epoch not in (None, self.epoch)
+        return self._configured.keeps_sum and epoch not in (None, self.epoch)

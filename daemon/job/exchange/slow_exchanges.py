@@ -66,7 +66,7 @@ class SlowExchanges:
             setup.local,
             setup.nursery,
             run=setup.run,
-            ready=setup.ready,
+            configured=setup.configured,
             newest=newest,
             # After a return, a request may arrive before the announcement that says `slow`.
             accepts=lambda peer: gathering.is_slow(peer) or bool(self.speeds.count_slow([peer])),

@@ -23,7 +23,8 @@ class Line:
 
 
 class SlowLines:
-    """The slow connections of one run; `peer in lines` tells whether a neighbour's is one."""
+    """The slow connections of one run. `peer in lines` says whether the connection to a neighbour
+    is slow."""
 
     def __init__(self) -> None:
         self._lines: dict[str, Line] = {}

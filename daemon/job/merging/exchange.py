@@ -44,7 +44,7 @@ class Partner:
     """How far the exchanges with a neighbour are."""
 
     fetched_step: int = 0  # the last step in which it has fetched this peer's model
-    received_step: int = 0  # the last step in which its model has arrived
+    received_step: int = 0  # the last step in which its model has arrived here
     failed: int = 0  # the last step in which its model could not be fetched
     is_absent: bool = False  # waiting for it has timed out
     offered: MergeStep | None = None  # in this peer's current step; it may be further by now
@@ -82,8 +82,9 @@ class MergeExchange:
         fragments: int,
         has_merged: Callable[[str], bool],
     ) -> None:
-        """`equal`: the distance up to which models count as equal. `fragments`: of a model;
-        successive steps exchange one each. `has_merged(peer)`: whether it has a final model."""
+        """Models count as equal up to the distance `equal` between their sketches. A model has
+        `fragments` parts, and successive steps exchange one each. `has_merged` says whether a peer
+        has its final model."""
         self._has_merged = has_merged
         self._fragments = fragments
         self._local = local
@@ -165,7 +166,7 @@ class MergeExchange:
         the partners by the current member table; after `limit_s` the missing ones are left
         out. `records` as in `MergeStep`."""
         self._blob = Blob(step, self._layout, 0, outgoing.message)
-        self._lies = {p: Blob(step, self._layout, 0, lie) for p, lie in outgoing.lies.items()}
+        self._lies = {peer: Blob(step, self._layout, 0, lie) for peer, lie in outgoing.lies.items()}
         self._own_offer = MergeStep(self._run, step, model.sketch, records, model.digest)
         for peer in self._local.overlay.links:
             self._partners[peer].offered = self._local.view.merging(peer)
@@ -278,6 +279,7 @@ class MergeExchange:
         return equal, [peer for peer in merged if peer not in equal]
 
     async def _fetch(self, peer: str, step: int) -> None:
+        """Fetch a partner's model for a step, and confirm its arrival."""
         partner = self._partners[peer]
         try:
             _, model = await self._local.overlay.fetch(

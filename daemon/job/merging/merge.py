@@ -53,7 +53,7 @@ class MergeAtEnd:
         *,
         run: str,
         job: Job,
-        ready: Configured,
+        configured: Configured,
         final_models: FinalModels,
         counter: RoundCounter,
         lies: bool,
@@ -72,8 +72,8 @@ class MergeAtEnd:
         self.exchange = MergeExchange(
             local,
             run=run,
-            layout=ready.layout,
-            size_bytes=ready.merge_bytes,
+            layout=configured.layout,
+            size_bytes=configured.merge_bytes,
             equal=EQUAL[merging_job(job).gossip.wire],
             fragments=job.gossip.fragments,
             has_merged=lambda peer: peer in final_models.posted(),
@@ -104,9 +104,10 @@ class MergeAtEnd:
         agrees = False
         merged: MergeState = {"models": 0, "equal": False}
         local.progress.results.merged = merged
-        while not self._is_over(
-            step - first, equal_steps if agrees or self.exchange.is_alone else 0
-        ):
+        while True:
+            is_confirmed = agrees or self.exchange.is_alone
+            if self._is_over(step - first, equal_steps if is_confirmed else 0):
+                break
             await before_step()
             step += 1
             outcome, digest = await self._step(step)
@@ -118,12 +119,12 @@ class MergeAtEnd:
             step_distance = await self._average(step, outcome)
             if outcome.models:
                 distance = step_distance
-                models = models + 1
+                models += 1
                 equal_steps = 0
                 agrees = False
                 merged["models"] = models
             elif not outcome.differs:
-                equal_steps = equal_steps + 1
+                equal_steps += 1
                 agrees = agrees or outcome.agrees
         agrees = agrees or await self._take_result(start_from, one_model)
         await one_model.settle()
@@ -168,7 +169,8 @@ class MergeAtEnd:
         return equal_steps >= period or steps >= MAX_PASSES * period
 
     def _graph_index(self, step: int) -> int:
-        """The number of the graph in a step, from 0: it is the same for all fragments."""
+        """Return which graph of the period a step uses, from 0. Successive steps use the same graph
+        until each fragment has been exchanged."""
         return (step - 1) // self._fragments
 
     async def _wait_for_links(self) -> None:
@@ -187,7 +189,7 @@ class MergeAtEnd:
         offered, message = await learner.call(OfferMerge(step, lie_to), MergeOffered)
         size = memoryview(message).nbytes // (1 + len(lie_to))
         limit_s = merge_patience_s(local.progress)
-        done = await self.exchange.exchange(
+        outcome = await self.exchange.exchange(
             step,
             Outgoing.split(message, size, lie_to),
             offered,
@@ -195,10 +197,11 @@ class MergeAtEnd:
             limit_s=limit_s,
             records=self._records(step),
         )
-        return done, offered.digest
+        return outcome, offered.digest
 
     def _records(self, step: int) -> float:
-        """See `MergeStep.records`."""
+        """Return the number that this peer sends as `MergeStep.records`: its mass, or with a robust
+        rule the records of itself and its partners. 0 if the job does not weight records."""
         if not weighs_records(self._job):
             return 0.0
         if self._is_exact:
@@ -208,10 +211,10 @@ class MergeAtEnd:
     def _row(self, step: int) -> Row:
         return self._graph.row(self._local.overlay.my_id, self._graph_index(step))
 
-    async def _average(self, step: int, done: Step) -> float | None:
+    async def _average(self, step: int, outcome: Step) -> float | None:
         """Average with a step's models, if there are any. Returns how far they were apart."""
-        models = done.models
-        weights = self._weights(step, done)
+        models = outcome.models
+        weights = self._weights(step, outcome)
         own_weight = max(0.0, 1.0 - sum(weights[peer] for peer in models))
         payload: list[Payload] = list(models.values())
         command = Merge(step, own_weight, tuple(weights[peer] for peer in models), tuple(models))
@@ -220,26 +223,27 @@ class MergeAtEnd:
             self._local.trust.refuse(command.senders[index], NOT_FINITE, "in the merge")
         return merged.distance
 
-    async def _keep_lowest(self, step: int, done: Step, own_digest: str) -> None:
+    async def _keep_lowest(self, step: int, outcome: Step, own_digest: str) -> None:
         """Of models that differ only by rounding, keep the one with the lowest digest."""
-        self._weights(step, done)  # the masses are averaged all the same
-        peer = min(done.digests, key=done.digests.__getitem__)
-        if done.digests[peer] > own_digest:
+        self._weights(step, outcome)  # the masses are averaged all the same
+        peer = min(outcome.digests, key=outcome.digests.__getitem__)
+        if outcome.digests[peer] > own_digest:
             await self._learner.call(Merge(step, 1.0, (), ()), Merged)
             return
         command = Merge(step, 0.0, (1.0,), (peer,), takes=True)
-        merged, _ = await self._learner.call(command, Merged, [done.models[peer]])
+        merged, _ = await self._learner.call(command, Merged, [outcome.models[peer]])
         if merged.rejected:
             self._local.trust.refuse(peer, NOT_FINITE, "in the merge")
 
-    def _weights(self, step: int, done: Step) -> dict[str, float]:
+    def _weights(self, step: int, outcome: Step) -> dict[str, float]:
         """The weights of a step's models. Masses are averaged here, also between equal models."""
         row = self._row(step)
         weighs = weighs_records(self._job)
-        partners = {*done.models, *done.records} if weighs else done.models.keys()
-        records = {peer: max(1.0, done.records.get(peer, 0.0)) for peer in sorted(partners)}
+        partners = {*outcome.models, *outcome.records} if weighs else outcome.models.keys()
+        records = {peer: max(1.0, outcome.records.get(peer, 0.0)) for peer in sorted(partners)}
         if weighs and not self._is_exact:
-            return self._local.sizes.weights(row.keys() | partners, row, records)[1]
+            _, weights = self._local.sizes.weights(row.keys() | partners, row, records)
+            return weights
         degrees = {peer: len(self._graph.row(peer, self._graph_index(step))) for peer in records}
         _, weights = mixing_row(self._job.gossip.mixing, len(row), degrees, row)
         if weighs:

@@ -1,5 +1,8 @@
 """Check that an exact merge has left the same bits everywhere, and repair it if not.
 
+The model that *prevails* is the one whose holders have together trained the most rounds. A *donor*
+is a neighbour that can give it.
+
 A crash, a stall or a cut network can split the merge, and a peer can miss it. So each peer posts
 the hash of its model (`daemon.job.posting.final_models`), and waits for those of the others. If
 another model prevails, the peer takes that one from a neighbour.
@@ -33,7 +36,8 @@ class OneModel:
     def __init__(
         self, setup: Setup, exchange: Exchange, models: FinalModels, start_from: StartFrom
     ) -> None:
-        """`start_from` is `Bootstrapper.take_final`."""
+        """`start_from` replaces this peer's model by that of some donors
+        (`Bootstrapper.take_final`)."""
         self.repeats = 0  # the rounds that this peer has trained alone before its end
         self.is_expected = not why_models_differ(setup.job, is_merged=True)
         self._local = setup.local

@@ -28,7 +28,7 @@ MAX_NAMED = 50  # overflow rule: the oldest absence is forgotten
 
 @dataclass(frozen=True, slots=True)
 class Absence:
-    """`since` is Unix time in seconds."""
+    """A member that is away, and `since` when, in Unix time."""
 
     name: str
     since: float
@@ -70,7 +70,8 @@ def _apply_event(
         if record is None or not record.learner:
             return known
         newest = {**known, peer: (local.sites.name_in(record), event.at)}
-        return dict(sorted(newest.items(), key=lambda item: item[1][1])[-MAX_NAMED:])
+        oldest_first = sorted(newest, key=lambda member: Absence(*newest[member]).since)
+        return {member: newest[member] for member in oldest_first[-MAX_NAMED:]}
     if event.kind in PRESENT_OR_OUT:
         return {other: absence for other, absence in known.items() if other != peer}
     return known

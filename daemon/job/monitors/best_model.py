@@ -4,7 +4,7 @@ Training can make a model worse, for example if another owner's labels are wrong
 beside the checkpoints, as `gossipctl model export` would write it.
 
 Rules kept here:
-- it is chosen on one half of the held-out records, and its figures are of the other half. If they
+- it is chosen on one half of the held-out records, and its metrics are of the other half. If they
   are too few, none is chosen (`choice`);
 - a run keeps the way in which its best model was first chosen, so that scores compare. That of an
   earlier release is marked as chosen on the records that report it;
@@ -65,13 +65,13 @@ class BestModel:
             return None
         if "chosen_on" in stored:
             return cast("BestFigures", stored)
-        if "score" not in stored:  # stored before jobs could name another figure
+        if "score" not in stored:  # stored before jobs could name another metric
             stored["score"] = -stored["test_loss"]
         metrics = {"accuracy": stored.get("accuracy"), "loss": stored["test_loss"]}
         return cast("BestFigures", model_figures(stored["round"], metrics, chosen_on=SAME) | stored)
 
     async def see(self, result: RoundResult) -> None:
-        """After a round: keep the model if it is the best one."""
+        """Save the model of a round if it is the best one so far."""
         progress = self._local.progress
         choice = self._choice
         choice.see(result)
@@ -95,7 +95,7 @@ class BestModel:
             return
         now = trio.current_time()
         self._next_at = now + (now - began) / SHARE
-        # A script may also be judged by a figure of its steps, without an evaluation.
+        # A script may also be judged by a metric of its steps, without an evaluation.
         shown = written.figures or model_figures(
             result.round, result.reported or {}, chosen_on=SAME
         )

@@ -1,5 +1,8 @@
 """Scores a round's model by the metric that the job names in `training.best_by`.
 
+The constants OTHER and SAME say on which records a model is chosen: on *other* records than those
+that report its metrics, or on the *same* ones.
+
 Without I/O. The best model and patience choose on one half of the held-out records, so that the
 other half can report the result (`learner.metadata.model_figures`).
 """

@@ -1,7 +1,7 @@
 """Warns the owner if the model slowly gets worse on the held-out records.
 
 Without I/O. A single evaluation says little, so means of WINDOW successive ones are compared, and a
-fall counts only if it is larger than chance. The best rounds are chosen on one half of the records,
+drop counts only if it is larger than chance. The best rounds are chosen on one half of the records,
 and compared with the last ones on the other half. If records are too few to choose, the last rounds
 are compared with the mean of all earlier ones.
 """
@@ -21,8 +21,8 @@ from learner.metadata.model_figures import OTHER, SAME
 
 WORSE = "worse"  # the kind of the warning
 WINDOW = 5
-# A fall of the accuracy counts from this fraction on, and from so many standard errors.
-MIN_FALL = 0.02
+# A drop of the accuracy counts from this fraction on, and from so many standard errors.
+MIN_DROP = 0.02
 ERRORS = 3.0
 MIN_RISE = 0.1  # of the loss, relative, if there is no accuracy
 
@@ -101,7 +101,7 @@ class Decline:
         between = (before + now) / 2
         count = reporting.get("groups") or self._samples
         error = math.sqrt(max(0.0, between * (1 - between)) / max(1, count))
-        if before - now <= max(MIN_FALL, ERRORS * error):
+        if before - now <= max(MIN_DROP, ERRORS * error):
             return NO_MESSAGE
         then = then.format(f"{100 * before:.1f} %")
         return Message(

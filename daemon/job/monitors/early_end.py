@@ -1,4 +1,5 @@
-"""A job with `training.patience` ends before its last round when no peer's model gets better.
+"""Ends a job before its last round when no peer's model gets better (early stopping, with
+`training.patience`).
 
 Theory of operation. Each peer watches the metric `training.best_by`, usually the loss, on the half
 of its held-out records that chooses (`choice`). When the best value is `patience` rounds old, the

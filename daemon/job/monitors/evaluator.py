@@ -28,11 +28,11 @@ class Evaluator:
     """The evaluations of one run."""
 
     def __init__(
-        self, local: LocalPeer, learner: Learner, settings: Training, ready: Configured
+        self, local: LocalPeer, learner: Learner, settings: Training, configured: Configured
     ) -> None:
         self._local = local
         self._learner = learner
-        self._evaluations = Evaluations(settings, ready.test_samples, trio.current_time())
+        self._evaluations = Evaluations(settings, configured.test_samples, trio.current_time())
         self._is_due = False
         self._judges = False  # in this round
         self._results: list[Evaluated] = []  # in this round: before and after the mixing

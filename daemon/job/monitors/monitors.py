@@ -38,7 +38,7 @@ class Monitors:
         local: LocalPeer,
         *,
         job: Job,
-        ready: Configured,
+        configured: Configured,
         history: Sequence[RoundResult],
         privacy_warning: Callable[[], Message],
     ) -> None:
@@ -49,25 +49,25 @@ class Monitors:
         self._warnings: dict[str, Message] = {}  # by kind
         self.stop = False  # whether a monitor has ended the training
         self._pace = Pace(
-            job, ready.message_bytes, local.progress.author, has_partners=local.others() > 0
+            job, configured.message_bytes, local.progress.author, has_partners=local.others() > 0
         )
-        can_evaluate = job.trains_script or ready.test_samples > 0
-        self._constant = ConstantAnswer(job, has_held_out=ready.test_samples > 0)
+        can_evaluate = job.trains_script or configured.test_samples > 0
+        self._constant = ConstantAnswer(job, has_held_out=configured.test_samples > 0)
         drops = decode_drops(local.store.get(DROPS_KEY), local.progress.run)
         local.progress.health.drops = drops
-        self._collapse = Collapse(job, drops, data_since=ready.data_since)
+        self._collapse = Collapse(job, drops, data_since=configured.data_since)
         self._monitors: list[Monitor] = [
             self._collapse,
             self._constant,
-            Decline(ready.test_samples),
+            Decline(configured.test_samples),
             self._pace,
             Patience(local, job.training, can_evaluate=can_evaluate),
             Convergence(job.training, local.report),
         ]
         for result in history:
             self._add(result)
-        if ready.device_warning:
-            self.warn("device", ready.device_warning)
+        if configured.device_warning:
+            self.warn("device", configured.device_warning)
         self._show()
 
     def add(self, result: RoundResult) -> None:
@@ -98,8 +98,10 @@ class Monitors:
         if self._trains_script:  # after a restart, the script is not there to evaluate again
             if (last := last or self._constant.scores) is not None:
                 local.remember({STORED: json.dumps([model, asdict(last)])})
-            elif (stored := json.loads(local.store.get(STORED, "[null]")))[0] == model:
-                last = Scores(**stored[1])
+            else:
+                stored_model, *stored_scores = json.loads(local.store.get(STORED, "[null]"))
+                if stored_model == model:
+                    last = Scores(**stored_scores[0])
         result = RoundResult(progress.position.round)
         self._take(self._constant.end(last), result)
         self._take(self._collapse.end(result.round, metrics_of(progress.results.metrics)), result)
@@ -150,6 +152,8 @@ class Monitors:
         self._local.report("train.warning", {"kind": kind, "round": number, "reason": str(reason)})
 
     def _show(self) -> None:
+        """Copy the warnings into `Progress.health`, the most important first, and store a
+        collapse."""
         progress = self._local.progress
         progress.health.worse = self._warnings.get(WORSE, NO_MESSAGE)
         progress.health.own_standing = self._constant.standing

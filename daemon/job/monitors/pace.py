@@ -1,5 +1,6 @@
-"""Warnings for the user about a run: this peer mixes with no other peer, or is slower than its
-neighbours. Each warning has measurements and says what to do.
+"""Warns the owner if this peer mixes with no other peer, or is slower than its neighbours. Each
+warning has measurements, and says what to do. `Pace` is one of the monitors that see each round's
+result.
 
 Without I/O. Rules kept here:
 - only successive rounds count, because single rounds are often slow or without partners;
@@ -94,7 +95,9 @@ class Pace:
             self.alone_rounds += 1
 
     @property
-    def _use(self) -> str:
+    def _remedy_prefix(self) -> str:
+        """The beginning of a remedy. Only the job's author can change the job, so other owners read
+        that the author is told."""
         return f"{self.author}, who submitted the job, is told to use" if self.author else "Use"
 
     @property
@@ -109,6 +112,7 @@ class Pace:
         return "gossip.fragments" if self._has_fragments else self.job.algorithm.name
 
     def _alone_reason(self, result: RoundResult) -> Message:
+        """Word the warning that this peer mixes with no other, with its likely cause."""
         if result.neighbours == 0:
             remedy = Remedy(
                 "no neighbour trains this job: see gossipctl members and train status",
@@ -136,6 +140,7 @@ class Pace:
         )
 
     def _line_reason(self, result: RoundResult) -> Message:
+        """Word a warning if the connections to most neighbours are too slow for a round."""
         slow = result.slow or 0
         neighbours = result.neighbours or 0
         exchange_s = result.exchange_s
@@ -152,13 +157,14 @@ class Pace:
             f"the connection to {slow} of {neighbours} neighbours is too slow for a round: a"
             f" message of {self.message_bytes / 1e6:.1f} MB{duration}",
             Remedy(
-                f"{effect}. {self._use}{remedy} more training.local_steps per round, or a smaller"
-                " model",
+                f"{effect}. {self._remedy_prefix}{remedy} more training.local_steps per round,"
+                " or a smaller model",
                 page=TELL_FOUNDER,
             ),
         )
 
     def _work_reason(self, local_s: float, early_s: float) -> Message:
+        """Word the warning that the neighbours wait for this peer's training."""
         job = self.job
         if job.training.round_s and job.trains_script:
             remedy = "a longer training.round_s: one step or validation of this script takes longer"
@@ -176,16 +182,17 @@ class Pace:
         )
         return Message(
             f"the neighbours wait for this peer: {times}.",
-            Remedy(f"{self._use} {remedy}", page=TELL_FOUNDER),
+            Remedy(f"{self._remedy_prefix} {remedy}", page=TELL_FOUNDER),
             page=f"the others wait for this site: {times}.",
         )
 
     def _steps_reason(self, result: RoundResult) -> Message:
+        """Word the warning that this peer takes too few steps in a round of fixed duration."""
         problem = Message(
             "records count less than those of others: it manages too few steps in a round"
             f" ({result.steps}) to scale them to the common {result.effective_steps}.",
             Remedy(
-                f"{self._use} fixed training.local_steps in place of training.round_s",
+                f"{self._remedy_prefix} fixed training.local_steps in place of training.round_s",
                 page=TELL_FOUNDER,
             ),
         )

@@ -64,7 +64,8 @@ async def evaluate_last(
 
 
 def _add_evaluation(results: Results, evaluation: Evaluated, *, is_mixed: bool) -> None:
-    """`is_mixed`: the metrics also replace those after the last round's mixing."""
+    """Show an evaluation as that of the last model. If the model `is_mixed`, the metrics also
+    replace those of the last round."""
     results.last = cast("ModelFigures", evaluation.last) or None
     if not evaluation.last:
         return

@@ -59,6 +59,7 @@ class MemberWatch:
             await local.news()
 
     def _compute(self) -> Members:
+        """Collect the members' notices and the member table, and pass them to `members_of`."""
         local = self._local
         posted = self._board.posted
         if posted is None or not self._has_learner:

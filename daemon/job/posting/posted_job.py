@@ -80,6 +80,6 @@ def run_name(version: int, text: str) -> str:
     return f"{version}-{digest_of(text)}"
 
 
-def is_run_name(word: str) -> bool:
-    """Whether `word` has the form of `run_name`."""
-    return re.fullmatch(r"[0-9]+-[0-9a-f]{16}", word) is not None
+def is_run_name(text: str) -> bool:
+    """Whether `text` has the form of `run_name`."""
+    return re.fullmatch(r"[0-9]+-[0-9a-f]{16}", text) is not None

@@ -144,6 +144,8 @@ class Withdrawals:
                 notices.send(notices.signed(topic, "", run=shown.run), at_once=True)
 
     def _collect(self) -> None:
+        """Copy the withdrawals of all members, this peer's included, into
+        `Progress.withdrawals`."""
         local = self._local
         kinds = {
             peer: kind

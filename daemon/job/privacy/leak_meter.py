@@ -29,13 +29,13 @@ class LeakMeter:
     """The measurements of one run."""
 
     def __init__(
-        self, local: LocalPeer, learner: Learner, *, run: str, job: Job, ready: Configured
+        self, local: LocalPeer, learner: Learner, *, run: str, job: Job, configured: Configured
     ) -> None:
         self._local = local
         self._learner = learner
         self._run = run
         trains = not job.trains_script and job.algorithm.name != "consensus"
-        self._is_possible = trains and ready.test_samples > 0
+        self._is_possible = trains and configured.test_samples > 0
         self._omits_gradients = job.algorithm.name == SCAFFOLD
         self._cost_s = 0.0
         self._last_s = trio.current_time()

@@ -204,9 +204,9 @@ class Ledger:
             return None
         taken = [entry for entry in await store.in_thread(store.private_steps) if entry.run in runs]
         by_run = await store.in_thread(declared, store)
-        if not any(
-            run != self._run and run in runs for run in (*by_run, *(entry.run for entry in taken))
-        ):
+        spending_runs = {*by_run, *(entry.run for entry in taken)}
+        has_ancestor_spent = any(run != self._run and run in runs for run in spending_runs)
+        if not has_ancestor_spent:
             return self._job.privacy.epsilon
         steps = [(entry.noise, entry.rate, entry.steps) for entry in taken]
         if plan.rounds:

@@ -139,6 +139,8 @@ class LearnerProcess:
             self._lock.release()
 
     async def _exchange(self, command: Command, payload: Sequence[Payload]) -> tuple[Reply, Buffer]:
+        """Write one command and read its reply. A payload that has to be copied is packed in a
+        thread."""
         parts = as_parts(payload)
         loans = self._loans
         if loans.has_to_copy(parts):
@@ -238,6 +240,7 @@ async def _start(log_file: Path, reach: Reach | None) -> tuple[socket.socket, tr
 
 
 async def _spawn(channel: socket.socket, log: IO[bytes], reach: Reach | None) -> trio.Process:
+    """Start the learner's process, and hand it its end of the channel."""
     command, options = processes.popen_arguments(
         [*program("learner.worker", reach), "--fd", str(channel.fileno())],
         processes.Kind.APART,  # Ctrl-C reaches only the daemon, which then ends its learner

@@ -1,5 +1,7 @@
 """Run the owner's training script (`learner.script`) when the learner waits for one.
 
+A script's *turn* is the time in which it takes a round's training steps.
+
 Rules kept here:
 - a script that crashes after its first turn (after the network has accepted its model) is started
   again, after a growing delay;
@@ -151,6 +153,7 @@ class ScriptProcess:
         return code, last_turn
 
     async def _start(self) -> tuple[trio.Process, ProcessTree]:
+        """Start the script in a process tree of its own, with its output in a new log."""
         config = self._config
         self._log.write_bytes(b"")
         with open_log(self._log) as log:

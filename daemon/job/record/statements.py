@@ -110,7 +110,7 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_empty(self) -> bool:
-        """Whether it adds nothing to a record."""
+        """Whether the statement adds nothing to a record."""
         return not (self.rounds or self.inherited or self.gaps)
 
 
@@ -195,7 +195,8 @@ class Record:
         return max(known) if known and len(known) == len(self.parts) and not self.gaps else None
 
     def to_json(self) -> SignedRecord:
-        """For the control API and `gossipctl verify`; docs/results.md explains the keys."""
+        """Return the record for the control API and `gossipctl verify`. docs/results.md explains
+        the keys."""
         statements = {signed.peer: signed.read() for signed in self.signed}
         trained = [statement for statement in statements.values() if statement.rounds]
         deltas = [statement.delta for statement in statements.values()] + [

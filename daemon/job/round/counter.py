@@ -33,7 +33,10 @@ class RoundCounter:
         position = setup.local.progress.position
         self._position = position
         self.restore(
-            position, round=setup.ready.round, trained=setup.ready.trained, rounds=self._rounds
+            position,
+            round=setup.configured.round,
+            trained=setup.configured.trained,
+            rounds=self._rounds,
         )
         position.was_joint = was_joint
         # How often the current round has been repeated alone. The history of a joint model has a

@@ -54,10 +54,10 @@ class Rounds:
         local = setup.local
         learner = setup.learner
         job = setup.job
-        ready = setup.ready
+        configured = setup.configured
         self._local = local
         self._job = job
-        self._size_bytes = ready.message_bytes
+        self._size_bytes = configured.message_bytes
         self._exchange = exchange
         self._work = work
         self._counter = counter
@@ -66,8 +66,8 @@ class Rounds:
         self._paces = paces
         self._lies = lies
         self._lie_to: tuple[str, ...] = ()  # in this round
-        self._leaks = LeakMeter(local, learner, run=setup.run, job=job, ready=ready)
-        self._evaluator = Evaluator(local, learner, job.training, ready)
+        self._leaks = LeakMeter(local, learner, run=setup.run, job=job, configured=configured)
+        self._evaluator = Evaluator(local, learner, job.training, configured)
         self._spectral_gap = SpectralGap(setup.nursery)
         self._twins = Twins()
         self._sizes = KnownSizes(local, job)
@@ -87,13 +87,16 @@ class Rounds:
         await self._sizes.before_round(work)
         started = trio.current_time()
         local.progress.waits.begin_round()
-        before = self._unreported or (local.bytes_sent, local.bytes_received)
+        bytes_before = self._unreported or (local.bytes_sent, local.bytes_received)
         restart = await self._exchange.before_training(number)
         self._lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
         rests = await self._ledger.rests(number, has_ended=bool(work.ended))
-        sites = local.sizes.total, len(local.sizes.counted)
+        total_records = local.sizes.total
+        site_count = len(local.sizes.counted)
         effective = self._paces.effective_steps(number)
-        command = RunLocal(number, restart, self._lie_to, rests, *sites, effective)
+        command = RunLocal(
+            number, restart, self._lie_to, rests, total_records, site_count, effective
+        )
         done, vectors = await work.train(command)
         self._paces.announce(number, done.steps)
         if self._exchange.is_joint:
@@ -122,14 +125,14 @@ class Rounds:
         if measures_leaks:
             await self._leaks.end(number)
         if self._exchange.is_joint and not averaged.counts:
-            self._unreported = before
+            self._unreported = bytes_before
             return None
         self._unreported = None
         partners = averaged.gathered.summed or partners
         counter.update_group_size(partners, trio.current_time() - started)
         averaged = await self._with_completed(averaged)
         await self._evaluator.after_mixing()
-        return self._result(number, done, averaged, started=started, counted=before)
+        return self._result(number, done, averaged, started=started, bytes_before=bytes_before)
 
     async def finish(self) -> bool:
         """After the last round, complete the open exchanges. Returns whether another peer's model
@@ -248,10 +251,10 @@ class Rounds:
         averaged: Averaged,
         *,
         started: float,
-        counted: tuple[int, int],
+        bytes_before: tuple[int, int],
     ) -> RoundResult:
         """The metrics of a round's training, exchange, mixing and evaluations. `started` and
-        `counted` are the time and the bytes sent and received at its beginning."""
+        `bytes_before` are the time and the bytes sent and received at its beginning."""
         local = self._local
         job = self._job
         gathered = averaged.gathered
@@ -260,6 +263,7 @@ class Rounds:
         own_weight, weights = final_weights(job, gathered, mixed)
         ages = gathered.ages.values()
         graph = local.overlay.graph
+        sent_before, received_before = bytes_before
         return RoundResult(
             number,
             neighbours=len(gathered.partners),
@@ -283,8 +287,8 @@ class Rounds:
             local_s=done.seconds,
             mix_s=mixed.seconds,
             round_s=trio.current_time() - started - gathered.idle_s,
-            bytes_sent=local.bytes_sent - counted[0],
-            bytes_received=local.bytes_received - counted[1],
+            bytes_sent=local.bytes_sent - sent_before,
+            bytes_received=local.bytes_received - received_before,
             steps=done.steps if job.training.round_s else None,
             effective_steps=done.effective_steps if job.training.round_s else None,
             step_scale=round(done.scale, 6) if job.training.round_s else None,

@@ -32,6 +32,7 @@ class SpectralGap:
         return self._gap
 
     async def _estimate(self, graph: Graph, rule: str, key: object) -> None:
+        """Compute the gap, and keep it unless the members have changed meanwhile."""
         gap = None
         learners = graph.learners()
         period = graph.topology.period

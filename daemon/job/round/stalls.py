@@ -1,4 +1,5 @@
-"""Notice that this peer's training makes no progress, and tell the others when to go on without it.
+"""Notices that this peer's training makes no progress (a *stall*), and tells the other members when
+to go on without it. `WatchedLearner` wraps the learner during a run, and times its commands.
 
 Theory of operation. A daemon stays responsive while its learner or its training script hangs, so
 each peer judges itself, and all members hear one verdict. Progress is a training step, or the end

@@ -204,12 +204,13 @@ class Contribution:
         if not tally.is_shared:
             # Steps under an earlier release may have been shared.
             gaps = (OLDER,) if OLDER in tally.gaps else ()
-            tally = self.tally = Tally(
+            tally = Tally(
                 gaps=gaps,
                 model_sha256=tally.model_sha256,
                 loaded_digest=tally.loaded_digest,
                 epsilon=tally.epsilon,
             )
+            self.tally = tally
         tally.is_taken = True
         tally.is_replaced = False
         self._on_received(tally)

@@ -42,7 +42,7 @@ STATES = tuple(state.value for state in State)
 # Only neighbours see this state: the sender makes no progress, and rounds go on without it.
 STALLED = "stalled"
 STALLS_SINCE = 20
-_STATE_BY_WORD = {state.value: state for state in State} | {STALLED: State.STOPPED}
+_STATE_BY_NAME = {state.value: state for state in State} | {STALLED: State.STOPPED}
 
 
 class JobState(Packed, frozen=True, tag="job"):
@@ -129,11 +129,10 @@ class TrainState(Packed, frozen=True, tag="train"):
     is_spent: Annotated[bool, since(JOINT_SINCE)] = False
 
     def __post_init__(self) -> None:
-        if self.state not in _STATE_BY_WORD:
+        if self.state not in _STATE_BY_NAME:
             raise ValueError("unknown training state")
-        if not all(
-            0 <= n < 2**53 for n in (self.round, self.samples, self.trained, self.preparation)
-        ):
+        counts = (self.round, self.samples, self.trained, self.preparation)
+        if not all(0 <= count < 2**53 for count in counts):
             raise ValueError("number out of range")
         if not 0 <= self.company < 2**32:  # also refuses NaN
             raise ValueError("number out of range")
@@ -147,7 +146,7 @@ class TrainState(Packed, frozen=True, tag="train"):
     @property
     def life(self) -> State:
         """The sender's `state` with its properties. One that is STALLED counts as stopped."""
-        return _STATE_BY_WORD[self.state]
+        return _STATE_BY_NAME[self.state]
 
     def fits(self, other: TrainState) -> bool:
         """Whether the models of two peers can be mixed."""

@@ -93,6 +93,7 @@ class View:
         }
 
     def _valid_report(self, peer: str) -> Neighbour | None:
+        """Return a neighbour's report, unless it has expired or the neighbour is blocked."""
         report = self._reports.get(peer)
         is_shown = report is not None and self._is_valid(report) and not self.is_blocked(peer)
         return report if is_shown else None
@@ -105,12 +106,14 @@ class View:
         that its earlier reports are void."""
         neighbour = self._reports.setdefault(peer, Neighbour())
         if not self._is_valid(neighbour):
-            neighbour = self._reports[peer] = Neighbour()
+            neighbour = Neighbour()
+            self._reports[peer] = neighbour
         neighbour.valid_until = math.inf
         another_run = neighbour.state is None or neighbour.state.run != state.run
         has_restarted = another_run or state.state == "starting"
         if has_restarted:
-            neighbour = self._reports[peer] = Neighbour(announced_at=now)
+            neighbour = Neighbour(announced_at=now)
+            self._reports[peer] = neighbour
         neighbour.state = state
         neighbour.heard_at = now
         return has_restarted
@@ -342,6 +345,8 @@ class View:
     def _takes_part(
         self, peer: str, own_state: TrainState, lead: float, *, was_left_out: bool
     ) -> bool:
+        """Whether a neighbour has announced this peer's next round, or is active and near enough to
+        it."""
         neighbour = self._reports[peer]
         assert neighbour.state is not None
         if own_state.round + 1 in neighbour.announced:
@@ -396,9 +401,9 @@ class View:
         return leaders
 
     def donors(
-        self, own_state: TrainState, at_least: int, *, trained: bool = True
+        self, own_state: TrainState, min_round: int, *, trained: bool = True
     ) -> tuple[str, ...]:
-        """The neighbours that have completed `at_least` rounds and can give a model that fits this
+        """The neighbours that have completed `min_round` rounds and can give a model that fits this
         peer's; a `trained` one may come from an earlier run."""
         min_trained = 1 if trained else 0
         return tuple(
@@ -407,7 +412,7 @@ class View:
             if neighbour.state is not None
             and neighbour.state.life.gives_model
             and own_state.fits(neighbour.state)
-            and (progress := neighbour.progress(own_state.run)) >= at_least
+            and (progress := neighbour.progress(own_state.run)) >= min_round
             and progress + neighbour.earlier >= min_trained
         )
 

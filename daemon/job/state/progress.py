@@ -33,7 +33,8 @@ SEE_STUDY = Message(
 
 @dataclass(frozen=True, slots=True)
 class Features:
-    """For how many pictures or different texts a pretrained base has computed the features."""
+    """The progress of a pretrained base that computes the features of pictures or different
+    texts."""
 
     done: int
     total: int

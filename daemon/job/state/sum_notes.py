@@ -57,10 +57,12 @@ class Ready(Packed, frozen=True):
 
 
 class GroupTerms(Packed, frozen=True, tag="terms"):
-    """With whom the sender can sum. It `hears` these members, itself included. Of them, it has
-    `approved` some, and wants some to `sit_out`. A group needs `smallest` approved
-    members. If `whole` is not 0, it accepts only all its approved members, which are so many.
-    `session` is random, and changes when the sender's learner restarts."""
+    """The sender's conditions for a group.
+
+    `hears` lists the members that it hears from, itself included. Its owner has `approved` some of
+    them, and it wants some to `sit_out`. A group needs `smallest` approved members. If `whole` is
+    not 0, the sender accepts only the group of all its approved members, and `whole` is their
+    number. `session` is random, and changes when the sender's learner restarts."""
 
     run: str
     session: int

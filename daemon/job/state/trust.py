@@ -83,7 +83,8 @@ class Trust:
             if used.get(peer, 0.0) > 0 or weight == 0:
                 self._dropped.pop(peer, None)
                 continue
-            self._dropped[peer] = rounds = self._dropped.get(peer, 0) + 1
+            rounds = self._dropped.get(peer, 0) + 1
+            self._dropped[peer] = rounds
             if len(self._dropped) > KEPT_PEERS:
                 del self._dropped[next(iter(self._dropped))]
             if rounds % SUSPICIOUS_ROUNDS == 0 and _is_power_of_ten(rounds // SUSPICIOUS_ROUNDS):

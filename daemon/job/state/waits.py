@@ -86,7 +86,8 @@ class Waits:
         for round in self._rounds:
             for peer, seconds in round.by_peer.items():
                 shares[peer] += seconds / self._total_s
-        return dict(sorted(shares.items(), key=lambda entry: -entry[1]))
+        largest_first = sorted(shares, key=lambda peer: -shares[peer])
+        return {peer: shares[peer] for peer in largest_first}
 
     @property
     def are_others_slower(self) -> bool:

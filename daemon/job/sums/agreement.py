@@ -1,5 +1,8 @@
 """How members agree on the group of a secure sum, and find that a sum has failed.
 
+With secure aggregation, all members share one *joint* model. In each round a *group* of them adds
+up their updates, which each has *masked* so that only the sum can be read (`exchange`).
+
 Without I/O: `Agreement.handle` takes an event and the time in seconds, and returns effects.
 
 Each member tells all others whom it hears (`GroupTerms`). From these, each finds the best group
@@ -64,7 +67,7 @@ class Agreement:
     def __init__(
         self, me: str, *, run: str, rounds: int, session: int, approved: ApprovedMembers
     ) -> None:
-        """`rounds`: those of the job. `session` is a random number below 2**53."""
+        """`rounds` is the job's number of rounds. `session` is a random number below 2**53."""
         self._me = me
         self._run = run
         self._rounds = rounds
@@ -167,6 +170,7 @@ class Agreement:
     # Events.
 
     def _apply(self, event: Event) -> list[Effect]:
+        """Change the state by one event. Returns the effects that follow directly from it."""
         now = self._now
         match event:
             case events.Received(peer, note):
@@ -357,9 +361,8 @@ class Agreement:
                     return self._begin(mask)
         members = _digest(self.proposed)
         others = [standings[peer] for peer in self.proposed if peer != self._me]
-        if self._starting() or any(
-            other.members != members or other.has_masked for other in others
-        ):
+        do_all_agree = all(other.members == members and not other.has_masked for other in others)
+        if self._starting() or not do_all_agree:
             return []
         mask = self._admitted(self.proposed)
         # After a failure, a note may be older than the failed sum, and its key deleted.

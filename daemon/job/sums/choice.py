@@ -1,4 +1,5 @@
-"""Which group the members of a secure sum choose, as a pure function of their `GroupTerms`.
+"""Chooses the group of members whose updates are added in a secure sum. The choice is a pure
+function of the members' conditions (`GroupTerms`), so all members compute the same group.
 
 No member leads. Each finds the best group that has itself in it. A group's rank depends only on
 the terms of its own members, who all hear each other. So the members of the best group of all
@@ -31,16 +32,17 @@ MAX_CLIQUES = 324
 def best_group(me: str, terms: Mapping[str, GroupTerms], idle: Set[str]) -> tuple[str, ...]:
     """The sorted ids of the best group with `me` in it, () if there is none. `terms` are those of
     the members that take part, `me` included. The `idle` ones add only zeros."""
-    for sits_out in (
-        (True, False) if any(peer_terms.sit_out for peer_terms in terms.values()) else (False,)
-    ):
+    # First try to leave out the members that should sit out, and then try with them.
+    should_any_sit_out = any(peer_terms.sit_out for peer_terms in terms.values())
+    for sits_out in (True, False) if should_any_sit_out else (False,):
         links = _links(terms, sits_out=sits_out)
         cliques = islice(_cliques(frozenset({me}), links[me], frozenset(), links), MAX_CLIQUES)
         groups = [
             group for clique in cliques for group in _groups(clique, terms, idle) if me in group
         ]
         if groups:
-            return min((_rank(group, terms), tuple(sorted(group))) for group in groups)[1]
+            _, best = min((_rank(group, terms), tuple(sorted(group))) for group in groups)
+            return best
     return ()
 
 
@@ -88,7 +90,9 @@ def _cliques(
 def _groups(
     clique: frozenset[str], terms: Mapping[str, GroupTerms], idle: Set[str]
 ) -> Iterator[frozenset[str]]:
-    """The possible groups in a clique: all that accept it, and each approval needed whole."""
+    """Yield the possible groups in a clique. The candidates are the clique itself, and the approved
+    members of each member that needs all of them. Members that refuse a candidate are removed from
+    it."""
     approvals = {frozenset(terms[peer].approved) for peer in clique if terms[peer].whole}
     for group in {clique, *(approved for approved in approvals if approved <= clique)}:
         if len(group) > MAX_MEMBERS:

@@ -25,8 +25,8 @@ class Holds:
 
 @dataclass(frozen=True, slots=True)
 class TakesPart:
-    """Whether the others are to wait for this peer: not before its first round, in a pause or after
-    its last round. If not, an offered update is given up."""
+    """Says whether the others are to wait for this peer. `does` is false before its first round, in
+    a pause and after its last round. An offered update is then given up."""
 
     does: bool
 
@@ -40,8 +40,8 @@ class Approved:
 
 @dataclass(frozen=True, slots=True)
 class Offered:
-    """The learner has a new update of the model `joint`, and a new key. Training anew `repeats` the
-    update, or does not. `Mask` or `GiveUp` follows, at once or later."""
+    """The learner has a new update of the model `joint`, and a new key. `repeats` is true if
+    training again would give the same update. `Mask` or `GiveUp` follows, at once or later."""
 
     joint: Joint
     ready: Ready
@@ -65,8 +65,8 @@ class Failed:
 
 @dataclass(frozen=True, slots=True)
 class Tick:
-    """`Agreement.wake_at` has come. Unless this peer `works`, because its learner or its script is
-    stuck, the others go on without it."""
+    """The time `Agreement.wake_at` has come. `works` is false if this peer's learner or script is
+    stuck; the others then go on without it."""
 
     works: bool = True
 

@@ -79,7 +79,9 @@ class SumExchange:
         self._delay_s = 0.0
         self._state_at = 0.0
         self.epoch = 0  # a digest of the last group
-        if not setup.ready.trained:  # sums from new weights tell nothing about the earlier ones
+        if (
+            not setup.configured.trained
+        ):  # sums from new weights tell nothing about the earlier ones
             with suppress(StoreFailed):  # then the owner is asked
                 setup.local.approvals.keep_group(())
         setup.nursery.start_soon(self._driver.run)
@@ -162,7 +164,7 @@ class SumExchange:
             number=number,
             key=offered.key,
             sizes={
-                members: commands.slice_bytes(self._setup.ready.message_bytes, members)
+                members: commands.slice_bytes(self._setup.configured.message_bytes, members)
                 for members in range(MIN_MEMBERS, MAX_MEMBERS + 1)
             },
             on_event=driver.handle,
@@ -355,8 +357,11 @@ class SumExchange:
     def _new_outbox(self) -> Outbox:
         """Return an outbox that never gets a round's message, and so serves only the joint
         model."""
-        ready = self._setup.ready
+        configured = self._setup.configured
         take_model = self._setup.take_model
         return Outbox(
-            layout=ready.layout, samples=ready.samples, take_model=take_model, rounds=lambda: 1
+            layout=configured.layout,
+            samples=configured.samples,
+            take_model=take_model,
+            rounds=lambda: 1,
         )

@@ -47,9 +47,8 @@ def why_no_group(
     wanted = present & approved.members if terms[me].whole else present
     if apart := tuple(sorted(peer for peer in wanted if not wanted <= set(terms[peer].hears))):
         return "too few members all reach each other for a secure sum; {} miss some", apart
-    if refusing := tuple(
-        sorted(member for member in wanted if not accepts(terms[member], wanted, idle))
-    ):
+    refusing = tuple(sorted(peer for peer in wanted if not accepts(terms[peer], wanted, idle)))
+    if refusing:
         return "{} approved other members than those present; their status says which", refusing
     return f"a secure sum has at most {MAX_MEMBERS} members, and this peer is not among them", ()
 
@@ -61,9 +60,8 @@ def why_left_out(
     if they may only lack a note that is on its way."""
     if not elsewhere:
         return None
-    if excluding := tuple(
-        sorted(peer for peer, peer_terms in terms.items() if me in peer_terms.sit_out)
-    ):
+    excluding = tuple(sorted(peer for peer in terms if me in terms[peer].sit_out))
+    if excluding:
         return "this peer sits out some rounds, because it was lost during sums with {}", excluding
     mutual = {peer for peer, peer_terms in terms.items() if me in peer_terms.hears}
     if unreached := {other for peer in elsewhere for other in terms[peer].hears} - mutual:

@@ -60,20 +60,25 @@ class Served:
         self._added = trio.lowlevel.ParkingLot()
 
     def put_shares(self, mask: Mask, shares: Buffer) -> None:
-        """`shares`: one for each member, in the group's order. They are not copied."""
+        """Serve this peer's shares without copying them. There is one for each member, in the
+        group's order."""
         view = memoryview(shares)
         size = len(shares) // len(mask.members)
         for index, peer in enumerate(mask.members):
             self._put(mask, SHARE, peer, view[index * size : (index + 1) * size])
 
     def put_slice(self, mask: Mask, own: Buffer) -> None:
-        """`own`: this peer's slice of the sum."""
+        """Serve this peer's slice of the sum to all members."""
         for peer in mask.members:
             self._put(mask, SLICE, peer, own)
 
     def keep_slice(self) -> None:
         """The open sum is complete. All have this peer's shares, since it has their slices."""
-        self._complete = {key: blob for key, blob in self._open.items() if key[1].startswith(SLICE)}
+        self._complete = {
+            (peer, stream): blob
+            for (peer, stream), blob in self._open.items()
+            if stream.startswith(SLICE)
+        }
 
     def end_sum(self) -> None:
         """Serve nothing more of the open sum, except a slice that is kept."""
@@ -185,9 +190,8 @@ class Incoming:
         late_s = {peer: max(0.0, piece.ended_at - last_at) for peer, piece in slices.items()}
         for durations_s in (sending_s, late_s):
             limit_s = max_duration_s(durations_s.values(), local_s)
-            if slow_peers := sorted(
-                peer for peer, duration_s in durations_s.items() if duration_s > limit_s
-            ):
+            slow_peers = sorted(peer for peer in durations_s if durations_s[peer] > limit_s)
+            if slow_peers:
                 return tuple(slow_peers)
         return ()
 
@@ -200,6 +204,8 @@ class Incoming:
             pieces.clear()
 
     async def _fetch(self, peer: str, kind: str, piece: Piece) -> None:
+        """Fetch a member's share or slice, and try again until it arrives or the sum has to
+        fail."""
         local = self._local
         stream = stream_of(kind, self._key)
 
@@ -236,7 +242,8 @@ class Incoming:
                 self._wake()
 
     def _check(self, offer: Offer) -> None:
-        """Raises Unfit. Until the group is known, the size of any group will do."""
+        """Raise Unfit unless an offer has the size of a slice. Until the group is known, the size
+        for any group will do."""
         mask = self._mask
         is_known = mask is not None and offer.layout == mask.group
         sizes = [self._sizes[len(mask.members)]] if mask and is_known else self._sizes.values()

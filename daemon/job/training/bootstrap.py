@@ -65,13 +65,13 @@ class Bootstrapper:
         *,
         run: str,
         job: Job,
-        ready: Configured,
+        configured: Configured,
         tensors: Payload,
         goes_first: Callable[[str], bool],
         stage: Scope,
         counter: RoundCounter,
     ) -> None:
-        """`ready` and `tensors`: the learner's reply to Configure. `goes_first`: see
+        """`configured` and `tensors`: the learner's reply to Configure. `goes_first`: see
         `FirstWeights`."""
         self.taken_from: Sequence[str] = ()
         """The donors of the last model that replaced this peer's."""
@@ -81,7 +81,7 @@ class Bootstrapper:
         self._local = local
         self._learner = learner
         self._run = run
-        self._ready = ready
+        self._configured = configured
         self._tensors = tensors
         self._max_byzantine = job.robust.liars if job.robust.active else 0
         self._rounds = job.training.rounds
@@ -137,9 +137,8 @@ class Bootstrapper:
             difference = differences(decode(self._tensors), decode(peer_tensors), where)
         except (FetchFailed, ValueError, trio.TooSlowError):
             state = self._local.view.state(peer)
-            difference = (
-                f"it has {self._ready.layout_text}, {where} {state.layout_text if state else '?'}"
-            )
+            peer_layout = state.layout_text if state else "?"
+            difference = f"it has {self._configured.layout_text}, {where} {peer_layout}"
         return Message(
             f"this peer's model is not the network's: {difference}.",
             "Use the same model code or script, options, classes and data shape as the other peers",
@@ -222,6 +221,8 @@ class Bootstrapper:
         return round
 
     async def _replace_model(self, donors: Sequence[str]) -> int | None:
+        """Replace this peer's model by the donors' average, fragment by fragment, and jump to their
+        round. Returns that round, or None if too few models arrived."""
         for fragment in self._parts:
             replaced = await self._replace(donors, fragment)
             if replaced is None:
@@ -229,7 +230,7 @@ class Bootstrapper:
             donors, command, reply = replaced
         self.taken_from = donors
         self._local.contribution.on_replaced()
-        if self._ready.keeps_sum:
+        if self._configured.keeps_sum:
             self._local.overlay.describe_me()
         if self._is_joint:
             round = command.round
@@ -249,13 +250,14 @@ class Bootstrapper:
         """Replace a fragment of this peer's model (0: the whole) by the average of the donors'.
         Returns the donors whose models arrived, the command and its reply, or None as
         `start_from`."""
-        ready = self._ready
+        configured = self._configured
         models = await ModelDownloads(
             self._local.overlay,
             donors,
             run=self._run,
-            layout=ready.layout,
-            size_bytes=BYTES_PER_VALUE * (ready.fragment_values if fragment else ready.dimension),
+            layout=configured.layout,
+            size_bytes=BYTES_PER_VALUE
+            * (configured.fragment_values if fragment else configured.dimension),
             rounds=self._rounds,
             max_byzantine=self._max_byzantine,
             refuse=self._local.trust.refuse,
@@ -281,9 +283,9 @@ class Bootstrapper:
             return None
         return tuple(models), command, reply
 
-    def _donors(self, at_least: int) -> tuple[str, ...]:
-        """The neighbours that have completed `at_least` rounds and have a model of this layout."""
-        return self._local.view.donors(self._local.train_state(), at_least)
+    def _donors(self, min_round: int) -> tuple[str, ...]:
+        """The neighbours that have completed `min_round` rounds and have a model of this layout."""
+        return self._local.view.donors(self._local.train_state(), min_round)
 
 
 def model_parts(job: Job) -> tuple[int, ...]:

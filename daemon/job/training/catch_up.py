@@ -48,7 +48,7 @@ class CatchUp:
         self._counter = counter
         self._bootstrapper = bootstrapper
         self._first = first
-        self._continues = setup.ready.continues
+        self._continues = setup.configured.continues
         self._retry_at = 0.0
 
     async def start(self, own_state: TrainState) -> None:

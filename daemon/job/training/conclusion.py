@@ -1,5 +1,7 @@
 """Conclude a run with its final model, and watch for reasons to open it again.
 
+A model *prevails* if its holders have together trained the most rounds (`posting.final_models`).
+
 A peer that should have mixed with others and did not reports `finished alone`. It trains on if they
 return. Any other finished peer only takes a model that prevails over its own.
 """

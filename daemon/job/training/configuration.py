@@ -185,9 +185,9 @@ class Configuration:
         only)."""
         is_live = self._local.overlay.members.is_live
         ids = set()
-        for word in self._config.lie.accomplices:
+        for name in self._config.lie.accomplices:
             try:
-                ids.add(self._local.sites.names().find(word, applies_to=is_live))
+                ids.add(self._local.sites.names().find(name, applies_to=is_live))
             except NameRefused as error:
                 log.warning("one of lie.accomplices is treated as honest: %s", error)
         return tuple(sorted(filter(is_live, ids)))
@@ -211,83 +211,86 @@ class Configuration:
     async def start(
         self,
         posted: PostedJob,
-        ready: Configured,
+        configured: Configured,
         tensors: Payload,
         *,
         stage: Scope,
         await_script: Between,
     ) -> Start:
-        """Take over the learner's reply (`ready`, `tensors`), and read what is stored about the
-        run. `ready` comes from `prepared`."""
+        """Take over the learner's reply (`configured`, `tensors`), and read what is stored about
+        the run. `configured` comes from `prepared`."""
         local = self._local
         progress = self._local.progress
-        if ready.device and not ready.device_warning:
-            local.remember({"device": ready.device})
-        progress.data.inputs_digest = await self._inputs_digest(posted.run, ready)
-        progress.model.frozen = ready.frozen
-        progress.data.meaning = ready.meaning
-        if ready.notes and ready.notes != progress.data.notes:
-            local.report("data.notes", {"run": posted.run, "notes": list(ready.notes)})
-        progress.data.notes = ready.notes
-        has_changed = await self._note_data(posted.run, ready)
-        await self._note_start(ready)
-        history = await self._history(posted.run) if ready.round else []
+        if configured.device and not configured.device_warning:
+            local.remember({"device": configured.device})
+        progress.data.inputs_digest = await self._inputs_digest(posted.run, configured)
+        progress.model.frozen = configured.frozen
+        progress.data.meaning = configured.meaning
+        if configured.notes and configured.notes != progress.data.notes:
+            local.report("data.notes", {"run": posted.run, "notes": list(configured.notes)})
+        progress.data.notes = configured.notes
+        has_changed = await self._note_data(posted.run, configured)
+        await self._note_start(configured)
+        history = await self._history(posted.run) if configured.round else []
         history = [
             _without_held_out_metrics(result)
-            if has_changed or result.round <= ready.data_since
+            if has_changed or result.round <= configured.data_since
             else result
             for result in history
         ]
         return Start(
             posted,
-            ready,
+            configured,
             tensors,
             folder=self.folder(posted),
             history=history,
-            was_joint=await self._was_joint(ready.continues or posted.run, history),
+            was_joint=await self._was_joint(configured.continues or posted.run, history),
             lies=bool(self._config.lie.attack),
             owner=self._config.privacy,
             stage=stage,
             await_script=await_script,
         )
 
-    async def prepared(self, ready: Configured, choice: Choice) -> Configured:
+    async def prepared(self, configured: Configured, choice: Choice) -> Configured:
         """Confirm the version of the data preparation, and return the learner's reply with the
         notes on that. Raises LearnerFailed."""
-        notes = await self._store.in_thread(choice.confirm, ready)
+        notes = await self._store.in_thread(choice.confirm, configured)
         progress = self._local.progress
         progress.data.preparation = choice.version
-        progress.data.depends_on_preparation = ready.depends_on_preparation
-        progress.data.changes_in_version_3 = ready.changes_in_version_3
-        return dataclasses.replace(ready, notes=(*ready.notes, *notes))
+        progress.data.depends_on_preparation = configured.depends_on_preparation
+        progress.data.changes_in_version_3 = configured.changes_in_version_3
+        return dataclasses.replace(configured, notes=(*configured.notes, *notes))
 
-    async def _note_data(self, run: str, ready: Configured) -> bool:
+    async def _note_data(self, run: str, configured: Configured) -> bool:
         """Show what the learner says of this peer's data, and report a change once. Returns whether
         that was now."""
         local = self._local
         progress = self._local.progress
-        progress.data.fingerprint = ready.fingerprint
-        progress.data.held_out = ready.test_groups
-        progress.data.since = ready.data_since
-        progress.data.changed = ready.data_changed
-        change = f"{run} {ready.data_since} {ready.fingerprint}"
-        if not ready.data_changed or await self._store.in_thread(self._store.get, CHANGE) == change:
+        progress.data.fingerprint = configured.fingerprint
+        progress.data.held_out = configured.test_groups
+        progress.data.since = configured.data_since
+        progress.data.changed = configured.data_changed
+        change = f"{run} {configured.data_since} {configured.fingerprint}"
+        if (
+            not configured.data_changed
+            or await self._store.in_thread(self._store.get, CHANGE) == change
+        ):
             return False
         forget_held_out(progress.results)
-        about = {"run": run, "round": ready.data_since, "message": ready.data_changed}
+        about = {"run": run, "round": configured.data_since, "message": configured.data_changed}
         local.report("data.changed", about)
         local.remember({CHANGE: change})
         return True
 
-    async def _note_start(self, ready: Configured) -> None:
+    async def _note_start(self, configured: Configured) -> None:
         """Record this learner's data and first model in this peer's contribution to the run."""
         digest = ""
         with suppress(StoreFailed):  # the store reports a full disk, and training goes on
-            digest = await self._store.in_thread(data_digest, self._store, ready.fingerprint)
+            digest = await self._store.in_thread(data_digest, self._store, configured.fingerprint)
         self._local.contribution.on_loaded(
-            is_trained=bool(ready.trained),
-            continues=ready.continues if ready.trained else "",
-            held_out=ready.test_samples,
+            is_trained=bool(configured.trained),
+            continues=configured.continues if configured.trained else "",
+            held_out=configured.test_samples,
             digest=digest,
         )
 
@@ -298,16 +301,16 @@ class Configuration:
         rows = await store.in_thread(lambda: store.rounds(run, since=0, limit=REMEMBERED_ROUNDS))
         return [RoundResult.from_json(row) for row in rows]
 
-    async def _inputs_digest(self, run: str, ready: Configured) -> str:
+    async def _inputs_digest(self, run: str, configured: Configured) -> str:
         """The digest of the model's inputs, which neighbours compare with theirs. In a run that an
         earlier release began without this comparison, a difference is tolerated."""
-        if not ready.facts:
+        if not configured.facts:
             return ""
-        if not ready.round:
+        if not configured.round:
             await self._store.in_thread(self._store.put, {COMPARED: run})
-            return ready.facts
+            return configured.facts
         is_compared = await self._store.in_thread(self._store.get, COMPARED) == run
-        return ready.facts if is_compared else f"{LENIENT}{ready.facts}"
+        return configured.facts if is_compared else f"{LENIENT}{configured.facts}"
 
     async def _was_joint(self, run: str, history: list[RoundResult]) -> bool:
         """Whether this peer has trained a run with others; earlier versions only stored rounds."""

@@ -74,11 +74,8 @@ class Ending:
         ):
             return set()
         is_merging = any(local.view.merging(peer) is not None for peer in linked)
-        if (
-            is_merging
-            or not_ended & self._final_models.done()
-            or local.view.finished(own_state, linked)
-        ):
+        have_done_rounds = not_ended & self._final_models.done()
+        if is_merging or have_done_rounds or local.view.finished(own_state, linked):
             return set()
         return linked | (not_ended & local.overlay.graph.wanted)  # a link may be down for a moment
 

@@ -1,5 +1,7 @@
 """Notice a learner that fails repeatedly, so that its restarts do not hide the problem.
 
+The supervisor restarts a learner after each failure, and passes the failure to `Failures`.
+
 Rules kept here:
 - REPEATS failures of one run without a recovery between them are a problem for the owner;
 - a learner has recovered when it has lived twice as long as the last ones that failed, and has got

@@ -8,7 +8,7 @@ Rules kept here:
 - the first round waits for all members that say that they are preparing, or a short job would end
   without their records. It does not wait for one that is paused, stopped, blocked or has failed;
 - Byzantine members may delay on purpose. As many as may be Byzantine get as long again as all the
-  others took, and at least LAST_ONES_S;
+  others took, and at least STRAGGLER_S;
 - the first round of scripts also waits, up to FIRST_WEIGHTS_S, for neighbours that are fetching the
   first weights. They count for `min_peers`, and would miss rounds that take no time;
 - the features of a job that this peer has are kept, however long it has been finished.
@@ -32,7 +32,7 @@ from learner.job.bases import feature_folders
 from learner.job.settings import Job
 from learner.protocol.messages import Working
 
-LAST_ONES_S = 600.0
+STRAGGLER_S = 600.0
 FIRST_WEIGHTS_S = 10.0  # a guess: a model that needs longer has long rounds, too
 TIDY_S = 600.0  # also the time in which all jobs of a starting daemon claim their features
 MAX_NAMED = 3  # members in a sentence
@@ -101,6 +101,7 @@ class FirstRound:
         return self._waits_for_records() or self._waits_for_weights()
 
     def _waits_for_weights(self) -> str:
+        """Return a reason while a neighbour fetches the first weights, for a limited time."""
         local = self._local
         now = trio.current_time()
         if local.progress.position.round:
@@ -116,20 +117,19 @@ class FirstRound:
         return "a neighbour is fetching the first weights" if now < self.until else ""
 
     def _waits_for_records(self) -> str:
+        """Return a reason while members still compute their features, and no round has begun."""
         local = self._local
         now = trio.current_time()
         local.progress.start.awaited = ()
-        if (
-            local.progress.position.round
-            or not local.members.preparing
-            or self._have_others_begun()
-        ):
+        if local.progress.position.round or not local.members.preparing:
+            return ""
+        if self._have_others_begun():
             return ""
         if (
             len(local.members.preparing) <= self._max_byzantine
             and self._preparing_until == math.inf
         ):
-            self._preparing_until = now + max(LAST_ONES_S, now - self._began)
+            self._preparing_until = now + max(STRAGGLER_S, now - self._began)
         self.until = self._preparing_until
         if now >= self.until:
             return ""

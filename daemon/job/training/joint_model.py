@@ -32,10 +32,10 @@ class JointModel:
         start_from: StartFrom,
         first: FirstWeights,
     ) -> None:
-        """`start_from` as in `Bootstrapper`."""
+        """`start_from` replaces this peer's model by a donor's (`Bootstrapper.start_from`)."""
         self._local = setup.local
         self._job = setup.job
-        self._continues = setup.ready.continues
+        self._continues = setup.configured.continues
         self._exchange = exchange
         self._counter = counter
         self._start_from = start_from

@@ -1,4 +1,8 @@
-"""The loop of a run: wait until training may go on, catch up, do a round, record it; then the end.
+"""Runs the main loop of a run. It waits until training may go on, catches up with the others if
+necessary, does a round and records it. After the last round it merges the models and concludes.
+
+The *leaders* are the neighbours to whose round this peer has to jump. With secure aggregation, all
+members share one *joint* model.
 
 Rules kept here:
 - a joining peer is `bootstrapping` until it has the average: it neither sends messages nor is it
@@ -77,7 +81,7 @@ class Start:
     """What a run starts from."""
 
     posted: PostedJob
-    ready: Configured  # the learner's reply to Configure
+    configured: Configured  # the learner's reply to Configure
     tensors: Payload  # the payload of that reply: the names and shapes of the model's tensors
     folder: Path  # of the run's checkpoints
     history: Sequence[RoundResult]  # the run's last stored rounds, oldest first
@@ -119,12 +123,12 @@ class Loop:
         local = setup.local
         learner = setup.learner
         job = setup.job
-        ready = start.ready
+        configured = start.configured
         self._local = local
         self._learner = learner
         self._run = setup.run
         self._job = job
-        self._ready = ready
+        self._configured = configured
         self._exchange = exchange
         self._merging = merging
         self._checkpoints = checkpoints
@@ -137,9 +141,15 @@ class Loop:
         self._last = history[-1] if history else RoundResult()
         self._best = BestModel(local, learner, start.folder, job.training.best_by)
         self._monitors = Monitors(
-            local, job=job, ready=ready, history=history, privacy_warning=lambda: ledger.warning
+            local,
+            job=job,
+            configured=configured,
+            history=history,
+            privacy_warning=lambda: ledger.warning,
         )
-        work = Work(local, learner, checkpoints, self._monitors, job=job, samples=ready.samples)
+        work = Work(
+            local, learner, checkpoints, self._monitors, job=job, samples=configured.samples
+        )
         self._work = work
         self._counter = counter
         self._ending = Ending(
@@ -156,7 +166,7 @@ class Loop:
             learner,
             run=setup.run,
             job=job,
-            ready=ready,
+            configured=configured,
             tensors=start.tensors,
             goes_first=first.goes_first,
             counter=counter,
@@ -231,7 +241,7 @@ class Loop:
         async with self._layout_errors():
             await self._bootstrapper.wait_for_neighbours(own_state)
         await self._catch_up.start(own_state)
-        if self._ready.continues:
+        if self._configured.continues:
             await self._checkpoints.save()  # from now on this run does not need the earlier one
 
     # A round.
@@ -314,8 +324,9 @@ class Loop:
         return is_new and present > 1 and not self._local.view.states()
 
     async def _check_layout(self) -> None:
-        """In the first round, peers may have begun at the same time with different models. Later, a
-        training script may have unfrozen layers that the others do not train."""
+        """Compare this peer's model with the neighbours'. In the first round, peers may have begun
+        at the same time with different models. Later, a training script may have unfrozen layers
+        that the others do not train."""
         local = self._local
         await self._warn_of_preparation()
         if local.progress.position.round == 0:
@@ -401,7 +412,7 @@ class Loop:
 
     def _why_already_finished(self) -> str:
         """Why a new job has no rounds left to train, '' if it has some."""
-        earlier = self._ready.continues
+        earlier = self._configured.continues
         rounds = self._job.training.rounds
         if not earlier or self._local.progress.position.round < rounds:
             return ""

@@ -45,11 +45,14 @@ CHANGED = (
 
 
 class Choice:
-    """The version for one start of a learner. Which earlier run it goes on with is known only after
-    it has read the data, so `version` is a guess until `confirm`."""
+    """Chooses the version for one start of a learner.
+
+    Only after the learner has read the data is it known which earlier run it continues. So
+    `version` is a guess until `confirm` has checked it."""
 
     def __init__(self, store: JobStore, posted: PostedJob, runs: Sequence[SavedRun]) -> None:
-        """`runs`: those that the job may go on with, the last saved first. Reads the disk."""
+        """`runs` are the saved runs that the job may continue, the last saved first. This reads the
+        disk."""
         self._store = store
         self._posted = posted
         self._runs = {
@@ -60,19 +63,22 @@ class Choice:
         likely = posted.run if posted.run in self._runs or not earlier else Path(earlier[0][0]).name
         self.version = self._fixed or self._of_model(likely) or UNNAMED
 
-    def confirm(self, ready: Configured) -> tuple[str, ...]:
-        """Remember the version, now that the learner has its model. Returns notes for the owner.
+    def confirm(self, configured: Configured) -> tuple[str, ...]:
+        """Store the version, now that the learner has its model. Returns notes for the owner.
 
-        Raises LearnerFailed: anew if the guess was wrong, job if the owner has to choose."""
+        Raises LearnerFailed. Its kind is "anew" if the guess was wrong, so that the learner starts
+        again, and "job" if the owner has to choose."""
         if self._posted.job.trains_script:
             return ()
-        run = ready.continues or self._posted.run
-        trained_with = self._of_model(run) if ready.trained else UNNAMED
+        run = configured.continues or self._posted.run
+        trained_with = self._of_model(run) if configured.trained else UNNAMED
         if self._fixed:
             has_base = bool(self._posted.job.model.base)
-            differs = ready.continues and _other_inputs(trained_with, self._fixed, ready, has_base)
+            differs = configured.continues and _other_inputs(
+                trained_with, self._fixed, configured, has_base
+            )
             return (CHANGED.format(now=self._fixed, before=trained_with),) if differs else ()
-        if trained_with == UNKNOWN and ready.depends_on_preparation:
+        if trained_with == UNKNOWN and configured.depends_on_preparation:
             raise LearnerFailed("job", question(run), reason_code=reasons.PREPARATION)
         wanted = trained_with or self.version
         if wanted != self.version:
@@ -140,11 +146,12 @@ def of_neighbours(
 def difference(name: str, peer_version: int, own_version: int) -> Message:
     """Say why a neighbour's model is not mixed, and what to do."""
     return Message(
-        f"{name} prepares its data by version {peer_version} and this peer by version {own_version}, so their"
-        " models are not mixed",
+        f"{name} prepares its data by version {peer_version} and this peer by version"
+        f" {own_version}, so their models are not mixed",
         Remedy(
-            f"take the version with which the run began: gossipctl train prepare {peer_version} here, or"
-            f" gossipctl train prepare {own_version} at {name} (it needs gossipd 0.2 or later)",
+            f"take the version with which the run began: gossipctl train prepare {peer_version}"
+            f" here, or gossipctl train prepare {own_version} at {name}"
+            " (it needs gossipd 0.2 or later)",
             page=f"{ASK_OPERATOR} to choose the version with which the run began",
         ),
         page=f"{name} prepares its data in another way, so your models are not mixed",
@@ -165,15 +172,15 @@ def question(run: str) -> Message:
     )
 
 
-def _other_inputs(before: int, now: int, ready: Configured, has_base: bool) -> bool:
+def _other_inputs(before: int, now: int, configured: Configured, has_base: bool) -> bool:
     """Whether two versions are known to give other inputs for this peer's data."""
     if before not in SAME_INPUTS or before == now:
         return False
     if has_base and max(before, now) >= WHOLE:
         return True
-    if ready.changes_in_version_3 and min(before, now) < BY_RECORD <= max(before, now):
+    if configured.changes_in_version_3 and min(before, now) < BY_RECORD <= max(before, now):
         return True
-    return ready.depends_on_preparation and SAME_INPUTS[before] != SAME_INPUTS[now]
+    return configured.depends_on_preparation and SAME_INPUTS[before] != SAME_INPUTS[now]
 
 
 def _meaning(checkpoint: Path | None) -> dict[str, Any]:

@@ -89,19 +89,19 @@ class Run:
     ) -> None:
         run = start.posted.run
         job = start.posted.job
-        ready = start.ready
+        configured = start.configured
         self._local = local
         self._job = job
         self._learner = learner
         self._nursery = nursery
-        self._ready = ready
+        self._configured = configured
         self._folder = start.folder
         self._tensors = start.tensors
         self._round_lock = trio.Lock()  # held during a round, so that the model is not replaced
         self.run = run
         self._waiting: set[trio.CancelScope] = set()  # requests that came ahead of their message
         self._has_ended = False
-        public = replace(ready, samples=0 if job.privacy.active else about(ready.samples))
+        public = replace(configured, samples=0 if job.privacy.active else about(configured.samples))
         # Requests from outside the run are not watched: a long export is no lack of progress.
         self._watched = WatchedLearner(local, learner, job)
         learner = self._watched
@@ -116,7 +116,7 @@ class Run:
             learner,
             run=run,
             job=job,
-            ready=ready,
+            configured=configured,
             final_models=final_models,
             counter=self._counter,
             lies=start.lies,
@@ -142,20 +142,24 @@ class Run:
     def _report_start(self) -> None:
         """Report the model and round from which this run starts."""
         local = self._local
-        ready = self._ready
+        configured = self._configured
         progress = self._local.progress
         progress.is_private = self._job.privacy.active
-        progress.model.layout = ready.layout
-        progress.model.layout_text = ready.layout_text
-        progress.model.size_bytes = BYTES_PER_VALUE * ready.dimension
+        progress.model.layout = configured.layout
+        progress.model.layout_text = configured.layout_text
+        progress.model.size_bytes = BYTES_PER_VALUE * configured.dimension
         local.touch()
-        if ready.round:
+        if configured.round:
             self._restart_sums()
-        if ready.continues:
-            data = {"run": ready.continues, "round": ready.round, "trained": ready.trained}
+        if configured.continues:
+            data = {
+                "run": configured.continues,
+                "round": configured.round,
+                "trained": configured.trained,
+            }
             local.report("train.continued", data)
-        elif ready.round:
-            local.report("train.resumed", {"round": ready.round})
+        elif configured.round:
+            local.report("train.resumed", {"round": configured.round})
 
     async def train(self) -> None:
         """Train all rounds, then stay in the state `finished`. Returns if the run has to begin anew
@@ -175,7 +179,7 @@ class Run:
     def _restart_sums(self) -> None:
         """If the algorithm keeps a sum over all peers, this peer has lost its term of it. A new
         member record changes the epoch, and then all peers restart the sums."""
-        if self._ready.keeps_sum:
+        if self._configured.keeps_sum:
             self._local.overlay.describe_me()
 
     def has_gradients(self, stream: str) -> bool:
@@ -195,15 +199,15 @@ class Run:
 
     async def fetch_models(self) -> dict[str, Donation]:
         """The newest models of all neighbours that have one, by peer."""
-        ready = self._ready
+        configured = self._configured
         local = self._local
         donors = local.view.donors(local.train_state(), 0)
         return await ModelDownloads(
             local.overlay,
             donors,
             run=self.run,
-            layout=ready.layout,
-            size_bytes=BYTES_PER_VALUE * ready.dimension,
+            layout=configured.layout,
+            size_bytes=BYTES_PER_VALUE * configured.dimension,
             rounds=self._job.training.rounds,
         ).run()
 
@@ -227,7 +231,7 @@ class Run:
         if want.scope != self.run:
             raise FetchFailed("another job is running here")
         if want.stream == TENSORS:
-            return Blob(0, self._ready.layout, 0, self._tensors)
+            return Blob(0, self._configured.layout, 0, self._tensors)
         if not self.exchange.is_joint:  # there, a slower member may need a part of the last sum
             self._check_serving()
         if want.stream == MERGE:
@@ -266,6 +270,7 @@ class Run:
         return taken.round, vector
 
     async def _import(self, path: str, file: Path) -> Imported:
+        """Replace the model between two rounds, and update all that depends on it."""
         local = self._local
         progress = self._local.progress
         async with self._round_lock:

@@ -1,5 +1,8 @@
 """Decide when a job's learner runs, and restart it after a failure.
 
+A peer's jobs take *turns* if there are more of them than learners may run (`places`). An *obstacle*
+is the status that says why no learner is started.
+
 Rules kept here:
 - a learner that dies or fails is restarted from its checkpoint after a growing delay. The overlay
   is not affected. Most errors are temporary: a stale file handle, too little memory for a moment, a

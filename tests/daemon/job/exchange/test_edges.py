@@ -54,7 +54,7 @@ class Network:
             local,
             self.nursery,
             run="1-job",
-            ready=SimpleNamespace(layout="", message_bytes=4),
+            configured=SimpleNamespace(layout="", message_bytes=4),
             newest=newest,
             accepts=lambda peer: SLOW in (me, peer),
         )
