@@ -57,7 +57,7 @@ from daemon.migration import KEPT, VERSION, DirectoryTooNew, open_store
 from daemon.node import Node
 from daemon.results.run_record import read_record
 from daemon.results.stored_runs import StoredRuns
-from daemon.storage.backup import DATABASE
+from daemon.storage.database import DATABASE
 from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store, StoreFailed
 from gossipd.messages import Message

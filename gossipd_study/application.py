@@ -22,12 +22,13 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.node import Node
 from gossipd.api.sites import SiteFigures, SitesTotal
 from gossipd_study.extension import StudyExtension
-from gossipd_study.page.steps.state import Steps
-from gossipd_study.page.steps.uploads import ID
+from gossipd_study.page.steps.uploads import ID, Uploads
 from gossipd_study.site_figures import comparisons, sites
+from learner.job.data_sources import path_of, upload_with
 
 if TYPE_CHECKING:
     from gossipd_study.page.server import PageServer
+    from gossipd_study.page.steps.state import Steps
 
 # The id of the job that the current call is about. A step outlives its Node and its LocalJob, since
 # new data replace them, so it cannot hold on to either.
@@ -46,6 +47,8 @@ class StudyApplication(Application):
     def steps(self, job_id: str) -> Steps:
         """Return what the owner has entered on the page for a job."""
         if job_id not in self._steps:
+            from gossipd_study.page.steps.state import Steps
+
             self._steps[job_id] = Steps(self.config.data_dir, job_id)
         return self._steps[job_id]
 
@@ -103,7 +106,7 @@ class StudyApplication(Application):
     def uploads(self, jobs: list[LocalJob]) -> list[Upload]:
         states = {job.id: self.steps(job.id).state for job in jobs}
         uploads = []
-        for folder in sorted(self.steps("").uploads.folder.glob("*/")):
+        for folder in sorted(Uploads(self.config.data_dir).folder.glob("*/")):
             if not ID.fullmatch(folder.name):
                 continue
             needed_by = set()
@@ -126,6 +129,8 @@ class StudyApplication(Application):
                 steps.change(chosen=None, draft=None)  # they have rows and values
 
     async def delete_unused_uploads(self, source: str) -> None:
+        if not (Uploads(self.config.data_dir).folder.exists() or upload_with(path_of(source))):
+            return  # the page was never used
         steps = self.steps("")
         async with steps.lock:  # in a thread, because each deletion waits for the audit log
             await trio.to_thread.run_sync(steps.tidy, source)

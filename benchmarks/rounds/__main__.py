@@ -3,7 +3,7 @@ others, with encryption.
 
     python -m benchmarks.rounds [--pairs 5] [--against FILE] [--json]
     python -m benchmarks.rounds trips [--case 4kB 400kB] [--trip-ms N]
-    python -m benchmarks.rounds cpu [--parameters N ...] [--beside flower tls]
+    python -m benchmarks.rounds cpu [--parameters N ...] [--beside flower tls] [--release FOLDER]
     python -m benchmarks.rounds gloo [--parameters N ...] [--wire fp32 ...] [--pairs 10] [--json]
     python -m benchmarks.rounds secure [--parameters N ...] [--wire fp32 ...] [--beside [flower]]
     python -m benchmarks.rounds --clock [daemons|lab] [--seeds N] [--json]
@@ -16,6 +16,7 @@ of 2.5 s. TCP uses cubic unless the daemons ask for something else. Needs root a
 
 cpu: the CPU time of a round without training, over all processes, beside Flower's `start_server`
 (`pip install flwr`) and beside bare TLS. Also skipped exchanges and a peer's peak memory.
+With `--release`, the daemons of another version take turns too; FOLDER has its source.
 
 To compare two versions of gossipd, run this folder with the Python of the other's environment and
 `--json`, and give that output to `--against`. Memory may then grow by a tenth.
@@ -98,6 +99,7 @@ def arguments(argv: list[str] | None) -> argparse.Namespace:
     add("--trip-ms", type=float, default=1000 * trips.TRIP_S)
     add("--parameters", type=float, nargs="+")
     add("--beside", nargs="*", choices=cpu.RIVALS)
+    add("--release", type=Path, metavar="FOLDER")
     add("--wire", nargs="+", choices=gloo.VALUE_BYTES)
     add("--clock", nargs="?", const="daemons", choices=clock_rounds.FORMS)
     add("--seeds", type=int, default=0, help="default: 5, and 15 in the lab")
@@ -148,6 +150,7 @@ def beside_bounds(given: argparse.Namespace) -> int:
                 given.pairs,
                 given.peers,
                 given.rounds,
+                given.release,
             )
         )
     rows = rows_of(waits, costs, given.against)

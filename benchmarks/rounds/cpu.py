@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import statistics
 import time
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, ExitStack
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 
 from benchmarks.rounds.bare_tls import open_bare_tls
 from benchmarks.rounds.flower import open_flower, start_server
@@ -25,6 +26,7 @@ RIVALS: dict[str, Rival] = {
     "flower": partial(open_flower, mode=start_server),
     "tls": open_bare_tls,
 }
+RELEASE = "release"
 MIN_POLL_S = 0.05  # each question costs the daemon CPU time, which is counted
 
 
@@ -61,15 +63,26 @@ class Cost:
 
 
 def compare(
-    parameters: int, rivals: Sequence[str], turns: int, peers: int = PEERS, rounds: int = 0
+    parameters: int,
+    rivals: Sequence[str],
+    turns: int,
+    peers: int = PEERS,
+    rounds: int = 0,
+    release: Path | None = None,
 ) -> Cost:
     """Measure one size. `rivals`: keys of RIVALS. `rounds` of a turn: 0 for the usual number.
+    `release` has the source of another version of gossipd, which is then a further rival.
     Raises PeerFailed, FlowerFailed, ControlError, TimeoutError."""
     rounds = rounds or (80 if parameters < 10**6 else 20 if parameters < 10**7 else 4)
     ours: list[Turn] = []
-    theirs: dict[str, list[float]] = {name: [] for name in rivals}
+    chosen = {name: RIVALS[name] for name in rivals}
+    if release is not None:
+        chosen[RELEASE] = partial(open_release, release)
+    theirs: dict[str, list[float]] = {name: [] for name in chosen}
     with ExitStack() as stack:
-        opened = {name: stack.enter_context(RIVALS[name](parameters, peers)) for name in rivals}
+        opened = {
+            name: stack.enter_context(rival(parameters, peers)) for name, rival in chosen.items()
+        }
         network = stack.enter_context(open_network(job_of(parameters, peers=peers)))
         for _ in range(turns):
             network.resume()
@@ -94,6 +107,22 @@ def compare(
         skipped=sum(turn.skipped for turn in ours),
         peak_mb=peak_mb,
     )
+
+
+@contextmanager
+def open_release(source: Path, parameters: int, peers: int) -> Iterator[Callable[[int], float]]:
+    """Daemons of another version of gossipd, as a Rival."""
+    prefix = ["env", f"PYTHONPATH={source.resolve()}"]
+    with open_network(job_of(parameters, peers=peers), prefix=prefix) as network:
+        network.pause()
+
+        def run(rounds: int) -> float:
+            network.resume()
+            turn = take_turn(network, rounds)
+            network.pause()
+            return rounds * turn.cpu_ms / 1000
+
+        yield run
 
 
 def take_turn(network: Network, rounds: int) -> Turn:

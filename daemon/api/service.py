@@ -7,7 +7,7 @@ from typing import Any
 
 import trio
 
-from daemon.api import average, methods, prometheus
+from daemon.api import average, methods
 from daemon.api.catalogue import named
 from daemon.application import Application, ControlServer
 from daemon.config.settings import Config
@@ -102,6 +102,8 @@ class ControlApi:
 
     async def metrics(self) -> str:
         """The newest figures in Prometheus' text format."""
+        from daemon import prometheus  # imported here: its library takes a megabyte
+
         return prometheus.render(await self._current())
 
 

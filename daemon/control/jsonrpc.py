@@ -16,7 +16,6 @@ import inspect
 import json
 import logging
 import math
-import sys
 import types
 import typing
 from collections.abc import Awaitable, Callable, Mapping
@@ -25,17 +24,8 @@ from enum import Enum, auto
 from typing import Annotated, Any
 
 from daemon.control.errors import Code, RpcError, store_failed
+from daemon.control.jsonrpc_library import Result, Success, dispatch_to_serializable
 from daemon.storage.store import StoreFailed
-
-# jsonrpcserver imports jsonschema, which loads every checker of formats that is installed. These
-# two come with Jupyter and cyclonedx-bom, and cost each start seconds. No request has a format.
-_UNUSED = {"rfc3987_syntax", "isoduration"} - sys.modules.keys()
-sys.modules.update(dict.fromkeys(_UNUSED))  # type: ignore[arg-type]  # None fails an import
-try:
-    from jsonrpcserver import Result, Success, dispatch_to_serializable
-finally:
-    for _name in _UNUSED:
-        del sys.modules[_name]
 
 log = logging.getLogger("gossipd.control")
 

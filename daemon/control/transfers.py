@@ -19,7 +19,6 @@ import errno
 import json
 import secrets
 import shutil
-import tarfile
 from collections.abc import AsyncIterator, Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -214,6 +213,8 @@ def disk_errors() -> Iterator[None]:
 
 def _archive(folder: Path) -> list[bytes | Path]:
     """The parts of a tar archive of a folder's files."""
+    import tarfile  # imported here: an idle daemon should not hold it
+
     parts: list[bytes | Path] = []
     for file in sorted(folder.iterdir()):
         member = tarfile.TarInfo(file.name)

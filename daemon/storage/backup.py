@@ -28,6 +28,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path, PurePosixPath
 
 from daemon.storage import audit
+from daemon.storage.database import DATABASE
 from daemon.storage.permissions import close_to_others
 from daemon.storage.stale_state import FILES, SECRET_FILES, TABLES, distrust
 from gossipd.inputs.limits import amount, beyond_expansion
@@ -37,7 +38,6 @@ from gossipd.system.private import is_private, make_private_folder, open_private
 
 log = logging.getLogger("gossipd")
 
-DATABASE = "state.db"
 # The lock, logs, data sets that can be downloaded again, and features, which are as private as the
 # records that they are computed from. They may be larger than all the rest.
 LEFT_OUT = ("lock", "*.log", "*.log.1", "datasets/*", "features/*", f"{DATABASE}*", "*.part")

@@ -20,6 +20,7 @@ import trio
 
 from daemon.storage.rescue import complete_rescue, is_damage, is_intact, rescue
 
+DATABASE = "state.db"  # its file in the data directory
 log = logging.getLogger("gossipd")
 
 T = TypeVar("T")

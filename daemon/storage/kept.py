@@ -19,7 +19,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
-from daemon.storage.backup import DATABASE
+from daemon.storage.database import DATABASE
 from daemon.storage.stale_state import TABLES, distrust
 from gossipd.system import files
 from gossipd.system.private import make_private_folder

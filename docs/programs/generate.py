@@ -19,9 +19,9 @@ from typing import Any, get_type_hints
 
 from cli import gossipctl, gossipd
 from daemon.api import methods
-from daemon.api.prometheus import FIGURES, JOB_LABEL, OF_JOB
 from daemon.config.settings import Config
 from daemon.control.openrpc import document
+from daemon.prometheus import FIGURES, JOB_LABEL, OF_JOB
 from daemon.version import VERSION
 from docs.programs import api_pages, example_answers, limits, message_tables, overloads, surface
 from docs.programs.answers import from_answers

@@ -24,9 +24,9 @@ from typing import Any, TypeGuard, get_type_hints
 import gossipd as gossipd_package
 from cli import gossipctl, gossipd
 from daemon.api import methods
-from daemon.api.prometheus import FIGURES, JOB_LABEL, OF_JOB
 from daemon.config.settings import Config
 from daemon.job.state.messages import STATES
+from daemon.prometheus import FIGURES, JOB_LABEL, OF_JOB
 from learner import imports
 from learner.algorithms import ALGORITHMS
 from learner.algorithms.base import Algorithm

@@ -14,7 +14,7 @@ import re
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from daemon.storage.backup import DATABASE
+from daemon.storage.database import DATABASE
 from learner.job.bases.feature_folders import FEATURES_NAME
 from learner.job.data_sources import path_of
 

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from daemon.config.settings import default_data_dir
-from daemon.storage.backup import DATABASE
+from daemon.storage.database import DATABASE
 from gossipd.system import files, locks
 from gossipd.system.private import make_private_folder
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from daemon.config.remembered import recall, remember
 from daemon.config.settings import Config
 from daemon.storage import audit
-from daemon.storage.backup import DATABASE
+from daemon.storage.database import DATABASE
 from gossipd.system import files
 from gossipd_study.home import inheritance
 from gossipd_study.home.contents import OF_DAEMON, contents_of, is_link

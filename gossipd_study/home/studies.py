@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 from daemon.config.remembered import recall
 from daemon.config.settings import Config
-from daemon.storage.backup import DATABASE
+from daemon.storage.database import DATABASE
 from gossipd.api.home import HomeDirectory, NetworkStudies
 from gossipd.api.tokens import DashboardLink
 from gossipd.client import REFUSED, USAGE, ControlError, call

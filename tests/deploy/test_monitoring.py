@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from daemon.api.prometheus import FIGURES, PREFIX
+from daemon.prometheus import FIGURES, PREFIX
 
 ROOT = Path(__file__).parents[2]
 ALERTS = ROOT / "deploy" / "prometheus" / "alerts.yml"

@@ -12,10 +12,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from gossipd.bases.pin import megabytes
+from gossipd.launch import NO_STUDY, has_study
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from gossipd.system import shell
-from learner.job.reasons import CODE, LARGE_BASE, PRIVACY, UNMASKED
+from learner.job.reasons import CODE, FAILED, LARGE_BASE, PRIVACY, UNMASKED
 from learner.job.settings import Job
+from learner.metadata.totals import has_totals
 from learner.sandbox.confinement import unconfined_refusal
 
 
@@ -39,7 +41,11 @@ class OwnerLimits:
         return self.only_masked and not job.privacy.secure_aggregation
 
     def privacy_refusal(self, job: Job) -> Message:
-        """Return a reason if the job has less privacy than the owner requires."""
+        """Return a reason if the job has less privacy than the owner requires.
+
+        That includes totals without the study package, which guards them."""
+        if _lacks_study(job):
+            return Message(f"the job has totals, and {NO_STUDY}")
         if self._lacks_required_masking(job):
             return Message(
                 "the job has no secure aggregation, which this peer's owner requires"
@@ -111,6 +117,8 @@ class OwnerLimits:
 
     def reason_code(self, job: Job) -> str:
         """Return the code that tells other peers why this peer refuses a job."""
+        if _lacks_study(job):
+            return FAILED
         if self._lacks_required_masking(job):
             return UNMASKED
         if self.privacy_refusal(job):
@@ -118,3 +126,7 @@ class OwnerLimits:
         if self._size_refusal(job):
             return LARGE_BASE
         return CODE
+
+
+def _lacks_study(job: Job) -> bool:
+    return has_totals(job) and not has_study()

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from daemon.api.prometheus import FIGURES, MAX_REPORTED, render
 from daemon.events import EventLog
 from daemon.job.life import State, Status
 from daemon.job.state.local_peer import LocalPeer
+from daemon.prometheus import FIGURES, MAX_REPORTED, render
 from overlay.transfer.data_link import Speeds
 from overlay.transport.traffic import Traffic
 from tests.releases.programs import TODAY, source_of

@@ -9,9 +9,9 @@ import trio
 from daemon.advice import calling
 from daemon.advice.graph_report import describe
 from daemon.api.methods import declared
-from daemon.api.prometheus import OF_JOB, render
 from daemon.catalogue import Terms
 from daemon.control.errors import RpcError
+from daemon.prometheus import OF_JOB, render
 from gossipd.system.shell import quote
 from learner.job.settings import Gossip, Job, Model, Partition, Privacy, Training
 

@@ -7,7 +7,8 @@ from contextlib import closing
 
 import pytest
 
-from daemon.storage.backup import DATABASE, BackupFailed, back_up, restore
+from daemon.storage.backup import BackupFailed, back_up, restore
+from daemon.storage.database import DATABASE
 from gossipd.system import names
 from gossipd_study.page.steps.uploads import NoUpload, Uploads, without_paths
 from learner.job.data_sources import upload_with

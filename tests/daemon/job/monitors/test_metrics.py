@@ -8,7 +8,7 @@ import pytest
 import gossipd
 from cli.control.training import progress
 from cli.control.training import status as train_status
-from daemon.api.prometheus import render
+from daemon.prometheus import render
 from gossipd.tasks import metrics
 from gossipd_study.report.document import Table
 from gossipd_study.report.facts import Facts
