@@ -89,7 +89,7 @@ async def test_pause_and_stop_work_meanwhile_and_let_the_others_begin(peers, bas
 async def test_a_member_that_may_lie_does_not_hold_up_a_robust_job(
     peers, base, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(features, "LAST_ONES_S", 4 * STEP_S)
+    monkeypatch.setattr(features, "STRAGGLER_S", 4 * STEP_S)
     async with peers() as start:
         job = job_on(base, training=TRAINING, robust={"rule": "median", "liars": 1})
         a, _, _, slow = await started(start, ["a", "b", "c", "slow"], job, tmp_path)

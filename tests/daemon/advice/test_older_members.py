@@ -40,7 +40,7 @@ def join_old(monkeypatch):
         if not is_old(self):
             await tell(self)
 
-    monkeypatch.setattr(MemberVersions, "tell", tell_if_new)
+    monkeypatch.setattr(MemberVersions, "announce", tell_if_new)
     monkeypatch.setattr(JobSpreader, "on_note", lambda s, *note: is_old(s) or on_note(s, *note))
 
     async def join(start, a, protocol):

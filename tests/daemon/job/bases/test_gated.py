@@ -63,7 +63,7 @@ async def test_each_owner_downloads_it(peers, owner, gated, job_on, monkeypatch,
         storage.take(folder, base, [tmp_path])
 
     monkeypatch.setattr(arrival, "from_hub", from_hub)
-    monkeypatch.setattr(arrival, "HUB_AGAIN_S", 3.0)
+    monkeypatch.setattr(arrival, "HUB_RETRY_S", 3.0)
     async with peers() as start:
         await owner(start, "a", job=job_on(gated))
         b = await owner(start, "b", learner={"approve": "private-data"})

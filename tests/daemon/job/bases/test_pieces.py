@@ -37,7 +37,7 @@ async def test_neighbours_take_turns_and_a_silent_one_delays_them_once(clock):
 
 def partial(tmp_path):
     file = PartialFile(tmp_path / "1_Dense" / "file", 6, hashlib.sha256(b"abcdef").hexdigest())
-    file.look()
+    file.scan_disk()
     return file
 
 

@@ -71,7 +71,7 @@ def values(data):
 def steps_for(peer):
     """The sum of the steps that a peer has yet to add."""
     return sum(
-        done.weight * (values(done.theirs) - values(done.mine))
+        done.weight * (values(done.peer_message) - values(done.own_message))
         for done in exchange_of(peer)._edges._completed.values()
     )
 

@@ -18,7 +18,7 @@ class AllReduce:
     averaged slices (all-gather). It handles no failures."""
 
     lockstep, is_joint, lead, epoch = True, False, 1, 1
-    ways = AllowedMessages(streams=("share", "slice"))
+    allowed_messages = AllowedMessages(streams=("share", "slice"))
 
     def __init__(self, setup):
         self.local, self.run = setup.local, setup.run

@@ -23,7 +23,10 @@ def rounds(name, values, *, every=1, **others):
     for count, value in enumerate(values, start=1):
         fields = {name: value}
         if not hasattr(RoundResult, name):
-            fields = {"reported": fields, "seen": Evaluated(count, None, None, 0, figures=fields)}
+            fields = {
+                "reported": fields,
+                "evaluation": Evaluated(count, None, None, 0, figures=fields),
+            }
         results.append(RoundResult(count * every, **fields, **others))
     return results
 

@@ -12,11 +12,11 @@ class Watched:
     """A Decline, with its current warning."""
 
     def __init__(self, samples):
-        self.course, self.warning = Decline(samples), ""
+        self.decline, self.warning = Decline(samples), ""
 
     def add(self, number, figures):
         """Returns whether the warning begins with this round."""
-        before, verdict = self.warning, self.course.add(RoundResult(number, **figures))
+        before, verdict = self.warning, self.decline.add(RoundResult(number, **figures))
         self.warning = str(verdict.warnings.get(WORSE, before))
         return bool(self.warning) and not before
 

@@ -66,7 +66,7 @@ def halves(number, choosing, groups=40):
 @pytest.mark.parametrize(("least", "ends_at"), [(10, 4 + MIN_ROUNDS), (50, ABSTAINS)])
 def test_patience_counts_on_the_records_that_choose_if_their_figures_may_leave(least, ends_at):
     progress = Progress()
-    local = SimpleNamespace(progress=progress, touch=lambda: None, least_records=least)
+    local = SimpleNamespace(progress=progress, touch=lambda: None, min_records=least)
     patience = Patience(local, Training(patience=3), can_evaluate=True)
     for number in range(1, 6):
         patience.add(halves(number, 0.5))

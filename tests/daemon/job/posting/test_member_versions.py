@@ -46,7 +46,7 @@ async def test_what_is_no_version_of_this_incarnation_is_not_shown(peers, monkey
     async def tell_nothing(self):
         pass
 
-    monkeypatch.setattr(member_versions.MemberVersions, "tell", tell_nothing)
+    monkeypatch.setattr(member_versions.MemberVersions, "announce", tell_nothing)
     async with peers() as start:
         a, b = await start("a"), await start("b")
         await linked(a, b)
