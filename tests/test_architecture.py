@@ -186,6 +186,18 @@ def test_the_daemon_process_imports_neither_torch_nor_numpy():
     assert not {name for name in modules if name.split(".")[0] in heavy}
 
 
+@pytest.mark.study
+def test_a_daemon_loads_only_what_it_uses():
+    modules = loaded_by("import daemon.main, gossipd_study.application")
+    unused = (
+        *("gossipd_study.api", "gossipd_study.home", "gossipd_study.answer"),
+        *("gossipd_study.page.app", "gossipd_study.totals.study_run"),
+        *("daemon.job.training.run", "daemon.job.round.modes"),  # until there is a job
+        *("asyncio", "http.server", "prometheus_client", "tarfile"),
+    )
+    assert sorted(modules.intersection(unused)) == []
+
+
 def test_the_package_for_scripts_needs_nothing_but_python():
     """Scripts have environments of their own, into which its folder can be copied."""
     others = loaded_by("import gossipd") - loaded_by("pass")

@@ -9,6 +9,7 @@ from xml.etree import ElementTree
 import pytest
 
 import gossipd
+from daemon.job.life import State
 from daemon.job.state import messages as between_jobs
 from learner.job.settings import Job
 from learner.protocol import messages as with_learner
@@ -33,7 +34,7 @@ def exists(name):
 
 def test_the_architecture_page_names_only_code_that_exists():
     page = " ".join((ROOT / "docs" / "architecture.md").read_text("utf-8").split())
-    paths = re.findall(r"`((?:cli|daemon|gossipd|learner|overlay)/[\w/.]+)`", page)
+    paths = re.findall(r"`((?:cli|daemon|gossipd|gossipd_study|learner|overlay)/[\w/.]+)`", page)
     assert [path for path in paths if not (ROOT / path).exists()] == []
     definitions = re.findall(r"[`.](\w+)` in `([\w/]+\.py)`", page)
     assert definitions
@@ -55,6 +56,11 @@ def test_every_name_in_a_drawing_exists(file, page):
     names = [element.text for element in drawing.iterfind(".//*[@class='code']")]
     assert names
     assert [name for name in names if not exists(name)] == []
+
+
+def test_the_drawing_of_a_jobs_states_has_all_of_them():
+    drawing = ElementTree.parse(ROOT / "docs" / "images" / "states.svg")
+    assert {element.text for element in drawing.iterfind(".//*[@class='state']")} == set(State)
 
 
 @pytest.mark.parametrize("name", ["Gone", "gossipd.gone", "training.gone", "learner.gone"])
