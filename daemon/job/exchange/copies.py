@@ -150,14 +150,14 @@ class Copies:
         return f"{CHANGES} {self._held[peer][0]} {round}" if peer in self._held else None
 
     def check(self, stream: str, offer: Offer) -> None:
-        """Raises Unfit for an offer that is neither the whole copy nor the changes that are missing
-        in the requested `stream`."""
+        """Raise Unfit unless an offer is the whole copy, or exactly the changes that the requested
+        `stream` lacks."""
         series = _series(offer)
         size_bytes = self._copy_bytes
-        held, _, number = stream.removeprefix(f"{CHANGES} ").rpartition(" ")
-        if not (round := int(number)):
-            held = series if self._start else ""
-        if series == held and offer.size_bytes < self._copy_bytes:
+        held_series, _, held_round = stream.removeprefix(f"{CHANGES} ").rpartition(" ")
+        if not (round := int(held_round)):
+            held_series = series if self._start else ""
+        if series == held_series and offer.size_bytes < self._copy_bytes:
             size_bytes = (offer.version - round) * self._changes_bytes
         check_fit(offer, f"{self._layout} {series}", size_bytes)
 

@@ -41,7 +41,8 @@ class Donation:
     model: Buffer
 
     def weight(self, earlier: int) -> float:
-        """The weight in the average, if earlier runs trained the model for `earlier` rounds."""
+        """Return this model's weight in the average, if earlier runs trained it for `earlier`
+        rounds."""
         return float(max(1, self.samples) * (1 + self.round + earlier))
 
 

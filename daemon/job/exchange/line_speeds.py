@@ -34,13 +34,13 @@ def line_time_s(transfers: Iterable[Transfer]) -> float:
         if transfer.fraction and transfer.progress_s > transfer.began_s
     ]
 
-    def carried(during: Transfer) -> float:
-        """Messages that arrived during a transfer, if each came at a steady rate."""
+    def carried(span: Transfer) -> float:
+        """Return how many messages arrived during one transfer, if each came at a steady rate."""
         return sum(
             rate
             * max(
                 0,
-                min(transfer.progress_s, during.progress_s) - max(transfer.began_s, during.began_s),
+                min(transfer.progress_s, span.progress_s) - max(transfer.began_s, span.began_s),
             )
             for transfer, rate in rates
         )

@@ -96,9 +96,9 @@ class MergeAtEnd:
         await self._wait_for_links()
         self._masses = [float(local.sizes.own)] * self._fragments
         period = self._graph.period * self._fragments
-        first = self._graph_index(self.exchange.first_step(period)) * self._fragments
-        step = first
-        models = 0
+        first_step = self._graph_index(self.exchange.first_step(period)) * self._fragments
+        step = first_step
+        model_count = 0
         distance = None
         equal_steps = 0
         agrees = False
@@ -106,7 +106,7 @@ class MergeAtEnd:
         local.progress.results.merged = merged
         while True:
             is_confirmed = agrees or self.exchange.is_alone
-            if self._is_over(step - first, equal_steps if is_confirmed else 0):
+            if self._is_over(step - first_step, equal_steps if is_confirmed else 0):
                 break
             await before_step()
             step += 1
@@ -119,10 +119,10 @@ class MergeAtEnd:
             step_distance = await self._average(step, outcome)
             if outcome.models:
                 distance = step_distance
-                models += 1
+                model_count += 1
                 equal_steps = 0
                 agrees = False
-                merged["models"] = models
+                merged["models"] = model_count
             elif not outcome.differs:
                 equal_steps += 1
                 agrees = agrees or outcome.agrees
@@ -143,7 +143,7 @@ class MergeAtEnd:
             bytes_sent=local.overlay.traffic().data_sent - traffic.data_sent,
             bytes_received=local.overlay.traffic().data_received - traffic.data_received,
             missing=0,
-            merged=models,
+            merged=model_count,
             evaluation=evaluation,
         ).with_halves(self._job.training.best_by)
 

@@ -17,18 +17,21 @@ from learner.metadata.model_figures import OTHER, SAME
 
 
 def score(result: RoundResult, by: str, on: str = SAME) -> float | None:
-    """Return a round's score; higher is better. `on` is OTHER for the half that chooses, SAME for
-    all held-out records. None if that was not measured."""
+    """Return a round's score; higher is better. Returns None if the metric was not measured.
+
+    `by` names the metric; a leading "-" says that lower values are better. `on` is OTHER for the
+    half that chooses, and SAME for all held-out records."""
     name = by.removeprefix("-")
     metrics = {
         **(result.reported or {}),
         "loss": result.test_loss,
         "accuracy": result.accuracy_after,
     }
-    value = ((result.choosing or {}) if on == OTHER else metrics).get(name)
+    value = (result.choosing or {}).get(name) if on == OTHER else metrics.get(name)
     if value is None or not math.isfinite(value):
         return None
-    return float(value) if is_larger_better(name) and not by.startswith("-") else -float(value)
+    is_higher_better = is_larger_better(name) and not by.startswith("-")
+    return float(value) if is_higher_better else -float(value)
 
 
 class Choice:

@@ -37,10 +37,10 @@ class ConstantAnswer:
         self.scores: Scores | None = None  # of the last evaluation
         self._job = job
         training = job.training
-        self._due = min(training.rounds / 2, STEPS / max(1, training.local_steps))
-        self._behind = 0  # successive evaluations
+        self._due_round = min(training.rounds / 2, STEPS / max(1, training.local_steps))
+        self._times_behind = 0  # successive evaluations in which the model was not ahead
         self._losses: deque[float] = deque(maxlen=LOSSES)
-        self._costs: deque[float] = deque(maxlen=SUCCESSIVE)  # of the mixing, in accuracy
+        self._mixing_costs: deque[float] = deque(maxlen=SUCCESSIVE)  # of the mixing, in accuracy
 
     def add(self, result: RoundResult) -> Verdict:
         """Warn while the model is behind, although it has had its time."""
@@ -49,11 +49,11 @@ class ConstantAnswer:
         if (scores := result.scores) is None:
             return Verdict()
         if result.accuracy_before is not None and result.accuracy_after is not None:
-            self._costs.append(result.accuracy_before - result.accuracy_after)
+            self._mixing_costs.append(result.accuracy_before - result.accuracy_after)
         self.scores = scores
-        self._behind = 0 if is_ahead(scores) else self._behind + 1
-        has_had_time = result.round >= self._due or scores.dead >= DEAD
-        return self._judge(scores, is_due=has_had_time and self._behind >= SUCCESSIVE)
+        self._times_behind = 0 if is_ahead(scores) else self._times_behind + 1
+        has_had_time = result.round >= self._due_round or scores.dead >= DEAD
+        return self._judge(scores, is_due=has_had_time and self._times_behind >= SUCCESSIVE)
 
     def end(self, last: Scores | None) -> Verdict:
         """Training has ended, with a model that has these scores, or else those of the last
@@ -67,7 +67,7 @@ class ConstantAnswer:
         if is_due and not is_ahead(scores):
             loss = statistics.fmean(self._losses) if self._losses else None
             self.standing = "unclear" if is_unclear(scores) else "behind"
-            cost = min(self._costs, default=0)
+            cost = min(self._mixing_costs, default=0)
             self.shortfall = shortfall(scores, loss, self._job, mixing_cost=cost)
             self.is_harmed = scores.dead >= DEAD or cost > FAR
         return Verdict({NO_BETTER: self.shortfall if self.standing == "behind" else NO_MESSAGE})

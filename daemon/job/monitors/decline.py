@@ -36,7 +36,8 @@ class _Evaluation(NamedTuple):
 
 
 class Decline:
-    """The evaluations of one run. `samples` counts the held-out records where rounds do not."""
+    """Watches the evaluations of one run. `samples` is the number of held-out records, for rounds
+    that do not report it."""
 
     def __init__(self, samples: int) -> None:
         self._samples = samples
@@ -86,26 +87,29 @@ class Decline:
         """Return a warning if the recent mean `now` is clearly worse than before; otherwise an
         empty one."""
         before = self._best.reporting
-        then = f"around round {self._best.round} it was {{}}"
+        earlier_text = f"around round {self._best.round} it was {{}}"
         if self._chosen_on == SAME:
-            then += ", the best on these records"
+            earlier_text += ", the best on these records"
         elif not self._chosen_on:
             before = self._earlier_sum / self._earlier
-            then = "before, it was {} on average"
+            earlier_text = "before, it was {} on average"
         records = "half of the held-out records" if self._chosen_on == OTHER else "held-out records"
         if reporting.get("accuracy") is None:
             if before - now <= abs(before) * MIN_RISE:
                 return NO_MESSAGE
-            then = then.format(f"{-before:.3g}")
-            return Message(f"the last models' mean loss on {records} has risen to {-now:.3g}", then)
-        between = (before + now) / 2
+            earlier_text = earlier_text.format(f"{-before:.3g}")
+            return Message(
+                f"the last models' mean loss on {records} has risen to {-now:.3g}", earlier_text
+            )
+        midpoint = (before + now) / 2
         count = reporting.get("groups") or self._samples
-        error = math.sqrt(max(0.0, between * (1 - between)) / max(1, count))
+        error = math.sqrt(max(0.0, midpoint * (1 - midpoint)) / max(1, count))
         if before - now <= max(MIN_DROP, ERRORS * error):
             return NO_MESSAGE
-        then = then.format(f"{100 * before:.1f} %")
+        earlier_text = earlier_text.format(f"{100 * before:.1f} %")
         return Message(
-            f"the last models' mean accuracy on {records} has fallen to {100 * now:.1f} %", then
+            f"the last models' mean accuracy on {records} has fallen to {100 * now:.1f} %",
+            earlier_text,
         )
 
 

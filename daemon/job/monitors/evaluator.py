@@ -1,4 +1,5 @@
-"""Evaluates a round's model before and after its mixing, and what the neighbours' models do to it.
+"""Evaluates a round's model before and after its mixing, and measures whether each neighbour's
+model helps or harms it.
 
 Rules kept here:
 - at each evaluation the effect of one neighbour's model is measured (it is "judged") on this

@@ -1,4 +1,4 @@
-"""What an owner is asked about, and which later jobs an approval covers. Without I/O.
+"""Decides about which jobs an owner is asked, and which later jobs an approval covers. Without I/O.
 
 A job is *private* if it uses differential privacy, with the budget ε. Its *base* is a pretrained
 model. Its *totals* are sums over the records of all sites, from which statistics are computed.

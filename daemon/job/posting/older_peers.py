@@ -1,4 +1,4 @@
-"""Which settings of a job a peer of an older protocol version does not know.
+"""Finds the settings of a job that a peer with an older protocol version does not know.
 
 Rules kept here:
 - such a peer refuses the whole job, so it cannot be submitted while a neighbour is too old for it;

@@ -1,4 +1,5 @@
-"""A job's group, limited to the sites of a closed study (`study.closed`).
+"""Limits a job's `Group` (its view of the overlay) to the sites of a closed study (`study.closed`),
+so that no other member trains it or learns anything about its runs.
 
 Other members stay in the network: they relay links, and pass on the job and its orders. But for
 this job they have no learner, so no mixing graph has them and no round waits for them. The gate

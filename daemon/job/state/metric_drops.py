@@ -68,10 +68,10 @@ def collapse_warning(drops: Sequence[MetricDrop]) -> Message:
 
 
 def encode_drops(drops: Sequence[MetricDrop], run: str) -> str:
-    """Return the value of DROPS_KEY."""
+    """Encode a run's drops for the store."""
     return json.dumps({run: [asdict(drop) for drop in drops]})
 
 
 def decode_drops(stored: str, run: str) -> tuple[MetricDrop, ...]:
-    """Return a run's drops from the value of DROPS_KEY, which may be ''."""
+    """Decode a run's drops from the store's text, which may be ''."""
     return tuple(MetricDrop(**fields) for fields in json.loads(stored or "{}").get(run, ()))

@@ -1,4 +1,5 @@
-"""Which round a peer continues with after a network split. Without I/O.
+"""Decides with which round a peer continues after a network split. The groups on both sides have
+trained on, so they may be in different rounds. Without I/O.
 
 Rules kept here and in `daemon.job.round.counter`:
 - a round counts only if this peer has partners in it, skips a stalled one, or a neighbour has

@@ -1,4 +1,5 @@
-"""Which member stands for which site. A site is an institution; its members' keys come and go.
+"""Tracks which member stands for which site. A *site* is an institution in a study. Its member (a
+daemon with a key) may be replaced over time, and the site stays the same.
 
 Rules kept here:
 - a member's site is in its certificate, so only an issuer can give it. A network without

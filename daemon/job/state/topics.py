@@ -1,5 +1,6 @@
-"""The topics of notices (`daemon.job.posting.notices`): their values, which are stored, and what
-each reveals.
+"""Declares the topics of notices, which are signed messages to all members
+(`daemon.job.posting.notices`). Each topic says which values it carries, whether it is stored, and
+what it reveals.
 
 A topic is declared here and nowhere else. The gate lets no notice on another topic leave this peer.
 If its values belong to a module that this one cannot import, it is declared as a text, and that

@@ -1,5 +1,6 @@
-"""What this peer records about its neighbours: refused messages, models that the robust rule
-rejected, and the peers that the owner blocked.
+"""Counts the problems with each neighbour's messages, and keeps the list of peers that the owner
+has blocked. A message is *refused* if it is malformed, and *rejected* if the robust
+(Byzantine-tolerant) rule leaves it out.
 
 Rules kept here:
 - refusals and rejections are counted and reported, but they do not block a peer. Only the owner

@@ -19,7 +19,7 @@ FORGIVEN_AFTER = 32
 
 
 class SittingOut:
-    """The failures of the other members."""
+    """Counts the failed sums that each other member has caused."""
 
     def __init__(self) -> None:
         self._failures: Counter[str] = Counter()
@@ -43,7 +43,7 @@ class SittingOut:
                 self._failures -= Counter([peer])
 
     def after(self, round: int, blamed: Collection[str] = ()) -> set[str]:
-        """The members that sit out the sum that follows `round` completed rounds. `blamed`: for a
-        failure that is not counted yet."""
+        """Return the members that sit out the sum that follows `round` completed rounds. `blamed`
+        are the members that caused a failure which is not counted yet."""
         again = {peer for peer in blamed if self._failures[peer]}
         return again | {peer for peer, until in self._until.items() if round < until}

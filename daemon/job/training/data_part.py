@@ -1,5 +1,8 @@
 """Choose this peer's part of a shared data set.
 
+This applies to jobs in which all peers load one data set and each trains on a part of it
+(`partition`), as in demos and experiments.
+
 The configuration names the part, or the peer claims the lowest part that no live member claims. The
 claim is in the member record. If two peers claim the same part, the one with the lower id keeps it.
 """

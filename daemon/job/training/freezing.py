@@ -1,12 +1,12 @@
 """Chooses the version of `model.freezing` for a run. A job can freeze a model's *body* and train
 only its *head*. Releases have divided models into these parts in two ways (AS_RELEASED, then
-BY_OUTPUTS), and all peers of a run must use the same.
+BY_OUTPUTS), and the peers of a run should all use the same one.
 
 Rules kept here:
 - a job that names a version uses it, and a job with a base the newest;
 - a trained run keeps its version. Checkpoints that name none are of earlier releases;
-- a new run takes that of the model that it continues, or that of its neighbours: peers of earlier
-  releases know only the first.
+- a new run takes the version of the model that it continues, or that of its neighbours, because
+  peers of earlier releases know only the first.
 """
 
 from __future__ import annotations
@@ -33,12 +33,13 @@ async def choose(local: LocalPeer, posted: PostedJob, runs: Sequence[SavedRun]) 
     if not job.depends_on_freezing or model.freezing:
         return model.freezing
     trained = [saved for saved in runs if saved.metadata and saved.metadata.trained]
-    own = [saved for saved in trained if saved.run == posted.run]
-    if not own and job.training.start != "fresh" and not job.trains_script:
-        own = [saved for saved in trained if saved.job and saved.job.model == model]
-    if own:
-        return await trio.to_thread.run_sync(_of_saved_run, own[0])
-    # For a script, it only decides whether other frozen weights are tolerated. One end is enough.
+    own_runs = [saved for saved in trained if saved.run == posted.run]
+    if not own_runs and job.training.start != "fresh" and not job.trains_script:
+        own_runs = [saved for saved in trained if saved.job and saved.job.model == model]
+    if own_runs:
+        return await trio.to_thread.run_sync(_of_saved_run, own_runs[0])
+    # For a script, the version only decides whether other frozen weights are tolerated. It is
+    # enough that one of two neighbours tolerates them, so a script does not wait for their states.
     with trio.move_on_after(0 if job.trains_script else STATES_S):
         while not all_states_known(local.overlay, local.view, posted.run):
             await local.changed()
@@ -48,11 +49,8 @@ async def choose(local: LocalPeer, posted: PostedJob, runs: Sequence[SavedRun]) 
     if votes:
         return max((AS_RELEASED, BY_OUTPUTS), key=votes.count)
     has_older = any(local.overlay.version_of(peer) < FREEZING_SINCE for peer in states)
-    return (
-        AS_RELEASED
-        if has_older or any(state.freezing == AS_RELEASED for state in in_run)
-        else BY_OUTPUTS
-    )
+    uses_first_version = any(state.freezing == AS_RELEASED for state in in_run)
+    return AS_RELEASED if has_older or uses_first_version else BY_OUTPUTS
 
 
 def refusal(local: LocalPeer, model: Model) -> str:

@@ -1,4 +1,5 @@
-"""One run of a job at this peer, and the requests that reach it from the owner and the neighbours.
+"""Builds the parts of one run (one submission of a job) at this peer, once a learner has loaded the
+job. `Run` also answers the requests that the owner and the neighbours make during the run.
 
 Theory of operation. A run starts from the average of the neighbours' models, or from its own if
 this peer has trained with them before (`catch_up`), then repeats rounds (`loop`). A lockstep (sync)
