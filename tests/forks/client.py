@@ -32,10 +32,15 @@ DAEMON = (
     "gossipd_study.commands.init",
     "cli.peer.run",
     "cli.local.commands",
+    "gossipd_study.application",
 )
 LEARNER = ("learner.learner",)
 # What today's learners import when a job needs it. Those of releases get few such jobs.
-ON_DEMAND = ("torch._dynamo", "pyarrow.csv", "pyarrow.compute", "pandas", "opacus")
+ON_DEMAND = (
+    *("torch._dynamo", "pyarrow.csv", "pyarrow.compute", "pyarrow.parquet", "pandas", "opacus"),
+    *("learner.data.tables.source", "gossipd_study.learner_commands"),
+    *("gossipd_study.drafts.answers", "gossipd_study.drafts.proposals.previews"),
+)
 SCRIPT = ("torch", "torch._dynamo", "sklearn.datasets")
 TRAINERS = (*SCRIPT, "torchvision", "lightning", "peft", "transformers.trainer")
 PROGRAMS = (

@@ -114,6 +114,16 @@ def prepare(cwd, env, path):
         torch.default_generator.seed()
     if random := sys.modules.get("numpy.random"):
         random.seed()
+    if rounds := env.get("TESTS_DRAFTED_ROUNDS"):
+        shorten_drafts(rounds)
+
+
+def shorten_drafts(rounds):
+    """Add a number of rounds to each drafted job, as its owner might in a file: the page has no
+    field for it. See the fixture `short_drafts`."""
+    if drafts := sys.modules.get("gossipd_study.drafts.drafted_job"):
+        length_lines = drafts.length_lines
+        drafts.length_lines = lambda *arguments: f"{length_lines(*arguments)}rounds = {rounds}\n"
 
 
 def run(argv):

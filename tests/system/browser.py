@@ -13,7 +13,8 @@ from typing import Any
 
 import pytest
 
-NAMES = ("chromium", "chromium-browser", "google-chrome")
+# The shell has the same engine, and needs a quarter less time.
+NAMES = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome")
 POLL_MS = 50
 PHONE = {"width": 390, "height": 844}
 WIDE = {"width": 1280, "height": 960}

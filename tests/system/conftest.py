@@ -48,3 +48,10 @@ def network(tmp_path_factory):
     # A short path: a Unix socket's name holds 103 bytes.
     with ExitStack() as stack:
         yield Network(tmp_path_factory.mktemp("net"), stack)
+
+
+@pytest.fixture
+def short_drafts(monkeypatch):
+    """Drafted jobs have 10 rounds in place of 100, unless the programs start cold. The tutorial's
+    test keeps the whole length."""
+    monkeypatch.setenv("TESTS_DRAFTED_ROUNDS", "10")

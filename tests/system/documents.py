@@ -72,6 +72,12 @@ EXAMPLES = {
     "init pictures --data photos": "init pictures --data photos --base none",  # no download
     "--listen 127.0.0.1:7450": "--listen 127.0.0.1:0",
 }  # fmt: skip
+SHORTER = {
+    "wait --round 200": "wait --round 20",
+    "wait --round 100": "wait --round 20",
+    "seeds = [1, 2, 3]": "seeds = [1, 2]",
+    "rounds = 30,": "rounds = 3,",
+}
 COMMAND_S, START_S, LOOK_S = 600.0, 30.0, 4.0
 
 _FENCED = re.compile(r"^```\w*\n(.*?)^```", re.MULTILINE | re.DOTALL)
@@ -110,8 +116,17 @@ def joined(commands: str) -> str:
     return commands.replace("\\\n", " ")
 
 
-def follow(text: str, folder: Path) -> dict[str, list[str]]:
-    """Do all that a page shows. Returns each step's output, for each time that it occurs."""
+def follow(text: str, folder: Path, *, is_short: bool = False) -> dict[str, list[str]]:
+    """Do all that a page shows. Returns each step's output, for each time that it occurs.
+
+    `is_short` trains fewer rounds, so that the outputs differ from those on the page."""
+
+    def sized(text: str) -> str:
+        for example, shorter in SHORTER.items() if is_short else ():
+            text = text.replace(example, shorter)
+        return text
+
+    text = sized(text)
     prose = " ".join(text.split())
     outputs: dict[str, list[str]] = {}
     with ExitStack() as stack:
@@ -119,7 +134,7 @@ def follow(text: str, folder: Path) -> dict[str, list[str]]:
         write_files(folder, text)
         for link, earlier in BEFORE.items():
             for step in earlier if link in prose else ():
-                reader.do(step)
+                reader.do(sized(step))
         for step in steps(text):
             if not step.startswith(NOT_HERE):
                 outputs.setdefault(step, []).append(reader.do(step))

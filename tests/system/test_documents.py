@@ -18,9 +18,10 @@ pytestmark = pytest.mark.long
 
 
 @pytest.mark.xdist_group("documents")  # their daemons may take the default port
+@pytest.mark.usefixtures("short_drafts")
 @pytest.mark.parametrize("name", [name for name, text in TEXTS.items() if steps(text)])
 def test_every_command_of_a_document_can_be_run(name, tmp_path_factory):
-    assert follow(TEXTS[name], tmp_path_factory.mktemp("r"))
+    assert follow(TEXTS[name], tmp_path_factory.mktemp("r"), is_short=True)
 
 
 @pytest.mark.parametrize("name", sorted(TEXTS.keys() - WITHOUT_EXAMPLE))

@@ -23,7 +23,7 @@ CALL = """method => import('./daemon.js').then(({ daemon }) => daemon.call(metho
 
 
 @pytest.fixture
-def sites():
+def sites(short_drafts):
     """Opens owners in a folder whose path is short enough for their further sockets."""
     with TemporaryDirectory() as folder, browser() as chromium, ExitStack() as stack:
         yield lambda name, *flags: stack.enter_context(owner(chromium, Path(folder, name), *flags))

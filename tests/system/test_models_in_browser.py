@@ -71,6 +71,7 @@ def gossipctl(site, *words):
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
+@pytest.mark.usefixtures("short_drafts")
 def test_a_model_of_survival_is_drawn_asked_and_validated(tmp_path_factory, monkeypatch):
     folder = tmp_path_factory.mktemp("m")
     with browser() as chromium, ExitStack() as stack:

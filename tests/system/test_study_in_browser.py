@@ -266,7 +266,8 @@ def take_results(founder, budapest, zurich, folder):
     assert "yes" in again
 
 
-def test_three_sites_do_a_whole_study_on_their_pages(tmp_path_factory):
+def test_three_sites_do_a_whole_study_on_their_pages(tmp_path_factory, monkeypatch):
+    monkeypatch.setenv("TESTS_DRAFTED_ROUNDS", "40")  # time enough to stop a site during the run
     folder = tmp_path_factory.mktemp("s")
     with browser() as chromium, ExitStack() as stack:
         founder = stack.enter_context(owner(chromium, folder / "a", "--listen=127.0.0.1:0"))
