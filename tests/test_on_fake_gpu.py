@@ -12,6 +12,7 @@ TESTS = Path(__file__).parent
 
 @pytest.mark.long
 @pytest.mark.cold
+@pytest.mark.xdist_group("gpu")  # so that it begins early, and no worker waits for its end
 @pytest.mark.skipif(not hasattr(torch._C, "_acc"), reason="this PyTorch has no backends in Python")
 def test_all_pass_on_the_fake_gpu(tmp_path_factory):
     folder = tmp_path_factory.mktemp("g")  # short, because the tests put Unix sockets into it

@@ -28,15 +28,6 @@ def folder():
         yield path
 
 
-def test_the_seam_keeps_its_contracts():
-    tests = ["-m", "long or not long", "-p", "no:cacheprovider", "tests/gossipd/system"]
-    assert " passed" in python("-m", "pytest", *tests, folder=DRIVE / "gossipd")
-
-
-def test_the_check_of_the_system_passes():
-    assert "All trials passed." in python("-m", "cli.gossipd", "check-system")
-
-
 def ctl(folder, *words):
     return python(
         "-m", "cli.gossipctl", "--data-dir=peer", f"--timeout={LIMIT_S}", *words, folder=folder
@@ -97,3 +88,13 @@ def test_a_killed_windows_site_returns_and_all_end_with_the_same_bits(folder, tm
 
 def bits(tensors):
     return {name: tensor.tobytes() for name, tensor in tensors.items()}
+
+
+# After the study, which takes as long as both: the other worker of xdist gets them.
+def test_the_seam_keeps_its_contracts():
+    tests = ["-m", "long or not long", "-p", "no:cacheprovider", "tests/gossipd/system"]
+    assert " passed" in python("-m", "pytest", *tests, folder=DRIVE / "gossipd")
+
+
+def test_the_check_of_the_system_passes():
+    assert "All trials passed." in python("-m", "cli.gossipd", "check-system")
