@@ -1,7 +1,5 @@
 """Wheels of the working tree and of the releases, and environments to install them into."""
 
-import atexit
-import functools
 import shutil
 import subprocess
 import sys
@@ -10,13 +8,16 @@ import venv
 from importlib.util import find_spec
 from pathlib import Path
 
+from gossipd.system.locks import locked
 from tests.releases.programs import ROOT, TODAY, source_of
+from tests.releases.programs import SOURCES as SHARED
 
 SOURCES = (
     "cli",
     "daemon",
     "docs",
     "gossipd",
+    "gossipd_study",
     "learner",
     "overlay",
     "pyproject.toml",
@@ -60,11 +61,15 @@ def build_wheel(source):
     return next(source.glob("*.whl"))
 
 
-@functools.cache
 def wheel_of(commit=TODAY):
-    folder = Path(tempfile.mkdtemp(prefix="gossipd-wheel-"))
-    atexit.register(shutil.rmtree, folder, ignore_errors=True)
-    return build_wheel(copy_source(folder, commit))
+    """It is built once for all workers of xdist."""
+    folder = SHARED / f"wheel-{commit}"
+    folder.mkdir(parents=True, exist_ok=True)
+    with (folder / "lock").open("w") as lock, locked(lock.fileno()):
+        if not any(folder.glob("*.whl")):
+            with tempfile.TemporaryDirectory() as source:
+                shutil.move(build_wheel(copy_source(Path(source), commit)), folder)
+    return next(folder.glob("*.whl"))
 
 
 class Environment:

@@ -79,24 +79,30 @@ class Project:
             os.kill(pid, signal.SIGKILL)
 
 
-@pytest.fixture
-def programs(request, tmp_path_factory):
-    """The folder with the commands of an installation."""
+@pytest.fixture(scope="module")
+def wheel(tmp_path_factory):
+    """The tests share this installation, so that its modules are compiled once."""
     installation = Environment(tmp_path_factory.mktemp("installation"))
-    if getattr(request, "param", "wheel") == "wheel":
-        installation.install(wheel_of())
-    else:
-        installation.install("--editable", copy_source(tmp_path_factory.mktemp("clone")))
+    installation.install(wheel_of())
     installation.lend_libraries()
-    return installation.bin
+    return installation
 
 
 @pytest.fixture
-def project(tmp_path_factory, programs):
-    return Project(tmp_path_factory.mktemp("own"), programs)
+def editable(tmp_path_factory):
+    installation = Environment(tmp_path_factory.mktemp("installation"))
+    installation.install("--editable", copy_source(tmp_path_factory.mktemp("clone")))
+    installation.lend_libraries()
+    return installation
 
 
-@pytest.mark.parametrize("programs", ["editable", "wheel"], indirect=True)
+@pytest.fixture
+def project(request, tmp_path_factory):
+    installation = request.getfixturevalue(getattr(request, "param", "wheel"))
+    return Project(tmp_path_factory.mktemp("own"), installation.bin)
+
+
+@pytest.mark.parametrize("project", ["editable", "wheel"], indirect=True)
 def test_confined_code_trains_on_data_of_the_users_folder(project):
     project.write("job.toml", JOB.format("own.py:build"))
     with project.opened("--data", "own:Records", "--job", "job.toml") as daemon:

@@ -2,6 +2,7 @@
 
 import json
 import re
+import runpy
 import subprocess
 import sys
 
@@ -13,9 +14,11 @@ from tests.examples.node_project import ROOT, build, needs_node
 pytestmark = [pytest.mark.long, pytest.mark.process]
 
 
-def test_three_owners_learn_all_digits_with_local_sgd():
-    command = [sys.executable, ROOT / "examples/local_sgd/run.py"]
-    printed = subprocess.check_output(command, text=True, timeout=300)
+def test_three_owners_learn_all_digits_with_local_sgd(capfd):
+    with pytest.raises(SystemExit) as end:  # in this process, so that its programs are forks
+        runpy.run_path(str(ROOT / "examples/local_sgd/run.py"), run_name="__main__")
+    assert not end.value.code
+    printed = capfd.readouterr().out
     last = re.findall(r"round 30 with north, south, west: accuracy (\d\.\d+)", printed)
     assert last == [last[0]] * 3
     assert float(last[0]) > 0.9

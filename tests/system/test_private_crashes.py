@@ -100,11 +100,12 @@ def test_a_script_spends_no_more_than_is_on_record_through_crashes(tmp_path_fact
     accountants = pytest.importorskip("opacus.accountants")
     folder = tmp_path_factory.mktemp("net")
     (folder / "job.toml").write_text(SCRIPT_JOB)
+    (folder / "train.py").write_text(SCRIPT)
     options, taken = ["--job", str(folder / "job.toml")], folder / "steps"
     variables = os.environ | {"GOSSIPD_DATA_DIR": str(folder / "a")}
 
     def script(peer):
-        command = [sys.executable, "-W", "ignore", "-c", SCRIPT, taken, str(peer.process.pid)]
+        command = [sys.executable, folder / "train.py", taken, str(peer.process.pid)]
         return subprocess.Popen(command, env=variables)
 
     with ExitStack() as stack:

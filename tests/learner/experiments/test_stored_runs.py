@@ -157,13 +157,17 @@ def test_unknown_runs_are_named_in_the_error(file, capsys, tmp_path):
 def test_a_queue_that_is_killed_five_times_gives_the_same_results(file, tmp_path):
     file.write_text(MEASURED.replace("ROUNDS", "60"))
     command = [sys.executable, "-m", "learner.experiments", "run", str(file), "--quiet", "--out"]
-    subprocess.run([*command, "whole"], check=True, timeout=120, capture_output=True)
+    whole = [*command, "whole", "--workers", "1"]
+    subprocess.run(whole, check=True, timeout=120, capture_output=True)
     delays = random.Random(1)
-    for _ in range(5):
+    # Workers import for seconds. Without them, a short delay already falls into a run.
+    for workers, delay_s in [*(("1", delays.uniform(0.5, 2.0)) for _ in range(4)), ("2", 6.0)]:
         started = subprocess.Popen(
-            [*command, "killed"], start_new_session=True, stdout=subprocess.DEVNULL
+            [*command, "killed", "--workers", workers],
+            start_new_session=True,
+            stdout=subprocess.DEVNULL,
         )
-        time.sleep(delays.uniform(2.0, 6.0))
+        time.sleep(delay_s)
         os.kill(started.pid, signal.SIGKILL)
         started.wait()
     subprocess.run([*command, "killed"], check=True, timeout=120, capture_output=True)
