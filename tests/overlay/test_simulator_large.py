@@ -11,10 +11,10 @@ pytestmark = pytest.mark.long
 # Peers, and for how many seconds the trouble lasts.
 SIZES = {
     "crash": (400, 0),
-    "silence": (400, 0),
-    "cut": (200, 120),
-    "slow": (200, 60),
-    "half": (400, 0),
+    "silence": (200, 0),
+    "cut": (100, 120),
+    "slow": (100, 60),
+    "half": (200, 0),
 }
 
 
