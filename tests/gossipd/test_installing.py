@@ -1,6 +1,7 @@
 """Advice on installing names what exists here, and never gossipd's name on PyPI."""
 
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -75,8 +76,10 @@ def test_no_text_asks_pypi_for_gossipd():
         pytest.skip("needs a clone")
     with_extra = rf"(^|[^/]){NAME}\["
     alone = rf"pip install (-[-a-zA-Z]+ )*{NAME}($|[ `=>])"
-    command = ["git", "grep", "-InE", f"{with_extra}|{alone}"]
-    lines = subprocess.check_output(command, cwd=ROOT, encoding="utf-8").splitlines()
+    command = ["git", "grep", "-InF", "-e", f"{NAME}[", "-e", "pip install "]
+    candidates = subprocess.check_output(command, cwd=ROOT, encoding="utf-8").splitlines()
+    lines = [line for line in candidates if re.search(f"{with_extra}|{alone}", line)]
+    assert lines  # pyproject.toml names its own extras
     assert [line for line in lines if not line.startswith(("pyproject.toml", "CHANGELOG"))] == []
     newest_changes = (ROOT / "CHANGELOG.md").read_text("utf-8").split("\n## ")[1]
     assert f"{NAME}[" not in newest_changes

@@ -158,6 +158,7 @@ def web(daemons, tmp_path):
 # Certificates.
 
 
+@pytest.mark.long
 @on_trio()
 async def test_without_a_certificate_only_enrolment_is_reached(web):
     address = web.founder.address

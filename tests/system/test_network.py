@@ -51,6 +51,7 @@ def refused(name, folder, *flags):
     return done.returncode, done.stderr.splitlines()[-1]
 
 
+@pytest.mark.long
 def test_an_invited_peer_is_a_member_and_a_ticket_serves_once(swarm):
     first = swarm.start("first")
     ticket = ctl(first, "invite", "--ttl", "10m").strip()
