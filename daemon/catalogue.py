@@ -125,6 +125,7 @@ class Catalogue:
             self.bases,
             self._application.extend,
             self._live_protocols,
+            lambda: self.versions.older,
         )
         self.notices = self.first.notices
         self.versions = MemberVersions(self._local, self.notices, self._touch)
@@ -222,6 +223,7 @@ class Catalogue:
             self.bases,
             self._application.extend,
             self._live_protocols,
+            lambda: self.versions.older,
             self._local,
         )
         return _Added(local_job, peer, terms)

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING
 
 from daemon.config.settings import Config
 from daemon.job.local_job import LocalJob
-from daemon.job.posting.board import JobBoard, PostedJob
+from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
@@ -158,7 +159,7 @@ class StudyExtension(Extension):
         from gossipd_study.answer.in_short import of_one_site
 
         progress = self._local.progress
-        return of_one_site(progress.results.last or {}, progress.health.standing).sentences[:2]
+        return of_one_site(progress.results.last or {}, progress.standing).sentences[:2]
 
     def warnings(self) -> dict[str, Message]:
         study = self.current()
@@ -179,7 +180,7 @@ class StudyExtension(Extension):
         if posted is None:
             return StudyApproval()
         amendments = []
-        if posted.job.study.sites and (approved := self._board.approved_job):
+        if posted.job.study.sites and (approved := self._board.approval.job):
             from gossipd_study.changes import changes_in_words
 
             amendments = changes_in_words(approved, posted.job)

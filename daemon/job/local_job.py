@@ -15,16 +15,19 @@ from daemon.job.bases.directory import BaseDirectory
 from daemon.job.bases.job_base import JobBase
 from daemon.job.dispatcher import Dispatcher
 from daemon.job.exchange.mixing_graph import topology_of
+from daemon.job.life import State, Status
 from daemon.job.monitors.absences import watch_absences
 from daemon.job.monitors.early_end import EarlyEnd
 from daemon.job.posting.attachments import STREAM as COLUMNS
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.authors import Authors
-from daemon.job.posting.board import JobBoard, JobRejected, PostedJob
+from daemon.job.posting.board import JobBoard, JobRejected
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.left_out import LeftOut
+from daemon.job.posting.member_watch import MemberWatch
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.orders import Orders
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.posting.readiness import Readiness
 from daemon.job.posting.record_keeper import RecordKeeper
 from daemon.job.posting.sizes import share_sizes
@@ -68,11 +71,12 @@ class LocalJob:
         bases: BaseDirectory,
         make_extension: MakeExtension,
         protocols: Callable[[], Mapping[str, int]],
+        older: Callable[[], frozenset[str]],
         first: LocalPeer | None = None,
     ) -> None:
         """`config` is that for this job, and has its id. `start_learner` as in Supervisor. `places`
-        and `bases` are shared with the other jobs of this peer. `protocols` as in Defaults. An
-        added job gets this peer in the network's `first` job."""
+        and `bases` are shared with the other jobs of this peer. `protocols` as in Defaults, and
+        `older` as in MemberWatch. An added job gets this peer in the network's `first` job."""
         self.local = local
         self.config = config
         self.id = config.job
@@ -111,6 +115,9 @@ class LocalJob:
         self.left_out = LeftOut(local, self.notices, self.board)
         self.record = RecordKeeper(local, self.notices, self.board)
         self.final_models = FinalModels(local, self.notices)
+        self._member_watch = MemberWatch(
+            local, self.notices, self.board, older=older, has_learner=config.learner.enabled
+        )
         self._readiness = Readiness(local, self.notices, self.board, first or local)
         self._early_end = EarlyEnd(local, self.notices)
         self.base = JobBase(local, self.board, config, bases)
@@ -129,11 +136,12 @@ class LocalJob:
             local, self.spreader, self.notices, self.orders, self._supervisor
         )
         self._has_learner = config.learner.enabled
-        local.shares_metrics = config.share.metrics
-        local.least_records = config.share.least_records
+        local.limit_sharing(
+            shares_metrics=config.share.metrics, least_records=config.share.least_records
+        )
         self._supervises_script = bool(config.learner.script)
         if not self._has_learner:
-            local.progress.state = "off"
+            local.status.never_runs(Status(State.OFF))
 
     @property
     def posted(self) -> PostedJob | None:
@@ -180,6 +188,7 @@ class LocalJob:
             nursery.start_soon(self.notices.run)
             nursery.start_soon(self.approval_keeper.keep)
             nursery.start_soon(self.withdrawals.keep)
+            nursery.start_soon(self._member_watch.keep)
             nursery.start_soon(self._readiness.keep)
             nursery.start_soon(self.defaults.keep, self._supervisor.save, self._post)
             nursery.start_soon(self.dispatcher.follow_sites)
@@ -292,13 +301,13 @@ class LocalJob:
         `approve` and `code`, `privacy.secure_aggregation`, and those of `share` and `bases`."""
         self.config = config
         self.board.approve = config.learner.approve
-        self.board.code = config.learner.code
-        self.board.only_masked = config.privacy.secure_aggregation
-        self.board.max_base_gb = config.bases.max_gb
+        self.board.limits.code = config.learner.code
+        self.board.limits.only_masked = config.privacy.secure_aggregation
+        self.board.limits.max_base_gb = config.bases.max_gb
         self.base.reconfigure(config)
-        self.local.shares_metrics = config.share.metrics
-        self.local.least_records = config.share.least_records
-        self.local.progress.results.not_shared.clear()  # the next round decides again
+        self.local.limit_sharing(
+            shares_metrics=config.share.metrics, least_records=config.share.least_records
+        )
         self.local.touch()
         self.spreader.allow(config.learner.allow, config.learner.jobs_from)
         self.orders.obey()
@@ -370,7 +379,8 @@ class LocalJob:
             author = posted.brief()["author"]
             name = local.name_of(author) if author and author != local.overlay.my_id else ""
             local.progress.begin_run(posted.run, name)
-            local.ready = frozenset()
+            local.status.begin_run()
+            self._member_watch.begin_run()
             self.approval_keeper.load()
             self.notices.begin_run(posted.run)
             self.orders.obey()

@@ -11,7 +11,7 @@ from daemon.advice.result_headlines import beyond_totals
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
-from daemon.job.posting.board import PostedJob
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.training.data_use import record_change, record_use
 from daemon.job.training.extension import Stage
@@ -94,7 +94,7 @@ async def _in_short(
     progress = job.local.progress
     is_finished = run == progress.run and progress.state == "finished" and posted.job.trains
     if is_finished and not found.sentences and job.extension.stage().state == "none":
-        found = of_one_site(progress.results.last or {}, progress.health.standing)
+        found = of_one_site(progress.results.last or {}, progress.standing)
         found = found if found.sentences else InShort([NO_FIGURE])
     try:
         asked = question(

@@ -12,7 +12,7 @@ Rules kept here:
 from __future__ import annotations
 
 from daemon.control.errors import refused
-from daemon.job.posting.board import PostedJob
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.posting.spreading import LOWERED_KEY
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.api.approval import LowerThreshold

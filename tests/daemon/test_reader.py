@@ -86,7 +86,7 @@ def ended(peer):
 @pytest.mark.long
 async def test_current_earlier_and_added_runs_are_read(peers, small_job, read, tmp_path):
     async def finished(job):
-        await a.until(lambda: job.local.progress.state.startswith("finished"))
+        await a.until(lambda: job.local.progress.state.is_finished)
         await a.call("model.export", job, path=str(tmp_path / job.run))
         return job.run
 

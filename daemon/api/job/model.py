@@ -18,7 +18,7 @@ from daemon.control.declaring import Audit, WithoutDaemon, method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob, NotTraining
 from daemon.job.monitors.best_model import FILE
-from daemon.job.posting.board import is_run_name
+from daemon.job.posting.posted_job import is_run_name
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.processes.reach import reach_of
 from daemon.job.record.sealing import seal
@@ -57,7 +57,6 @@ from learner.sandbox.confinement import not_prevented
 from overlay.identity.ids import short
 
 LEARNER_START_S = 20.0  # less than a client waits for an answer
-WITHOUT_LEARNER = ("stopped", "failed", "off")
 NEXT_ROUND_S = 60.0  # of this peer, for a picture of the loss around its way
 
 
@@ -152,7 +151,7 @@ async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
     if (saved := await _without_learner(job, run)) is not None:
         with _file_errors():
             return await StoredRuns(job).export(saved, target)
-    if job.local.contribution.tally is None and job.local.progress.state in WITHOUT_LEARNER:
+    if job.local.contribution.tally is None and job.local.progress.state.is_halted:
         others = [one.run for one in await StoredRuns(job).all() if one.newest is not None]
         if others:
             remedy = Remedy(

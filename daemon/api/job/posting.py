@@ -98,7 +98,7 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
         "changed_keys": list(changes or ()),
         "amendments": list(study.amendments),
         "other_group": list(study.other_group),
-        "code": await _code(job, posted.job, board.approved_job),
+        "code": await _code(job, posted.job, board.approval.job),
         "base": described(posted.job.base, job.config),
         "sums": secure_sums.described(job),
         "budget": str(of_new_run(job)),

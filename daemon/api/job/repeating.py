@@ -28,7 +28,7 @@ from daemon.api.job.posting import post
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, job_invalid, refused
 from daemon.job.local_job import LocalJob
-from daemon.job.posting.board import PostedJob
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state.roster import Standing, fewest_sites, missing
 from gossipd.api.jobs import BegunStudy, RepeatedJob, ResubmittedJob
 from gossipd.api.parameters import AbsentSites, AddedSites

@@ -57,7 +57,7 @@ from overlay.wire.messages import AT_ONCE_SINCE, CHUNK_BYTES, Want
 # are requested when their round begins.
 EARLY_BYTES = CHUNK_BYTES
 # The merge after the last round (`daemon.job.merging`), with its sketches and its order.
-MERGING = AllowedMessages(streams=("merge",), notes=(MergeStep, Fetched), topics=(MERGE,))
+MERGING = AllowedMessages(streams=("merge",), notes=(MergeStep, Fetched), topics=(MERGE.name,))
 
 
 class RoundExchange:
@@ -184,7 +184,7 @@ class RoundExchange:
         if want.stream.startswith(CHANGES) and self._copies is not None:
             return await self._copies.find(peer, want)
         progress = self._local.progress
-        has_ended = progress.state.startswith("finished")
+        has_ended = progress.state.is_finished
         return await self._outbox.find(
             peer, want, completed=progress.position.round, has_ended=has_ended
         )

@@ -39,7 +39,9 @@ from __future__ import annotations
 import json
 from collections.abc import Collection
 
-from daemon.job.posting.board import JobBoard, JobRejected, PostedJob, smallest_group
+from daemon.job.posting.board import JobBoard, JobRejected
+from daemon.job.posting.consent import smallest_group
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state.approved_members import APPROVED, able_to_sum, group_of, record_of
 from daemon.job.state.local_peer import LocalPeer
 from learner.job.defaults import is_fallback
@@ -266,7 +268,7 @@ class ApprovalKeeper:
             return frozenset()
         progress = self._local.progress
         starts_fresh = posted.job.training.start == "fresh" and not progress.position.round
-        if starts_fresh or progress.state.startswith("finished"):
+        if starts_fresh or progress.state.is_finished:
             return frozenset()
         return self._local.approvals.summed
 
@@ -291,7 +293,7 @@ class ApprovalKeeper:
         """Return the unapproved members if training waits, and approving them would let it go
         on."""
         progress = self._local.progress
-        if progress.state.startswith("finished"):
+        if progress.state.is_finished:
             return frozenset()
         unapproved = self.uncounted()
         if not unapproved:

@@ -120,7 +120,7 @@ class WatchedLearner:
         local = self._local
         report_at = trio.current_time() + REPORT_S
         while True:
-            while local.progress.state.startswith("finished"):
+            while local.progress.state.is_finished:
                 await local.news()
             await trio.sleep(CHECK_S)
             self._judge()
@@ -161,7 +161,7 @@ class WatchedLearner:
             local.report("train.stalled", {"round": position.round})
         if not health.stall.is_skipped and self._is_time_to_skip(overdue):
             health.stall.is_skipped = True
-            position.has_dropped_out = True
+            position.drop_out()
             local.send_state()
             local.touch()
 
@@ -171,12 +171,12 @@ class WatchedLearner:
         job = self._job
         progress = local.progress
         now = trio.current_time()
-        if not local.other_learners() - local.left_out - local.stalled:
+        if not local.other_learners() - local.members.left_out - local.members.stalled:
             self._all_stalled_at = now
         if self._all_stalled_at is not None:
             return now - self._all_stalled_at >= end_patience_s(job, progress)
         # If the other scripts have ended, their peers wait by themselves (`training.ending`).
-        is_needed = local.ready_trainers() <= job.peers_needed and not local.others_ended
+        is_needed = local.ready_trainers() <= job.peers_needed and not local.members.others_ended
         is_at_end = (
             progress.position.round + 1 >= job.training.rounds
             or progress.results.merged is not None

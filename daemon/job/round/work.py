@@ -11,16 +11,19 @@ from typing import TypeVar
 
 import trio
 
-from daemon.job.monitors.last_model import evaluate_last
+from daemon.job.life import Activity, State
+from daemon.job.monitors.figures import evaluate_last
 from daemon.job.monitors.monitors import Monitors
-from daemon.job.processes.learner_process import Learner
+from daemon.job.processes.learner_process import Between, Learner
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.status_keeper import Scope
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.references import is_code_reference
 from learner.job.settings import Job
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import (
+    AwaitScript,
     Command,
     Finish,
     Finished,
@@ -29,6 +32,7 @@ from learner.protocol.messages import (
     Reply,
     RunAhead,
     RunLocal,
+    ScriptAttached,
     ScriptTold,
     TellScript,
     Working,
@@ -49,13 +53,17 @@ class Work:
         monitors: Monitors,
         *,
         job: Job,
+        samples: int,
     ) -> None:
+        """`samples`: the number of records that the learner has loaded."""
         self._local = local
         self._learner = learner
         self._job = job
         self._checkpoints = checkpoints
         self._monitors = monitors
         self.ended = NO_MESSAGE  # in which round the training script has ended, if it has
+        local.progress.data.samples = samples
+        local.progress.ending.has_script_ended = False
 
     async def train(self, command: RunLocal) -> tuple[LocalDone, Buffer]:
         """Do a round's local training. Raises LearnerFailed, LearnerDied."""
@@ -79,6 +87,13 @@ class Work:
             )
         return done, vectors
 
+    async def await_script(self, between: Between) -> None:
+        """Wait until another training script is attached, and call `between` regularly meanwhile.
+        Raises LearnerFailed, LearnerDied."""
+        attached, _ = await self._learner.call(AwaitScript(), ScriptAttached, between=between)
+        self._local.progress.data.samples = attached.samples
+        self._local.touch()
+
     async def run_ahead(self, gathered: trio.Event) -> None:
         """Take the first steps of the next round during an exchange. A pause stops them at once.
         But the neighbours hear of it only when the messages are `gathered`, or they would leave out
@@ -91,13 +106,18 @@ class Work:
 
         await self._learner.call(RunAhead(), RanAhead, between=between)
 
-    async def finish(self) -> bool:
+    async def finish(self, stage: Scope) -> bool:
         """Give an algorithm from outside its call after the last round, and save the result at
         once, so that a restart does not repeat it. Returns whether there was such a call. Raises
         LearnerFailed, LearnerDied."""
         if not is_code_reference(self._job.algorithm.name):
             return False
-        done, _ = await self.call(Finish(), Finished)
+
+        async def between(working: Working) -> None:
+            await self._between_batches(working)
+            stage.change(self.activity)  # the call is long, and no round may have come before it
+
+        done, _ = await self._learner.call(Finish(), Finished, between=between)
         if done.was_called:
             await self._checkpoints.save()
         return done.was_called
@@ -113,9 +133,10 @@ class Work:
         if self._monitors.warn(kind, Message.of(reason)):
             await self._learner.call(TellScript("say", str(reason)), ScriptTold)
 
-    def enter_training(self) -> None:
-        """Enter the state `training`; if the training script has ended, that is the reason."""
-        self._local.enter("training", self.ended)
+    @property
+    def activity(self) -> Activity:
+        """That of a round. If the training script has ended, that is its reason."""
+        return Activity(State.TRAINING, self.ended)
 
     async def _between_batches(self, working: Working) -> None:
         local = self._local
@@ -123,7 +144,6 @@ class Work:
         local.progress.position.steps = working.steps
         if local.pause:
             await self._pause()
-        self.enter_training()
         if self._checkpoints.is_due():
             await self._checkpoints.save()
 
@@ -133,8 +153,7 @@ class Work:
             await self._learner.call(TellScript("pause"), ScriptTold)
         if self._local.progress.health.stall is None:  # a stalled script would not answer
             await evaluate_last(self._local, self._learner, is_mixed=False)
-        while pause := self._local.pause:
-            self._local.enter("paused", pause)
-            await self._local.changed()
-        if self._job.trains_script:
-            await self._learner.call(TellScript("resume"), ScriptTold)
+        with self._local.doing(None) as scope:
+            await self._local.wait_while_paused(scope)
+            if self._job.trains_script:
+                await self._learner.call(TellScript("resume"), ScriptTold)

@@ -21,13 +21,16 @@ import trio
 
 from daemon.job.exchange.downloads import ModelDownloads
 from daemon.job.exchange.inbox import BYTES_PER_VALUE, NEWEST
-from daemon.job.monitors.last_model import evaluate_last
+from daemon.job.life import BOOTSTRAPPING, TRAINING, Activity, State
+from daemon.job.monitors.figures import evaluate_last
 from daemon.job.processes.learner_process import Learner, LearnerFailed
+from daemon.job.round.counter import RoundCounter
 from daemon.job.round.modes import exchange_of
 from daemon.job.state.group import Group
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import TrainState
-from daemon.job.state.neighbours import DONOR_STATES, View
+from daemon.job.state.neighbours import View
+from daemon.job.state.status_keeper import Scope
 from daemon.job.training import preparation
 from gossipd.messages import Message
 from learner.job import reasons
@@ -64,12 +67,16 @@ class Bootstrapper:
         ready: Configured,
         tensors: Payload,
         goes_first: Callable[[str], bool],
+        stage: Scope,
+        counter: RoundCounter,
     ) -> None:
         """`ready` and `tensors`: the learner's reply to Configure. `goes_first`: see
         `FirstWeights`."""
         self.taken_from: Sequence[str] = ()
         """The donors of the last model that replaced this peer's."""
         self._goes_first = goes_first
+        self._stage = stage
+        self._counter = counter
         self._local = local
         self._learner = learner
         self._run = run
@@ -158,8 +165,8 @@ class Bootstrapper:
                 if trio.current_time() > until:
                     return None
                 reason = f"{len(donors)} neighbours have a model, and {self._liars} may lie"
-                self._local.enter("bootstrapping", f"{reason}: waiting for more")
-            elif (started := await self.start_from(donors)) is not None:
+                self._stage.change(Activity(State.BOOTSTRAPPING, f"{reason}: waiting for more"))
+            elif (started := await self.join(donors)) is not None:
                 return started
             elif self._liars and trio.current_time() > until:
                 return None  # too few models arrived
@@ -179,22 +186,35 @@ class Bootstrapper:
     def take_up_round(self, leaders: Sequence[str], *, at_least: int = 0) -> int:
         """Continue at the round of these neighbours, and return it. The models that they sent are
         of round `at_least`, and they may have continued since."""
-        view = self._local.view
-        progress = self._local.progress
-        leader = sorted(leaders, key=view.round_of, reverse=True)[self._liars]
-        progress.position.round = max(at_least, view.round_of(leader))
-        # It belongs to that group now. With its earlier size, it could jump to and fro for ever.
-        if (state := view.state(leader)) is not None and state.company:
-            known = len(self._local.overlay.members.members())  # also those that have gone
-            progress.position.company = min(state.company, known)
-        return progress.position.round
+        leader = sorted(leaders, key=self._local.view.round_of, reverse=True)[self._liars]
+        return self._counter.follow(leader, at_least=at_least)
+
+    async def join(self, donors: Sequence[str]) -> int | None:
+        """As `start_from`, for a peer that has not begun: it is `bootstrapping` even if no model
+        arrives."""
+        self._stage.change(BOOTSTRAPPING)
+        return await self.start_from(donors)
 
     async def start_from(self, donors: Sequence[str]) -> int | None:
-        """Start from the average of the donors' models. Returns the round to continue at, None if
-        too few models arrived or they cannot be used."""
+        """Start from the average of the donors' models, and stay `bootstrapping` until the loop
+        goes on. Returns the round to continue at, None if too few models arrived or they cannot be
+        used."""
+        return await self._take(donors, then=BOOTSTRAPPING)
+
+    async def take_final(self, donors: Sequence[str]) -> int | None:
+        """As `start_from`, after the last round: the peer is `training` until it has concluded."""
+        return await self._take(donors, then=TRAINING)
+
+    async def _take(self, donors: Sequence[str], *, then: Activity) -> int | None:
         if len(donors) <= 2 * self._liars:
             return None
-        self._local.enter("bootstrapping")
+        with self._local.doing(BOOTSTRAPPING):
+            round = await self._replace_model(donors)
+            if round is not None:
+                self._stage.change(then)
+        return round
+
+    async def _replace_model(self, donors: Sequence[str]) -> int | None:
         for fragment in self._parts:
             replaced = await self._replace(donors, fragment)
             if replaced is None:
@@ -205,12 +225,12 @@ class Bootstrapper:
         if self._ready.keeps_sum:
             self._local.overlay.describe_me()
         if self._is_joint:
-            round = self._local.progress.position.round = command.round
+            round = command.round
+            self._counter.jump_to(round)
         else:
             round = self.take_up_round(donors, at_least=command.round)
         results = {"accuracy": reply.accuracy, "test_loss": reply.test_loss}
-        progress = self._local.progress
-        progress.position.earlier = command.earlier
+        self._counter.on_model_replaced(earlier=command.earlier)
         await evaluate_last(self._local, self._learner)
         data = {"round": round, **results, "neighbours": sorted(donors)}
         self._local.report("train.bootstrapped", data)
@@ -278,17 +298,13 @@ def of_other_layout(
     """A neighbour with another layout than this peer's, if more than `liars` neighbours of this run
     have models, and all of them have other layouts. A neighbour that does not go first counts only
     if it has begun before this peer."""
-    mine_has_begun = mine.state in DONOR_STATES
+    mine_has_begun = mine.life.gives_model
     states = {
         peer: state
         for peer, state in view.states().items()
         if state.run == mine.run
         and state.layout
-        and (
-            goes_first(peer)
-            or state.trained
-            or (state.state in DONOR_STATES and not mine_has_begun)
-        )
+        and (goes_first(peer) or state.trained or (state.life.gives_model and not mine_has_begun))
     }
     if len(states) <= liars or any(mine.fits(state) for state in states.values()):
         return None

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -13,15 +14,18 @@ from typing import Any
 import trio
 
 from daemon.config.settings import Config
+from daemon.job.monitors.figures import OF_HELD_OUT, forget_held_out
 from daemon.job.monitors.pace import REMEMBERED_ROUNDS
 from daemon.job.posting.attachments import Attachments
-from daemon.job.posting.board import JobBoard, PostedJob
+from daemon.job.posting.board import JobBoard
+from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import Between, LearnerFailed
 from daemon.job.state.contribution import data_digest
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import LENIENT
 from daemon.job.state.network_splits import TOGETHER
 from daemon.job.state.round_result import RoundResult
+from daemon.job.state.status_keeper import Scope
 from daemon.job.training import freezing
 from daemon.job.training.checkpoint_folders import (
     GAVE_WAY,
@@ -35,7 +39,6 @@ from daemon.job.training.loop import Start
 from daemon.job.training.preparation import Choice
 from daemon.member_names import NameRefused
 from daemon.storage.store import StoreFailed
-from gossipd.messages import NO_MESSAGE
 from learner.job.settings import Job
 from learner.protocol.messages import Configure, Configured, ReadRows
 from learner.protocol.shared_memory import Payload
@@ -45,7 +48,6 @@ log = logging.getLogger("gossipd")
 
 COMPARED = "compared_run"  # in the store: the run in which peers compare their models' inputs
 CHANGE = "data_change"  # in the store: the last change of the data that was reported
-OF_HELD_OUT = ("accuracy_before", "accuracy_after", "test_loss", "reported")
 
 
 class Configuration:
@@ -88,14 +90,19 @@ class Configuration:
         on_private = await self._remember_private_data(posted)
         return [run for run in runs if self._may_go_on(posted, run, on_private)]
 
-    async def command(self, posted: PostedJob, runs: list[SavedRun], preparation: int) -> Configure:
-        """The command that loads a job, which may continue one of `runs`. Raises LearnerFailed,
-        PartImpossible."""
+    async def command(
+        self,
+        posted: PostedJob,
+        runs: list[SavedRun],
+        preparation: int,
+        *,
+        on_delay: Callable[[str], None],
+    ) -> Configure:
+        """The command that loads a job, which may continue one of `runs`. `on_delay` gets the
+        reason while the job's attachments do not arrive. Raises LearnerFailed, PartImpossible."""
         config = self._config
         try:
-            job = await self._attachments.whole(
-                posted.job, lambda reason: self._local.enter("starting", reason)
-            )
+            job = await self._attachments.whole(posted.job, on_delay)
         except SchemaError as error:
             raise LearnerFailed("job", str(error)) from None
         self._local.progress.model.freezing = await freezing.choose(self._local, posted, runs)
@@ -206,21 +213,17 @@ class Configuration:
         ready: Configured,
         tensors: Payload,
         *,
-        choice: Choice,
+        stage: Scope,
         await_script: Between,
     ) -> Start:
         """Take over the learner's reply (`ready`, `tensors`), and read what is stored about the
-        run. Raises LearnerFailed."""
+        run. `ready` comes from `prepared`."""
         local = self._local
         progress = self._local.progress
-        ready = await self._prepared(ready, choice)
         if ready.device and not ready.device_warning:
             local.remember({"device": ready.device})
-        local.enter("starting")  # leave the state "no script"
-        progress.data.facts, progress.model.frozen = (
-            await self._facts(posted.run, ready),
-            ready.frozen,
-        )
+        progress.data.facts = await self._facts(posted.run, ready)
+        progress.model.frozen = ready.frozen
         progress.data.meaning = ready.meaning
         if ready.notes and ready.notes != progress.data.notes:
             local.report("data.notes", {"run": posted.run, "notes": list(ready.notes)})
@@ -241,10 +244,11 @@ class Configuration:
             was_joint=await self._was_joint(ready.continues or posted.run, history),
             lies=bool(self._config.lie.attack),
             owner=self._config.privacy,
+            stage=stage,
             await_script=await_script,
         )
 
-    async def _prepared(self, ready: Configured, choice: Choice) -> Configured:
+    async def prepared(self, ready: Configured, choice: Choice) -> Configured:
         """The learner's reply, once its data are prepared as the run needs. Raises
         LearnerFailed."""
         notes = await self._store.in_thread(choice.confirm, ready)
@@ -266,10 +270,7 @@ class Configuration:
         change = f"{run} {ready.data_since} {ready.fingerprint}"
         if not ready.data_changed or await self._store.in_thread(self._store.get, CHANGE) == change:
             return False
-        progress.results.figures = {
-            k: v for k, v in progress.results.figures.items() if k not in OF_HELD_OUT
-        }
-        progress.health.worse = NO_MESSAGE
+        forget_held_out(progress.results)
         about = {"run": run, "round": ready.data_since, "message": ready.data_changed}
         local.report("data.changed", about)
         local.remember({CHANGE: change})
