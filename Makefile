@@ -21,7 +21,8 @@ unexport PYTHONDONTWRITEBYTECODE
 PACKAGES := $(filter-out tests/system/% %/lab/ %/__pycache__/,$(wildcard tests/*/*/))
 
 .PHONY: install install-dev install-all wheel demo test test-all test-long test-system test-alone \
-	installer test-windows other-types test-core test-quick types javascript reference site check-python check-mac clean
+	installer test-windows other-types test-first-half test-second-half test-quick lint types \
+	javascript reference site check-python check-mac clean
 
 # A file with which others install gossipd.
 wheel: check-python
@@ -42,12 +43,20 @@ install-all: $(TRAINERS)
 demo: $(PROGRAM)
 	$(BIN)/gossipd demo
 
-test: types test-core
+# Two halves beside each other. Each worker of xdist would import all tests, and send every result.
+test: $(INSTALLED)
+	$(MAKE) --no-print-directory --jobs 3 --keep-going lint types test-first-half test-second-half
 
-test-core: $(INSTALLED)
+FIRST_HALF := $(addprefix tests/,cli gossipd learner overlay)
+test-first-half: $(INSTALLED)
+	$(BIN)/python -m pytest $(FIRST_HALF)
+
+test-second-half: $(INSTALLED)
+	$(BIN)/python -m pytest $(addprefix --ignore=,$(FIRST_HALF))
+
+lint: $(INSTALLED)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(BIN)/python -m pytest -n 2 --dist loadfile
 
 types: $(INSTALLED)
 	$(BIN)/mypy
