@@ -7,7 +7,7 @@ reaches all members (`posting.notices`).
 from __future__ import annotations
 
 import math
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -34,9 +34,11 @@ from daemon.job.state.messages import (
 )
 from daemon.job.state.neighbours import DuplicateAnnouncement
 from daemon.job.state.trust import DUPLICATE
-from daemon.job.training.run import Exchanges
 from daemon.job.training.supervisor import Supervisor
 from overlay.wire.codec import WireError
+
+if TYPE_CHECKING:
+    from daemon.job.training.run import Exchanges
 
 POLL_S = 1.0  # no event says that a member has a new certificate
 

@@ -11,6 +11,7 @@ the owner's commands, and serves the blobs that neighbours request.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -46,7 +47,6 @@ from daemon.job.training.defaults import Choice, Defaults
 from daemon.job.training.extension import Extension
 from daemon.job.training.launcher import StartLearner
 from daemon.job.training.places import Places
-from daemon.job.training.run import Run
 from daemon.job.training.supervisor import Supervisor
 from daemon.storage.sent import GRADIENT
 from gossipd.messages import Message, Remedy
@@ -55,6 +55,9 @@ from learner.job.settings import Job
 from learner.job.wires import with_wire
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Want
+
+if TYPE_CHECKING:
+    from daemon.job.training.run import Run
 
 MakeExtension = Callable[[LocalPeer, Notices, JobBoard, Config], Extension]
 

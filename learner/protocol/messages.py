@@ -210,11 +210,13 @@ def decode(data: bytes) -> Message:
     if not isinstance(kind, str) or kind not in _KINDS:
         raise ValueError(f"unknown learner message {kind!r}")
     try:
-        message: Message = _KINDS[kind](*fields)
-        if type(message) in _NESTED:
-            name, field_type = _NESTED[type(message)]
-            value: Any = msgspec.convert(getattr(message, name), field_type)
-            message = dataclasses.replace(message, **{name: value})
+        message_type = _KINDS[kind]
+        if message_type in _NESTED:
+            name, field_type = _NESTED[message_type]
+            place = message_type.__match_args__.index(name)
+            if place < len(fields):
+                fields[place] = msgspec.convert(fields[place], field_type)
+        message: Message = message_type(*fields)
     except (TypeError, msgspec.ValidationError) as error:
         raise ValueError(f"malformed learner message {kind}: {error}") from None
     return message

@@ -79,13 +79,13 @@ def test_a_turn_that_hangs_or_ends_counts_by_its_work(learner, training, time):
 
 def test_only_a_lasting_slowness_becomes_the_pace():
     posted = []
-    notices = SimpleNamespace(post=lambda topic, text, run: posted.append(text))
+    notices = SimpleNamespace(publish=lambda topic, pace, run: posted.append(topic.text_of(pace)))
     paces = Paces(None, notices, JOB, "run")
     for number, steps in enumerate([1, 50, 1, 1, 50, 1, 1, 1, 1, 1], 1):
-        paces.tell(number, steps)
+        paces.announce(number, steps)
     assert posted == ["3 50 0"]
-    paces.tell(11, 1)
-    paces.tell(12, 1)
+    paces.announce(11, 1)
+    paces.announce(12, 1)
     assert posted[1:] == ["13 1 50"]
 
 

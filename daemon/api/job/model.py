@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated, Any, cast
+from typing import TYPE_CHECKING, Annotated, Any, cast
 
 import trio
 
@@ -27,7 +27,6 @@ from daemon.job.training.checkpoint_folders import (
     checkpoint_dir,
     delete_runs,
 )
-from daemon.job.training.run import Run
 from daemon.node import Node
 from daemon.results.contributions import record_for_export
 from daemon.results.stored_runs import StoredRuns
@@ -55,6 +54,9 @@ from learner.protocol.messages import (
 )  # fmt: skip
 from learner.sandbox.confinement import not_prevented
 from overlay.identity.ids import short
+
+if TYPE_CHECKING:
+    from daemon.job.training.run import Run
 
 LEARNER_START_S = 20.0  # less than a client waits for an answer
 NEXT_ROUND_S = 60.0  # of this peer, for a picture of the loss around its way

@@ -5,16 +5,27 @@ An exchange is the part of a round that sends and receives models (`exchange.int
 
 from __future__ import annotations
 
-from daemon.job.exchange.async_rounds import AsyncExchange
-from daemon.job.exchange.interface import Exchange
-from daemon.job.exchange.rounds import RoundExchange
-from daemon.job.sums.exchange import SumExchange
+import functools
+import pkgutil
+from typing import TYPE_CHECKING
+
 from learner.job.settings import Job
 
-# By `training.mode`.
-EXCHANGES: dict[str, type[Exchange]] = {"sync": RoundExchange, "async": AsyncExchange}
+if TYPE_CHECKING:
+    from daemon.job.exchange.interface import Exchange
+
+# By name, so that a daemon loads only the exchanges of its jobs. The keys are `training.mode`.
+EXCHANGES = {
+    "sync": "daemon.job.exchange.rounds:RoundExchange",
+    "async": "daemon.job.exchange.async_rounds:AsyncExchange",
+}
+SECURE_EXCHANGE = "daemon.job.sums.exchange:SumExchange"
+
+_class_named = functools.cache(pkgutil.resolve_name)
 
 
 def exchange_of(job: Job) -> type[Exchange]:
     """The class of a job's exchange."""
-    return SumExchange if job.privacy.secure_aggregation else EXCHANGES[job.training.mode]
+    name = SECURE_EXCHANGE if job.privacy.secure_aggregation else EXCHANGES[job.training.mode]
+    exchange: type[Exchange] = _class_named(name)
+    return exchange

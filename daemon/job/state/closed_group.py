@@ -13,14 +13,15 @@ Rules kept here:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 import msgspec
 
-from daemon.job.state.group import Group, Members
+from daemon.job.state.group import Graph, Group, Members
 from gossipd.messages import Message, Remedy
 from learner.job.sections.study import CLOSED_SINCE, Study
+from overlay.links.link import Link
 from overlay.wire.records import Member, Record
 
 OUTSIDE = Message(
@@ -46,6 +47,23 @@ class ClosedGroup:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.whole, name)
+
+    # A round reads these dozens of times, and `__getattr__` is slow.
+
+    @property
+    def my_id(self) -> str:
+        """See `Group`."""
+        return self.whole.my_id
+
+    @property
+    def links(self) -> Mapping[str, Link]:
+        """See `Group`."""
+        return self.whole.links
+
+    @property
+    def graph(self) -> Graph:
+        """See `Group`."""
+        return self.whole.graph
 
     @property
     def is_closed(self) -> bool:

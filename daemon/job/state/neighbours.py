@@ -62,7 +62,7 @@ class Neighbour:
         """The number of rounds that it has completed at least, −1 if it is in another run."""
         if self.state is None or self.state.run != run:
             return -1
-        return max([self.state.round, *(number - 1 for number in self.announced)])
+        return max(self.state.round, max(self.announced, default=0) - 1)
 
     @property
     def earlier(self) -> int:
@@ -95,8 +95,10 @@ class View:
     def _valid_report(self, peer: str) -> Neighbour | None:
         """Return a neighbour's report, unless it has expired or the neighbour is blocked."""
         report = self._reports.get(peer)
-        is_shown = report is not None and self._is_valid(report) and not self.is_blocked(peer)
-        return report if is_shown else None
+        if report is None or self.is_blocked(peer):
+            return None
+        is_linked = report.valid_until == math.inf  # the usual case, and a round asks very often
+        return report if is_linked or self._is_valid(report) else None
 
     def _is_valid(self, report: Neighbour) -> bool:
         return report.valid_until == math.inf or self._clock() < report.valid_until

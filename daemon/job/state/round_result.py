@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
+from operator import attrgetter
 from typing import Any
 
 from learner.protocol.messages import Evaluated, Scores
@@ -77,8 +78,12 @@ class RoundResult:
     def to_json(self) -> dict[str, Any]:
         """The metrics as they are stored and reported, without the number of the round."""
         is_merge_only = self.merged is not None and self.neighbours is None
-        row = {key: getattr(self, key) for key in (OF_MERGE if is_merge_only else STORED)}
-        return {key: value for key, value in row.items() if value is not None or key not in SPARSE}
+        keys = OF_MERGE if is_merge_only else STORED
+        row = dict(zip(keys, attrgetter(*keys)(self), strict=True))
+        for key in SPARSE:
+            if row.get(key) is None:
+                row.pop(key, None)
+        return row
 
     def with_halves(self, by: str) -> RoundResult:
         """Return a copy with `choosing` and `reporting` filled in from its evaluation. `by` is the

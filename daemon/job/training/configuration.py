@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import trio
 
-from daemon.config.settings import Config
+from daemon.config.settings import Config, PrivacySettings
 from daemon.job.monitors.pace import REMEMBERED_ROUNDS
 from daemon.job.monitors.status_metrics import OF_HELD_OUT, forget_held_out
 from daemon.job.posting.attachments import Attachments
@@ -36,7 +36,6 @@ from daemon.job.training.checkpoint_folders import (
     why_exposed,
 )
 from daemon.job.training.data_part import claim_part, configured_part
-from daemon.job.training.loop import Start
 from daemon.job.training.preparation import Choice
 from daemon.member_names import NameRefused
 from daemon.storage.store import StoreFailed
@@ -49,6 +48,22 @@ log = logging.getLogger("gossipd")
 
 COMPARED = "compared_run"  # in the store: the run in which peers compare their models' inputs
 CHANGE = "data_change"  # in the store: the last change of the data that was reported
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Start:
+    """What a run starts from."""
+
+    posted: PostedJob
+    configured: Configured  # the learner's reply to Configure
+    tensors: Payload  # the payload of that reply: the names and shapes of the model's tensors
+    folder: Path  # of the run's checkpoints
+    history: Sequence[RoundResult]  # the run's last stored rounds, oldest first
+    was_joint: bool  # whether this peer has trained the model with others
+    lies: bool  # this peer attacks its neighbours, for tests of robustness
+    owner: PrivacySettings  # the owner's limits over all jobs
+    stage: Scope  # the learner's outermost activity
+    await_script: Between  # called regularly while the learner waits for a training script
 
 
 class Configuration:

@@ -9,6 +9,7 @@ import contextlib
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -34,7 +35,6 @@ from daemon.job.training.configuration import Configuration
 from daemon.job.training.extension import Extension
 from daemon.job.training.failures import Failures
 from daemon.job.training.preparation import Choice
-from daemon.job.training.run import Run
 from gossipd.inputs.preparation import UNNAMED
 from learner.protocol.messages import (
     Configured,
@@ -43,6 +43,9 @@ from learner.protocol.messages import (
     Working,
 )
 from learner.sandbox.confinement import Reach
+
+if TYPE_CHECKING:
+    from daemon.job.training.run import Run
 
 StartLearner = Callable[[str, Reach | None], AbstractAsyncContextManager[Learner]]
 FOR_TOTALS = Activity(State.WAITING, "the job has no model, and its totals are not complete")
@@ -87,6 +90,8 @@ class Launcher:
 
     async def _run_with_model(self, posted: PostedJob, stage: Scope) -> None:
         """Load the job into a new learner, and train."""
+        from daemon.job.training.run import Run  # imported here: a daemon without a job needs none
+
         local = self._local
         progress = self._local.progress
         configuration = self._configuration

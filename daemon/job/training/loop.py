@@ -15,14 +15,12 @@ Rules kept here:
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from pathlib import Path
 
 import trio
 
-from daemon.config.settings import PrivacySettings
 from daemon.job.exchange.interface import Exchange, NeedsGroup, Setup
 from daemon.job.life import TRAINING, Activity, State
 from daemon.job.merging.merge import MergeAtEnd
@@ -31,10 +29,8 @@ from daemon.job.monitors.best_model import BestModel
 from daemon.job.monitors.monitors import Monitors
 from daemon.job.monitors.status_metrics import add_round, evaluate_last
 from daemon.job.posting.final_models import FinalModels
-from daemon.job.posting.posted_job import PostedJob
 from daemon.job.privacy.ledger import Ledger
 from daemon.job.processes.learner_process import (
-    Between,
     LearnerFailed,
 )
 from daemon.job.round.checkpoints import Checkpoints
@@ -43,7 +39,6 @@ from daemon.job.round.paces import Paces
 from daemon.job.round.rounds import Rounds
 from daemon.job.round.work import Work
 from daemon.job.state.round_result import RoundResult
-from daemon.job.state.status_keeper import Scope
 from daemon.job.training import preparation
 from daemon.job.training.bootstrap import (
     Bootstrapper,
@@ -51,17 +46,16 @@ from daemon.job.training.bootstrap import (
 )
 from daemon.job.training.catch_up import CatchUp
 from daemon.job.training.conclusion import Conclusion
+from daemon.job.training.configuration import Start
 from daemon.job.training.ending import Ending
 from daemon.job.training.features import FirstRound
 from daemon.job.training.first_weights import FirstWeights
 from daemon.job.training.joint_model import JointModel
 from gossipd.messages import Message
 from learner.protocol.messages import (
-    Configured,
     ScriptTold,
     TellScript,
 )
-from learner.protocol.shared_memory import Payload
 
 # Rounds without a partner after which a training script's layers are compared with the others'.
 MISSED_ROUNDS = 2
@@ -74,22 +68,6 @@ OTHER_LAYERS = (
 # short rounds alone.
 FIRST_LINK_S = 10.0
 CHECK_S = 1.0  # how often a wait with a time limit is checked
-
-
-@dataclass(frozen=True, slots=True)
-class Start:
-    """What a run starts from."""
-
-    posted: PostedJob
-    configured: Configured  # the learner's reply to Configure
-    tensors: Payload  # the payload of that reply: the names and shapes of the model's tensors
-    folder: Path  # of the run's checkpoints
-    history: Sequence[RoundResult]  # the run's last stored rounds, oldest first
-    was_joint: bool  # whether this peer has trained the model with others
-    lies: bool  # this peer attacks its neighbours, for tests of robustness
-    owner: PrivacySettings  # the owner's limits over all jobs
-    stage: Scope  # the learner's outermost activity
-    await_script: Between  # called regularly while the learner waits for a training script
 
 
 @dataclass(frozen=True, slots=True)

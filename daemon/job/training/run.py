@@ -49,8 +49,9 @@ from daemon.job.training.bootstrap import (
     TENSORS,
     model_parts,
 )
+from daemon.job.training.configuration import Start
 from daemon.job.training.failed_epsilon import mark_if_new
-from daemon.job.training.loop import Loop, Start
+from daemon.job.training.loop import Loop
 from learner.job.algorithms import SCAFFOLD
 from learner.job.sizes import about
 from learner.protocol.channel import Buffer

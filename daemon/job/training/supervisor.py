@@ -15,7 +15,7 @@ Rules kept here:
 from __future__ import annotations
 
 import contextlib
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -37,13 +37,15 @@ from daemon.job.training.extension import Extension
 from daemon.job.training.failures import Failures
 from daemon.job.training.launcher import Launcher, StartLearner
 from daemon.job.training.places import Places
-from daemon.job.training.run import Run
 from gossipd.messages import Message, Remedy
 from learner.job import reasons
 from learner.protocol.messages import (
     ScriptTold,
     TellScript,
 )
+
+if TYPE_CHECKING:
+    from daemon.job.training.run import Run
 
 # The delay before a learner is restarted. It doubles up to the maximum, and is reset after the
 # learner has run for STABLE_S.
@@ -235,9 +237,8 @@ class Supervisor:
     def _report_retry(self, error: BaseException, wait_s: float) -> Status:
         """Report why the learner failed and when it is restarted; return the status until then."""
         local = self._local
-        retry = {"reason": str(error), "restart_in_s": wait_s}
         if isinstance(error, LearnerDied):
-            local.report("learner.died", retry)
+            local.report("learner.died", {"reason": str(error), "restart_in_s": wait_s})
             if failing := local.progress.health.failing:
                 return Status(State.FAILED, failing, reasons.FAILED)
             return Status(State.STARTING, Message(f"the learner died: {error}"), reasons.FAILED)
@@ -246,7 +247,7 @@ class Supervisor:
         if isinstance(error, LearnerFailed):
             kind = error.kind
             reason_code = _reason_code(error)
-        local.report("train.retry", {"kind": kind, **retry})
+        local.report("train.retry", {"kind": kind, "reason": str(error), "restart_in_s": wait_s})
         reason = Message.of(error).with_remedies(f"it is tried again after {wait_s:g} s")
         return Status(State.FAILED, reason, reason_code)
 

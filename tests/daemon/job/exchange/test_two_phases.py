@@ -101,7 +101,7 @@ async def test_an_all_reduce_trains_like_gossip_over_the_complete_graph(
         gossip=Gossip(topology="complete", wire="fp32"),
     )
     expected, usual_rounds = await trained(peers, job, "abc")
-    monkeypatch.setitem(EXCHANGES, "sync", AllReduce)
+    monkeypatch.setitem(EXCHANGES, "sync", f"{__name__}:AllReduce")
     models, rounds = await trained(peers, job, "xyz")
 
     torch.testing.assert_close(models, expected)
