@@ -113,7 +113,12 @@ class TlsStream(trio.abc.Stream):
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """Send everything. Raises trio.BrokenResourceError."""
-        async with self._sending:
+        if data and not self._sending.locked():
+            await trio.lowlevel.checkpoint_if_cancelled()
+            self._sending.acquire_nowait()  # without a switch of tasks: the inner stream has one
+        else:
+            await self._sending.acquire()
+        try:
             with memoryview(data) as view:
                 for at in range(0, len(view), BUFFER_BYTES):
                     try:
@@ -121,6 +126,8 @@ class TlsStream(trio.abc.Stream):
                     except ssl.SSLError as error:
                         raise trio.BrokenResourceError from error
                     await self.inner.send_all(self.outgoing.read())
+        finally:
+            self._sending.release()
 
     async def wait_send_all_might_not_block(self) -> None:
         await self.inner.wait_send_all_might_not_block()
