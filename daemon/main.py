@@ -30,6 +30,7 @@ from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
 from daemon.identity.joining import CannotJoin, join_network
 from daemon.identity.renewal import keep_certificate
+from daemon.installation import guard_imports
 from daemon.job.processes.learner_process import Learner, open_learner
 from daemon.job.processes.process_log import bound_log
 from daemon.job.training.launcher import StartLearner
@@ -86,6 +87,7 @@ async def run_node(
     ignore_scheduler_warning()
     let_tasks_run_soon()
     allow_many_files()
+    guard_imports()
     with own_directory(config.data_dir):
         store = open_own_store(config.data_dir)
         try:

@@ -14,6 +14,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+import functools
 import importlib
 import importlib.util
 import os
@@ -22,7 +23,7 @@ import sys
 from importlib.machinery import ModuleSpec
 
 PACKAGES = ("cli", "daemon", "gossipd_study", "learner", "overlay")
-NO_STUDY = "this installation of gossipd lacks its package gossipd_study; install gossipd again"
+NO_STUDY = "this installation lacks its package gossipd_study; install gossipd anew, and restart it"
 
 
 class _OwnPackages:
@@ -48,8 +49,11 @@ def prefer_own_packages() -> None:
     sys.meta_path.insert(0, _OwnPackages(_packages_folder()))
 
 
+@functools.cache
 def has_study() -> bool:
-    """Whether the package `gossipd_study` is installed. Training works without it."""
+    """Whether the package `gossipd_study` is installed. Training works without it.
+
+    The first answer stays, because a daemon chooses its application only once."""
     return os.path.isfile(os.path.join(_packages_folder(), "gossipd_study", "__init__.py"))
 
 

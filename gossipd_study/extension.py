@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from daemon.config.settings import Config
+from daemon.installation import Upgraded
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
@@ -156,7 +157,10 @@ class StudyExtension(Extension):
         return study.verdict() if study else None
 
     def own_figure(self) -> list[str]:
-        from gossipd_study.answer.in_short import of_one_site
+        try:
+            from gossipd_study.answer.in_short import of_one_site
+        except Upgraded:  # the daemon's own tasks ask for the headline too
+            return []
 
         progress = self._local.progress
         return of_one_site(progress.results.last or {}, progress.standing).sentences[:2]

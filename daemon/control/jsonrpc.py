@@ -25,6 +25,7 @@ from typing import Annotated, Any
 
 from daemon.control.errors import Code, RpcError, store_failed
 from daemon.control.jsonrpc_library import Result, Success, dispatch_to_serializable
+from daemon.installation import Upgraded
 from daemon.storage.store import StoreFailed
 
 log = logging.getLogger("gossipd.control")
@@ -168,6 +169,8 @@ async def _answer_one(item: Any, caller: _Caller) -> dict[str, Any] | None:
         response = _refusal(identity, error)
         if error.code == Code.INVALID_REQUEST:
             return response  # whether it wanted an answer cannot be told
+    except Upgraded as error:
+        response = _refusal(identity, RpcError(Code.INTERNAL_ERROR, str(error)))
     except Exception:
         log.exception("%s failed: a bug of ours", item["method"])
         message = "internal error; the daemon's log has the details"

@@ -24,6 +24,7 @@ import math
 from collections.abc import Callable
 from dataclasses import replace
 
+from daemon.installation import UPGRADED, was_upgraded
 from daemon.job.posting.consent import Approval, weakening, why_asked
 from daemon.job.posting.job_changes import changes_between
 from daemon.job.posting.owner_limits import OwnerLimits
@@ -94,6 +95,8 @@ class JobBoard:
         """Return an unsigned posting of a job that this peer's owner submits, with a higher version
         than the current job. Its code is trusted. Raises JobRejected if there is no higher version,
         or if its owner requires more privacy."""
+        if was_upgraded():
+            raise JobRejected(UPGRADED)
         if reason := self.limits.privacy_refusal(job):
             raise JobRejected(reason)
         version = self.posted.version + 1 if self.posted is not None else 1
@@ -131,13 +134,15 @@ class JobBoard:
     def candidate(self, offer: JobOffer) -> PostedJob | None:
         """Parse a neighbour's job; return None if its rank is too low to replace the current one.
 
-        Raises JobRejected if it is invalid."""
+        Raises JobRejected if it is invalid, or if this daemon has to be restarted first."""
         try:
             job = job_from_json(offer.text, source="the network's job")
         except SchemaError as error:
             raise JobRejected(str(error)) from None
         if (offer.version, digest_of(offer.text)) <= self.rank:
             return None
+        if was_upgraded():
+            raise JobRejected(UPGRADED)
         return PostedJob(offer.version, job, offer.text, offer.proof, self.refusal(job))
 
     def restore(self, offer: JobOffer, *, own: bool) -> None:

@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING
 import trio
 
 from daemon.config.settings import Config
+from daemon.installation import Upgraded
 from daemon.job.life import LAUNCHING, STARTING, Activity, State
 from daemon.job.monitors.status_metrics import show_checkpoint
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.posted_job import PostedJob
-from daemon.job.processes.learner_process import Learner
+from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.processes.reach import reach_of
 from daemon.job.processes.script_process import ScriptProcess
 from daemon.job.round.counter import RoundCounter
@@ -90,7 +91,10 @@ class Launcher:
 
     async def _run_with_model(self, posted: PostedJob, stage: Scope) -> None:
         """Load the job into a new learner, and train."""
-        from daemon.job.training.run import Run  # imported here: a daemon without a job needs none
+        try:  # imported here: a daemon without a job needs none of it
+            from daemon.job.training.run import Run
+        except Upgraded as error:
+            raise LearnerFailed("library", str(error)) from None
 
         local = self._local
         progress = self._local.progress

@@ -1,0 +1,53 @@
+"""Keeps a running daemon from loading the modules of another release.
+
+A daemon imports parts of itself only when it needs them. If its owner has installed another release
+meanwhile, those parts would not fit the rest. So until it is restarted, the daemon goes on with
+what it has loaded, takes no new job, and refuses calls that need more.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from gossipd.launch import PACKAGES
+
+UPGRADED = "gossipd was installed anew while this daemon was running; restart the daemon"
+
+
+class Upgraded(ImportError):
+    """A module of gossipd is not imported, because the installation has changed."""
+
+
+def _stamp() -> tuple[int, int] | None:
+    """Identify the installed copy of this file. An installer writes all files anew."""
+    try:
+        status = os.stat(__file__)
+    except OSError:
+        return None
+    return status.st_ino, status.st_mtime_ns
+
+
+_STAMP_AT_START = _stamp()
+
+
+def was_upgraded() -> bool:
+    """Whether gossipd's files were replaced since this process has started."""
+    return _stamp() != _STAMP_AT_START
+
+
+class _Guard:
+    """A finder for `sys.meta_path` that finds nothing, and may raise Upgraded."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> None:
+        if name.partition(".")[0] in (*PACKAGES, "gossipd") and was_upgraded():
+            raise Upgraded(UPGRADED)
+
+
+_GUARD = _Guard()
+
+
+def guard_imports() -> None:
+    """Let each further import of gossipd's modules raise Upgraded if `was_upgraded`."""
+    if _GUARD not in sys.meta_path:
+        sys.meta_path.insert(0, _GUARD)
