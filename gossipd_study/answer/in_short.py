@@ -138,8 +138,7 @@ def study_message(answer: Json) -> Message:
 
 
 def of_study(answer: Json, *, on_page: bool = False) -> InShort:
-    """Summarise a study's answer (`learner.metadata.totals`): its evaluation, or else its
-    statistics.
+    """Summarise a study's answer (`stored`): its evaluation, or else its statistics.
 
     The sentences have the terminal's wording, or with `on_page` the page's."""
     if answer.get("records") is None:

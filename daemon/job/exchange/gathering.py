@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 import trio
 
 from daemon.job.exchange.inbox import Inbox, Received
-from daemon.job.exchange.slow_lines import SlowLines
+from daemon.job.exchange.slow_connections import SlowConnections
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Passed
 from daemon.job.state.waiting import SILENT_S, max_duration_s, straggler_deadline
@@ -43,7 +43,7 @@ class Gathering:
         self,
         local: LocalPeer,
         inbox: Inbox,
-        slow: SlowLines,
+        slow: SlowConnections,
         *,
         run: str,
         max_byzantine: int,

@@ -32,8 +32,8 @@ from daemon.job.exchange.inbox import MODEL, STREAM, Gathered, Inbox
 from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
 from daemon.job.exchange.mixing_graph import mixing_row, participants, row_and_receivers
 from daemon.job.exchange.outbox import Outbox, Receivers
+from daemon.job.exchange.slow_connections import SlowConnections
 from daemon.job.exchange.slow_exchanges import SlowExchanges
-from daemon.job.exchange.slow_lines import SlowLines
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import (
     MIX,
@@ -81,7 +81,7 @@ class RoundExchange:
         self._run = run
         self._job = job
         self._configured = configured
-        self._slow = SlowLines()
+        self._slow = SlowConnections()
         self._exchanged: tuple[str, ...] = ()  # see Gathered
         self.epoch = 0  # a digest of the participating peers
         # By neighbour and kind, to be repeated on a new link.

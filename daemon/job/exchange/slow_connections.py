@@ -14,7 +14,7 @@ RETRY_ROUNDS = 10
 
 
 @dataclass(slots=True)
-class Line:
+class Connection:
     """A connection that was slow when it was last used."""
 
     is_slow: bool = False  # False while it is tried again
@@ -22,35 +22,35 @@ class Line:
     retry_at: int = 0
 
 
-class SlowLines:
-    """The slow connections of one run. `peer in lines` says whether the connection to a neighbour
+class SlowConnections:
+    """The slow connections of one run. `peer in slow` says whether the connection to a neighbour
     is slow."""
 
     def __init__(self) -> None:
-        self._lines: dict[str, Line] = {}
+        self._connections: dict[str, Connection] = {}
         self.is_own_slow = False  # this peer's own line, and so every connection
 
     def __contains__(self, peer: str) -> bool:
-        return self.is_own_slow or (peer in self._lines and self._lines[peer].is_slow)
+        return self.is_own_slow or (peer in self._connections and self._connections[peer].is_slow)
 
     def add(self, peer: str, number: int) -> None:
         """A transfer takes too long for round `number`: set the round of the next try."""
-        line = self._lines.setdefault(peer, Line())
-        if not line.is_slow:
-            line.is_slow = True
-            line.retry_after = 2 * line.retry_after
-            line.retry_at = number + line.retry_after
+        connection = self._connections.setdefault(peer, Connection())
+        if not connection.is_slow:
+            connection.is_slow = True
+            connection.retry_after = 2 * connection.retry_after
+            connection.retry_at = number + connection.retry_after
 
     def forget(self, peer: str) -> None:
         """A neighbour's connection was fast enough, or the neighbour has left."""
-        self._lines.pop(peer, None)
+        self._connections.pop(peer, None)
 
     def retry(self, number: int) -> None:
         """Round `number` begins: try the connections again whose time has come."""
-        for line in self._lines.values():
-            line.is_slow = line.is_slow and number < line.retry_at
+        for connection in self._connections.values():
+            connection.is_slow = connection.is_slow and number < connection.retry_at
 
     def postpone(self, rounds: int) -> None:
         """Move all tries by so many rounds."""
-        for line in self._lines.values():
-            line.retry_at += rounds
+        for connection in self._connections.values():
+            connection.retry_at += rounds

@@ -1,14 +1,25 @@
-"""Exchanges models in the background with partners whose connections are too slow for a lockstep
-(sync) round. Such an exchange spans several rounds; `edges` has its protocol. A *line* is a peer's
-own internet connection.
+"""Exchanges models in the background with partners that are too slow to reach in a sync round.
+
+Two peers send each other their newest messages, and go on training. Some rounds later both messages
+have arrived. Each peer then adds a *step* to its model: weight * (partner's message - own message).
+The usual weight is 1/2. `edges` has the protocol; this module chooses the partners and the weights.
+
+Terms:
+- a *connection* joins two peers. It is slow if one of them finds that a message takes too long for
+  a round (`Gathering.is_slow`). `SlowConnections` remembers this peer's findings;
+- a *line* is one peer's internet access, which all its connections share. It is slow if it is much
+  slower than the fastest neighbour's line (`LineSpeeds`);
+- *copies* exist only with `gossip.wire` topk or sparse. Peers then keep a copy of each neighbour's
+  model, and rounds send only changes. A background exchange sends the whole copy.
 
 Rules kept here:
-- once one of its connections is too slow for a round, a peer on a slow line (`line_speeds`)
-  exchanges with all its partners in this way, in turn. Until then, it mixes in every round;
-- if a partner's line is slow as well, it lets an exchange last about SPAN rounds at most. Otherwise
-  a few fast sites could end the job before the many slow ones have mixed;
-- a peer on a fast line serves two slow lines at a time. Where several lines are slow, a step is a
-  third of the difference instead of a half, so that two steps give the mean of three models.
+- if this peer's line and at least one of its connections are slow, it exchanges with all partners
+  in the background, one after the other. Until then, it mixes in every round;
+- if a partner's line is slow too, this peer makes its rounds longer, so that an exchange takes
+  about SPAN rounds at most. Otherwise a few fast sites could end the job before the slow ones have
+  mixed;
+- where several lines are slow, a peer on a fast line has two exchanges open. The weight is then
+  1/3, so that two steps give the mean of three models.
 """
 
 from __future__ import annotations
@@ -25,7 +36,7 @@ from daemon.job.exchange.idle_peers import heeds_lags, is_complete, newest_lag
 from daemon.job.exchange.inbox import Inbox
 from daemon.job.exchange.interface import Setup
 from daemon.job.exchange.line_speeds import LineSpeeds
-from daemon.job.exchange.slow_lines import SlowLines
+from daemon.job.exchange.slow_connections import SlowConnections
 from daemon.job.state.trust import NOT_FINITE
 from learner.job.references import is_code_reference
 from learner.job.sizes import weighs_records
@@ -46,7 +57,7 @@ class SlowExchanges:
         setup: Setup,
         *,
         inbox: Inbox,
-        slow: SlowLines,
+        slow: SlowConnections,
         gathering: Gathering,
         copies: Copies | None,
         newest: Callable[[str], Blob | None],
@@ -68,7 +79,7 @@ class SlowExchanges:
             run=setup.run,
             configured=setup.configured,
             newest=newest,
-            # After a return, a request may arrive before the announcement that says `slow`.
+            # A peer that was away may ask before it has announced that the connection is slow.
             accepts=lambda peer: gathering.is_slow(peer) or bool(self.speeds.count_slow([peer])),
             share=self._share,
             ratio=self._ratio,
@@ -106,8 +117,11 @@ class SlowExchanges:
         self.edges.begin(slow_partners)
 
     async def keep_pace(self, began_s: float) -> None:
-        """Extend a round whose training `began_s`, if exchanges would take over SPAN rounds. Also
-        while all partners refuse, or the job's rounds would pass without any exchange."""
+        """If this peer's line and a partner's are slow, wait until the round has lasted 1/SPAN of a
+        transfer, or an exchange completes. `began_s` is when the round's training began.
+
+        It also waits while all partners are busy. Otherwise this peer could finish all rounds
+        without any exchange."""
         if self._slow.is_own_slow and self._are_several_slow:
             with trio.move_on_at(began_s + self.speeds.own_s / SPAN):
                 while not self.edges.has_completed:
@@ -115,8 +129,10 @@ class SlowExchanges:
 
     def measure(self, local_s: float) -> None:
         """Measure this peer's line by the last transfer from each partner."""
-        # Changes of copies differ in size, a class from outside may only know how to add half of a
-        # difference, and a pair of a changing graph does not stay together for an exchange.
+        # Without a measurement, the line never counts as slow. That is intended:
+        # - with copies, because their messages differ in size;
+        # - with a user's own algorithm, which may support only the weight 1/2;
+        # - with a graph that changes each round, where partners change before an exchange ends.
         is_plain = self._copies is None and not is_code_reference(self._job.algorithm.name)
         if not is_plain or not self._partners or self._local.overlay.graph.topology.period > 1:
             return
@@ -147,8 +163,11 @@ class SlowExchanges:
     # Internals.
 
     def _weight(self, exchanged: Exchanged) -> float:
-        """Return the share of the difference to add. On a complete graph, an idle peer follows an
-        active one, which ignores it (`idle_peers`)."""
+        """Return the weight of an exchange's step: usually the one that both peers agreed on.
+
+        The exception is a complete graph on which one of the two is idle (`idle_peers`). The active
+        peer then uses 0, so that it loses no progress, and the idle one takes the active one's
+        model."""
         local = self._local
         number = max(1, local.progress.position.round)
         is_partner_idle = newest_lag(local, exchanged.peer) > 0

@@ -1,7 +1,7 @@
 """Finds the settings of a job that a peer with an older protocol version does not know.
 
 Rules kept here:
-- such a peer refuses the whole job, so it cannot be submitted while a neighbour is too old for it;
+- such a peer refuses the whole job, so the job cannot be submitted while a neighbour is too old;
 - a job that uses no new setting has the same text as in earlier releases (`Job.to_json`), and
   every peer can read it;
 - a peer that joins later and has no secure aggregation is told to upgrade, and gets no such job.

@@ -3,6 +3,14 @@
 The exchange owns the steps between training and mixing (`daemon.job.exchange.interface`). The
 unmixed model is evaluated meanwhile, so the neighbours do not wait for that. With
 `training.delay`, the first steps of the next round follow, and the mixing waits for them.
+
+Terms:
+- a round *counts* if it advances the round's number. A peer that is *cut off* from its partners
+  repeats the round instead (`RoundCounter.counts` has the exceptions);
+- an exchange is *joint* if all members have one model, as with secure aggregation. There, a round
+  that does not count is *discarded*: its training is undone, and it has no result;
+- a round *rests* if it only mixes, without training, as when the privacy budget is used up;
+- a peer is *spent* if it will add no more updates: its script has ended, or its budget is used up.
 """
 
 from __future__ import annotations
@@ -49,8 +57,8 @@ class Rounds:
         paces: Paces,
         lies: bool,
     ) -> None:
-        """`ledger` says which rounds train. `lies`: this peer attacks its neighbours, for tests of
-        robustness."""
+        """`ledger` tracks the privacy budget, and so decides which rounds rest. `lies`: this peer
+        attacks its neighbours, for tests of robustness."""
         local = setup.local
         learner = setup.learner
         job = setup.job
@@ -71,16 +79,18 @@ class Rounds:
         self._spectral_gap = SpectralGap(setup.nursery)
         self._twins = Twins()
         self._sizes = KnownSizes(local, job)
-        # The bytes sent and received before a discarded round. The next result includes its own.
+        # The counters of sent and received bytes at the start of a discarded round. The next result
+        # counts from there, so it includes that round's traffic.
         self._unreported: tuple[int, int] | None = None
         local.progress.position.is_spent = False  # until this learner has done a round
 
     async def run(
         self, number: int, *, is_run_over: Callable[[], bool] = lambda: False
     ) -> RoundResult | None:
-        """Run round `number`. It is complete only if it counts (`RoundCounter`). Returns None if it
-        was discarded (`Exchange.is_joint`). `is_run_over`: see `Trained`. Raises LearnerFailed or
-        LearnerDied."""
+        """Run round `number`, and return its result; None if it was discarded.
+
+        An exchange that can wait without a limit gives up when `is_run_over()` is true. Raises
+        LearnerFailed or LearnerDied."""
         local = self._local
         work = self._work
         counter = self._counter
@@ -88,14 +98,21 @@ class Rounds:
         started = trio.current_time()
         local.progress.waits.begin_round()
         bytes_before = self._unreported or (local.bytes_sent, local.bytes_received)
-        restart = await self._exchange.before_training(number)
+        have_peers_changed = await self._exchange.before_training(number)
         self._lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
         rests = await self._ledger.rests(number, has_ended=bool(work.ended))
         total_records = local.sizes.total
         site_count = len(local.sizes.counted)
-        effective = self._paces.effective_steps(number)
+        # With `training.round_s`, sites take unequal steps, and scale their updates to this number.
+        effective_steps = self._paces.effective_steps(number)
         command = RunLocal(
-            number, restart, self._lie_to, rests, total_records, site_count, effective
+            number,
+            have_peers_changed,
+            self._lie_to,
+            rests,
+            total_records,
+            site_count,
+            effective_steps,
         )
         done, vectors = await work.train(command)
         self._paces.announce(number, done.steps)
@@ -104,6 +121,7 @@ class Rounds:
         if done.steps:
             local.contribution.on_steps(number, local.progress.data.samples)
             await self._ledger.on_steps()
+        # A cut-off peer repeats one number. With the repeats, evaluations still become due.
         self._evaluator.begin(number + counter.repeats, done.steps, done.seconds)
         partners = counter.partners()
         is_cut_off = not counter.counts(partners)
@@ -116,6 +134,7 @@ class Rounds:
             is_idle=not done.steps,
         )
         measures_leaks = not rests and self._leaks.is_due(number)
+        # Two scripts may by mistake train on the same data. Keep the message to compare them.
         own = vectors if self._job.trains_script and done.steps else None
         runs_ahead = self._job.runs_ahead(number) and not (rests or trained.is_cut_off)
         averaged = await self._average(
@@ -214,7 +233,7 @@ class Rounds:
     async def _mix(self, number: int, gathered: Gathered, *, counts: bool) -> Averaged:
         """Let the learner mix the gathered messages into its model."""
         payload: list[Payload] = [message.vectors for message in gathered.received.values()]
-        payload += gathered.earlier
+        payload += gathered.earlier  # own messages, which the learner subtracts from those
         command = Mix(
             number,
             1.0 if gathered.summed else gathered.own_weight,  # the learner has weighed a sum
@@ -226,7 +245,7 @@ class Rounds:
             counts=counts,
             judged=self._evaluator.whom_to_judge(gathered.received),
         )
-        payload += gathered.steps
+        payload += gathered.steps  # no training steps: vectors that are added without a weight
         mixed, vectors = await self._work.call(command, Mixed, payload)
         return Averaged(gathered.without_messages(), mixed, counts, self._outgoing(vectors))
 

@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from daemon.job.state.group import Graph, Group, Members
+from daemon.job.state.group import Graph, Group, MemberTable
 from gossipd.messages import Message, Remedy
 from learner.job.sections.study import CLOSED_SINCE, Study
 from overlay.links.link import Link
@@ -71,7 +71,7 @@ class ClosedGroup:
         return bool(self._sites)
 
     @property
-    def members(self) -> Members:
+    def members(self) -> MemberTable:
         """The member table, in which only admitted members have learners."""
         if not self._sites:
             return self.whole.members
@@ -105,9 +105,9 @@ class ClosedGroup:
 
 
 class _AdmittedLearners:
-    """Implements `Members`. Its `me` is unchanged: that says what this peer's owner has chosen."""
+    """Implements `MemberTable`. Its `me` is unchanged: it has the owner's own choice."""
 
-    def __init__(self, table: Members, admits: Callable[[str], bool]) -> None:
+    def __init__(self, table: MemberTable, admits: Callable[[str], bool]) -> None:
         self._table = table
         self._admits = admits
 

@@ -20,7 +20,7 @@ from overlay.wire.messages import Offer
 from overlay.wire.records import Member, Record
 
 
-class Members(Protocol):
+class MemberTable(Protocol):
     """The member table, for reading; see `overlay.membership.table.Membership`."""
 
     @property
@@ -62,7 +62,7 @@ class Group(Protocol):
     @property
     def signer(self) -> Signer: ...
     @property
-    def members(self) -> Members: ...
+    def members(self) -> MemberTable: ...
     @property
     def graph(self) -> Graph: ...
     @property

@@ -81,7 +81,7 @@ SLOW = _declare("slow", TEXT)
 # An author's order to all peers, and the order to end with one model.
 ORDER = _declare("order", TEXT, is_stored=True)
 MERGE = _declare("merge", TEXT, is_stored=True, needs_exchange=True)
-# What a job for scripts has left to gossipd, and why it has not scaffold.
+# Which settings of a job for scripts gossipd has chosen, and why the algorithm is not scaffold.
 DEFAULTS = _declare("defaults", TEXT, is_stored=True)
 # The authority's key, encrypted for its deputies, and a deputy's confirmation that it has the key.
 DEPUTIES = _declare("deputies", values.SEALED_KEYS, is_stored=True)

@@ -42,7 +42,7 @@ log = logging.getLogger("gossipd.train")
 SHARE = "share"
 SLICE = "slice"
 RETRY_S = 0.5  # after a failed request
-# A transfer resumes after a lost link. If the link is away for longer, it begins anew, so often.
+# A transfer resumes after a lost link. After a longer loss it begins anew, at most this many times.
 MAX_STARTS = 3
 
 

@@ -1,8 +1,8 @@
 """Put each run that uses this site's data into the audit log, with the approval that covers it.
 
 Rules kept here:
-- the entry is on the disk before a learner starts or a script's terms are taken. If it cannot be
-  written, the run waits;
+- the entry is on the disk before a learner starts, or a script adds its first total. If it cannot
+  be written, the run waits;
 - a run has one entry, however often it restarts, and another if its approval or its source changes.
   The log itself says what it has, so a restored log gets the entry again.
 """

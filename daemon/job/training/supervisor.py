@@ -230,7 +230,8 @@ class Supervisor:
                     self._failures.add(posted.run, error, lived_s=lived_s)
                     is_failing = is_failing or bool(self._local.progress.health.failing)
                 status = self._report_retry(error, wait_s)
-                self._local.status.on_failure(Failure(status, may_recur=is_failing))
+                if self._local.progress.run == posted.run:  # else a new run has begun meanwhile
+                    self._local.status.on_failure(Failure(status, may_recur=is_failing))
                 await trio.sleep(wait_s)
                 wait_s = min(2 * wait_s, MAX_RESTART_S)
 

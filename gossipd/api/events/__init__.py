@@ -13,7 +13,7 @@ from gossipd.api.node import Event
 
 __all__ = ["EVENTS", "WARNINGS", "Event"]
 
-# The type of `data`, by kind.
+# Both have the type of `data`, by kind.
 WARNINGS: Mapping[str, object] = {
     **network.WARNINGS,
     **jobs.WARNINGS,

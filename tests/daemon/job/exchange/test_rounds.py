@@ -12,7 +12,7 @@ from daemon.job.exchange.gathering import LATE_ROUNDS
 from daemon.job.exchange.interface import Averaged, Setup, Trained
 from daemon.job.exchange.outbox import Outgoing
 from daemon.job.exchange.rounds import RoundExchange
-from daemon.job.exchange.slow_lines import RETRY_ROUNDS
+from daemon.job.exchange.slow_connections import RETRY_ROUNDS
 from daemon.job.life import State, Status
 from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import MIX, NOTES, SLOW, Announce, Passed, TrainState
