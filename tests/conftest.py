@@ -128,12 +128,23 @@ def pytest_runtest_setup(item):
         os.environ[forks.SETTINGS] = FORKS
 
 
+@functools.cache
+def imports_study(file):
+    """Whether a module of the tests imports the study, also through another one."""
+    for name in re.findall(r"^from ([\w.]+) import", file.read_text("utf-8"), re.MULTILINE):
+        if name.startswith(("gossipd_study", "tests.study")):
+            return True
+        imported = Path(__file__).parents[1].joinpath(*name.split(".")).with_suffix(".py")
+        if name.startswith("tests.") and imported.exists() and imports_study(imported):
+            return True
+    return False
+
+
 def pytest_ignore_collect(collection_path):
-    """Without the study (.ci/without-study), leave out the files that import it or its tests."""
-    if collection_path.suffix != ".py" or has_study():
-        return None
-    text = collection_path.read_text("utf-8")
-    return bool(re.search(r"^from (gossipd_study|tests\.study)", text, re.MULTILINE)) or None
+    """Without the study (.ci/without-study), leave out the files that import it."""
+    if collection_path.suffix == ".py" and not has_study() and imports_study(collection_path):
+        return True
+    return None
 
 
 @pytest.hookimpl(wrapper=True)

@@ -633,6 +633,7 @@ def test_shells_can_complete_commands(ctl, shell):
 
 
 @pytest.mark.posix("bash")
+@pytest.mark.study
 def test_a_shell_gets_completions():
     done = subprocess.run(
         ["bash", "-c", "exec 8>&1 9>/dev/null; exec " + sys.executable + " -m cli.gossipctl"],

@@ -61,6 +61,7 @@ def started(monkeypatch):
     return seen
 
 
+@pytest.mark.study
 def test_init_writes_two_files_that_parse(run, tmp_path):
     code, out, _ = run("init", tmp_path / "new" / "folder")
     assert code == 0
@@ -71,6 +72,7 @@ def test_init_writes_two_files_that_parse(run, tmp_path):
 
 
 @pytest.mark.parametrize("taken", [["gossipd.toml"], ["job.toml"], ["gossipd.toml", "job.toml"]])
+@pytest.mark.study
 def test_init_never_overwrites(run, tmp_path, taken):
     for name in taken:
         (tmp_path / name).write_text("mine")
@@ -83,6 +85,7 @@ def test_init_never_overwrites(run, tmp_path, taken):
     )
 
 
+@pytest.mark.study
 def test_init_into_a_path_that_is_not_a_folder_reports_an_error(run, tmp_path):
     (tmp_path / "file").write_text("")
     code, _, err = run("init", tmp_path / "file" / "below")
@@ -90,6 +93,7 @@ def test_init_into_a_path_that_is_not_a_folder_reports_an_error(run, tmp_path):
     assert err.startswith("gossipd: cannot write there")
 
 
+@pytest.mark.study
 def test_files_written_by_init_start_a_daemon_with_the_defaults(run, tmp_path, started):
     run("init", tmp_path)
     files = ["--config", tmp_path / "gossipd.toml", "--job", tmp_path / "job.toml"]
@@ -258,6 +262,7 @@ def test_the_help_of_every_command_has_examples_that_are_valid(program, parser):
         (["--owners", "3"], (), 3),
     ],
 )
+@pytest.mark.study
 def test_a_draft_for_several_owners_waits_for_them(run, tmp_path, flags, sites, min_peers):
     assert run("init", tmp_path, *flags)[0] == 0
     job = job_from_file(tmp_path / "job.toml")
@@ -275,12 +280,14 @@ def test_init_refuses_a_wrong_roster(run, tmp_path, flags):
 @pytest.mark.parametrize(
     ("epsilon", "said"), [("0", "from 0.1 to 100"), ("nan", "from 0.1"), ("3", "needs --data")]
 )
+@pytest.mark.study
 def test_init_refuses_an_epsilon_that_it_cannot_use(run, tmp_path, epsilon, said):
     code, _, err = run("init", tmp_path, "--epsilon", epsilon)
     assert said in f"{code}{err}"
     assert not (tmp_path / "job.toml").exists()
 
 
+@pytest.mark.study
 def test_init_turns_secure_aggregation_on_in_both_files(run, tmp_path, started):
     assert run("init", tmp_path, "--secure-aggregation", "--owners", "2")[0] != 0
     assert run("init", tmp_path, "--secure-aggregation", "--owners", "5")[0] == 0

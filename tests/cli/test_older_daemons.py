@@ -23,6 +23,7 @@ def test_commands_show_the_answers_of_released_daemons(ctl, daemon, data_dir, re
 
 
 @pytest.mark.parametrize("release", ["0410fba", "10f101a"])
+@pytest.mark.study
 def test_a_report_has_what_a_released_daemon_knows(ctl, daemon, data_dir, release):
     missing = {"code": -32601, "message": "no method", "data": {"kind": "method_not_found"}}
     daemon.results = json.loads((ANSWERS / f"{release}.json").read_text())

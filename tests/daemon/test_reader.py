@@ -225,6 +225,7 @@ def test_a_directory_of_a_later_version_is_refused(ctl):
 @pytest.mark.parametrize(
     "line", ["status", "privacy", "job list", "model evaluate", "model export --alone file"]
 )
+@pytest.mark.study
 def test_other_commands_need_a_daemon(ctl, line):
     code, _, err = ctl(*line.split())
     assert (code, "reading" in err) == (3, False)

@@ -143,6 +143,7 @@ async def exported(site, file, **parameters):
     return verify(file)
 
 
+@pytest.mark.study
 async def test_a_site_that_comes_after_the_end_is_told_so_and_counts_nowhere(peers, tmp_path):
     async with peers() as start:
         study = Study(start, tmp_path)
@@ -200,6 +201,7 @@ async def test_the_same_job_again_inherits_its_sites_and_claims_no_step(peers, t
         assert again["model_sha256"] == before["model_sha256"]
 
 
+@pytest.mark.study
 async def test_records_that_are_added_after_the_end_change_no_record(peers, tmp_path):
     answers = []
     for rows in (40, 90):
@@ -218,6 +220,7 @@ async def test_records_that_are_added_after_the_end_change_no_record(peers, tmp_
     assert answers[0]["records"] == answers[1]["records"] == before["sites"][0]["records"]
 
 
+@pytest.mark.study
 async def test_a_run_of_an_earlier_release_claims_nothing(peers, tmp_path):
     for is_upgraded in (False, True):
         async with peers() as start:
@@ -252,6 +255,7 @@ async def test_a_model_that_is_imported_after_the_end_gets_no_record(peers, tmp_
         assert (await b.call("job.record"))["contributions"]["sites"] == before["sites"]
 
 
+@pytest.mark.study
 async def test_exact_numbers_leave_only_if_the_job_tells_them_anyway(peers, tmp_path):
     job = dataclasses.replace(JOB, algorithm=Algorithm(name="dpsgd"))
     async with peers() as start:

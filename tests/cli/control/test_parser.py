@@ -26,6 +26,7 @@ PARSER = gossipctl.parser()
         ("block -- --job", {"peer": "--job", "job": None}),
     ],
 )
+@pytest.mark.study
 def test_each_flag_reaches_its_parser(words, expected):
     parsed = vars(PARSER.parse_args(words.split()))
     assert {name: parsed[name] for name in expected} == expected

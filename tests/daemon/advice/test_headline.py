@@ -168,6 +168,7 @@ async def test_a_finished_peer_says_whether_its_last_model_is_the_best(peers, sm
         assert "gossipctl model export --best FILE" in advice
 
 
+@pytest.mark.study
 async def test_a_learners_message_reaches_doctor_and_page_unchanged(peers, job):
     text = "the column 'peer; years in the job --time' is empty"
     remedy = Remedy("fill it, then: gossipctl train start", page="choose another file")

@@ -49,6 +49,7 @@ async def test_every_method_that_is_not_read_only_has_its_entry_before_it_acts(
     assert "secret" not in (tmp_path / audit.FILE).read_text()
 
 
+@pytest.mark.study
 async def test_polled_results_get_an_entry_for_each_reader_run_and_hour(tmp_path, clock):
     reply = {"state": "computing", "in_short": {"sentences": []}}
 

@@ -67,6 +67,7 @@ async def test_equal_events_are_counted_and_the_oldest_forgotten(peers, small_jo
         assert [event["data"]["name"] for event in events] == ["b", "c", "d"]
 
 
+@pytest.mark.study
 async def test_a_run_without_a_record_has_its_metrics_alone(peers, small_job):
     async with peers() as start:
         a = await start("a", job=small_job)
@@ -79,6 +80,7 @@ async def test_a_run_without_a_record_has_its_metrics_alone(peers, small_job):
         assert caught.value.code == Code.UNKNOWN_RUN
 
 
+@pytest.mark.study
 async def test_there_is_nothing_to_report_without_a_job(peers):
     async with peers() as start:
         with pytest.raises(RpcError, match="there is no job yet"):

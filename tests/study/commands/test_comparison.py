@@ -90,8 +90,9 @@ def daemon(monkeypatch):
         except LearnerError as error:
             raise ControlError(1, str(error)) from None
 
-    for module in ("comparison", "own_models", "sites", "models"):
-        monkeypatch.setattr(f"cli.results.{module}.call", call)
+    for module in ("comparison", "own_models", "sites"):
+        monkeypatch.setattr(f"gossipd_study.commands.{module}.call", call)
+    monkeypatch.setattr("cli.control.models.call", call)
     monkeypatch.setattr(
         "gossipd_study.commands.own_models.export_model",
         lambda _, path, **__: save_file({"w": torch.tensor([3.0, 0.0])}, path),

@@ -53,6 +53,7 @@ def record(signers, model):
     return Record(RUN, final, statements)
 
 
+@pytest.mark.study
 def test_verify_names_the_network_the_sites_and_the_inherited_ones(file, record, signers, capsys):
     seal(file, record, signers[0])
     assert main(["verify", str(file), "--json"]) == 0
@@ -105,6 +106,7 @@ def test_an_exporter_cannot_speak_for_other_sites(file, record, signers, tmp_pat
             verify(file)
 
 
+@pytest.mark.study
 def test_other_tensors_than_the_final_ones_are_pointed_out(file, record, signers, capsys):
     checkpoint.export(file, torch.nn.Linear(2, 2))
     seal(file, record, signers[0])
@@ -112,6 +114,7 @@ def test_other_tensors_than_the_final_ones_are_pointed_out(file, record, signers
     assert "no site has signed these tensors" in capsys.readouterr().out
 
 
+@pytest.mark.study
 def test_files_without_signatures_are_not_verified(file, capsys):
     assert main(["verify", str(file)]) == 1
     seal(file, Record(RUN), NoSigner("a"))

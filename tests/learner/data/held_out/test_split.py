@@ -194,6 +194,7 @@ def test_a_large_dataset_is_split_by_its_ids_or_groups_or_its_owner_is_told(monk
     [("P{}/{}.png", "{group}/*"), ("P{}_{}.png", "{group}_*"), ("xray-{}-{}.png", "*-{group}-*")],
 )
 @pytest.mark.parametrize("in_memory", [1 << 30, 0])
+@pytest.mark.study
 def test_the_pictures_of_a_patient_stay_together(tmp_path, monkeypatch, path, pattern, in_memory):
     from gossipd_study.drafts.drafted_job import draft_job
 
