@@ -14,7 +14,7 @@ subjects by name, except those of `sums`, `means` and `records`.
 
 from __future__ import annotations
 
-import dataclasses
+import functools
 from dataclasses import dataclass
 from typing import Any, get_args
 
@@ -191,10 +191,13 @@ _NESTED: dict[type[Any], tuple[str, Any]] = {
 }
 
 
+_as_map = functools.partial(msgspec.to_builtins, builtin_types=(bytes,))  # a nested dataclass
+
+
 def encode(message: Message) -> bytes:
     """One msgpack array: the kind, then the fields in order."""
     fields = [getattr(message, name) for name in message.__match_args__]
-    packed: bytes = msgpack.packb([type(message).__name__, *fields], default=dataclasses.asdict)
+    packed: bytes = msgpack.packb([type(message).__name__, *fields], default=_as_map)
     return packed
 
 
