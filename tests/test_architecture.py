@@ -193,7 +193,14 @@ def test_a_daemon_loads_only_what_it_uses():
         *("gossipd_study.api", "gossipd_study.home", "gossipd_study.answer"),
         *("gossipd_study.page.app", "gossipd_study.totals.study_run"),
         *("daemon.job.training.run", "daemon.job.exchange.rounds"),  # until there is a job
-        *("asyncio", "http.server", "prometheus_client", "tarfile"),
+        *(
+            "asyncio",
+            "http.server",
+            "logging.config",
+            "multiprocessing",
+            "prometheus_client",
+            "tarfile",
+        ),
     )
     assert sorted(modules.intersection(unused)) == []
 

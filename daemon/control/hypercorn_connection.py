@@ -11,8 +11,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-import hypercorn
 import trio
+
+from daemon.control.libraries import hypercorn
+
+# isort: split
 from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.events import Event, RawData
 from hypercorn.trio.tcp_server import TCPServer

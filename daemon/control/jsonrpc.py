@@ -24,7 +24,7 @@ from enum import Enum, auto
 from typing import Annotated, Any
 
 from daemon.control.errors import Code, RpcError, store_failed
-from daemon.control.jsonrpc_library import Result, Success, dispatch_to_serializable
+from daemon.control.libraries import Result, Success, dispatch_to_serializable
 from daemon.installation import Upgraded
 from daemon.storage.store import StoreFailed
 

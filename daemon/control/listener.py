@@ -26,11 +26,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import hypercorn
 import trio
 
 from daemon.control.access import NotAdmitted, check_private
 from daemon.control.hypercorn_connection import Connection
+from daemon.control.libraries import hypercorn
 from daemon.control.local_listener import LocalListener, lingering
 from daemon.control.responses import MAX_BODY_BYTES, Receive, Send, refuse
 from daemon.storage import audit

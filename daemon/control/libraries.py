@@ -1,7 +1,8 @@
-"""Imports jsonrpcserver without what a daemon never uses of it and of its dependencies.
+"""Imports jsonrpcserver and Hypercorn without the parts that a daemon never uses. That saves 4 MB.
 
-This relies on the names of two of its modules, which it does not document. If they change, the
-daemon only grows, and tests/test_architecture.py fails.
+Other modules take these libraries from here. During the import, empty modules stand in for the
+unused ones; afterwards, other code gets the real ones. This relies on imports that the libraries do
+not document, and tests/test_architecture.py fails if one of them is loaded after all.
 """
 
 from __future__ import annotations
@@ -9,13 +10,17 @@ from __future__ import annotations
 import sys
 from types import ModuleType
 
-__all__ = ["Result", "Success", "dispatch_to_serializable"]
+__all__ = ["Result", "Success", "dispatch_to_serializable", "hypercorn"]
 
 # jsonschema loads every checker of formats that is installed. These two come with Jupyter and
 # cyclonedx-bom, and cost each start seconds. No request has a format.
 FORMAT_CHECKERS = ("rfc3987_syntax", "isoduration")
-# The package's dispatcher for asyncio and its HTTP server take 2.4 MB with their imports.
-UNUSED_MODULES = ("jsonrpcserver.async_main", "jsonrpcserver.server")
+UNUSED_MODULES = (
+    "jsonrpcserver.async_main",  # a dispatcher for asyncio
+    "jsonrpcserver.server",  # an HTTP server
+    "logging.config",  # for Hypercorn's own logging files
+    "multiprocessing.synchronize",  # for Hypercorn's workers
+)
 
 
 class _EmptyModule(ModuleType):
@@ -32,6 +37,7 @@ _stand_ins: dict[str, ModuleType | None] = {
 _replaced = _stand_ins.keys() - sys.modules.keys()
 sys.modules.update({name: _stand_ins[name] for name in _replaced})  # type: ignore[misc]
 try:
+    import hypercorn.trio
     from jsonrpcserver import Result, Success, dispatch_to_serializable
 finally:
     for _name in _replaced:
