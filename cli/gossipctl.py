@@ -13,6 +13,7 @@ from cli.control.parser import ProgramParser
 from cli.printable import accept_all_text, printable_lines
 from cli.subjects import GOSSIPCTL, declare_commands
 from gossipd.client import ControlError, Target, locate
+from gossipd.launch import NO_STUDY, has_study
 from gossipd.system import signals
 
 
@@ -36,7 +37,8 @@ def _run(given: Sequence[str]) -> int:
             print(json.dumps({"error": _described(error)}))
         print(f"gossipctl: {printable_lines(str(error))}", file=sys.stderr)
         if _is_unknown_to_daemon(error) and "method" not in arguments:  # not typed by the user
-            print(f"  {OLDER}; {RESTART}", file=sys.stderr)
+            cause = f"{OLDER}; {RESTART}" if has_study() else NO_STUDY
+            print(f"  {cause}", file=sys.stderr)
         return error.exit_code
     except KeyboardInterrupt:
         return 130

@@ -205,7 +205,9 @@ def _write() -> list[str]:
 
 def main() -> None:
     """Write or check the pages."""
-    problems = _check() if "--check" in sys.argv else _write()
+    parser = argparse.ArgumentParser(prog="docs.programs.generate", description=__doc__)
+    parser.add_argument("--check", action="store_true", help="write nothing")
+    problems = _check() if parser.parse_args().check else _write()
     if missing := ", ".join(example_answers.missing(DOCUMENT)):
         problems.append(
             f"no example fits the result of {missing}: see that docs/programs/answers.py or"

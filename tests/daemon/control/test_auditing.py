@@ -41,7 +41,7 @@ async def test_every_method_that_is_not_read_only_has_its_entry_before_it_acts(
         if one.audit.has_results:
             continue
         seen += [("token ann", name)] * (not one.read_only)
-        found = await one.handler(text="secret", peer="gossipd-ticket-secret")
+        found = await one.handler(unnamed="secret", peer="gossipd-ticket-secret")
         assert [(e["who"], e["action"]) for e in found] == seen
     jobs = {entry["action"]: entry["job"] for entry in found}
     assert (jobs["job.approve"], jobs["token.issue"]) == ("ward 1-a", "")
