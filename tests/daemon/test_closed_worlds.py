@@ -18,7 +18,6 @@ from daemon.job.state.messages import (
     NoticePage,
     NoticeRequest,
 )
-from gossipd_study.extension import study_run
 from learner.job.settings import Gossip, Partition, Privacy, Study
 from tests.daemon.worlds import World, seeds
 
@@ -106,7 +105,7 @@ class ClosedWorld(World):
         peers = [self.peers[name] for name in posted.job.study.sites]
         return all(
             (peer.job.run, peer.progress.state) == (posted.run, "finished")
-            and study_run(peer.job).stage().state in ("done", "none")
+            and peer.job.extension.stage().state in ("done", "none")
             for peer in peers
         )
 

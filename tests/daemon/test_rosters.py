@@ -137,7 +137,9 @@ async def test_a_study_waits_for_each_site_and_says_why(peers, job):
         await until_roster([a, b], Zurich="not joined")
         c = await start("Budapest", ticket=invited["ticket"], **ASKS)
         await until_roster([a, b, c], Zurich="has not approved")
-        misfit = LearnerFailed("job", "no column age", told=reasons.reason(reasons.NO_COLUMN))
+        misfit = LearnerFailed(
+            "job", "no column age", reason_code=reasons.reason(reasons.NO_COLUMN)
+        )
         c.faults[Configure] = misfit
         await approve(c)
         await until_roster([a, b, c], Zurich="data do not fit")
