@@ -89,6 +89,7 @@ class LocalJob:
         self.config = config
         self.id = config.job
         self.checkpoint_reader = trio.Lock()  # one process at a time reads a stored run
+        self._submitting = trio.Lock()  # so that a copy cannot overtake a newer job
         self.attachments = Attachments(local, config.data_dir)
         self.notices = Notices(local)
         authors = Authors(config.learner.jobs_from, local.overlay, self.id)
@@ -232,20 +233,29 @@ class LocalJob:
     # The owner's commands.
 
     async def submit(
-        self, job: Job, *, is_repeat: bool = False, script: ScriptTraits | None = None
+        self,
+        job: Job,
+        *,
+        is_repeat: bool = False,
+        script: ScriptTraits | None = None,
+        copy_of: str = "",
     ) -> PostedJob:
         """Make `job` the network's job. It gets a wire format and an algorithm if it leaves the
         choice to gossipd. If this peer's training `script` submits it, and it comes out as the
-        current job, the run stays. Raises as `JobSpreader.submit`."""
-        runs = await trio.to_thread.run_sync(saved_runs, self.config.data_dir)
-        job = with_wire(job, self.spreader.wire_for(job).wire)
-        job, choice = self.defaults.choose(job, runs, script)
-        if script is not None and self.posted is not None and self.posted.job == job:
-            self.defaults.announce(self.posted, choice)
-            return self.posted
-        if reason := why_not_continued(job, runs):
-            raise JobRejected(reason)
-        return await self._post(job, choice, is_repeat=is_repeat)
+        current job, the run stays. A `copy_of` a run is rejected once another run has replaced that
+        one. Raises as `JobSpreader.submit`."""
+        async with self._submitting:
+            runs = await trio.to_thread.run_sync(saved_runs, self.config.data_dir)
+            if copy_of and copy_of != self.run:
+                raise JobRejected("another job was submitted meanwhile, and that one stays")
+            job = with_wire(job, self.spreader.wire_for(job).wire)
+            job, choice = self.defaults.choose(job, runs, script)
+            if script is not None and self.posted is not None and self.posted.job == job:
+                self.defaults.announce(self.posted, choice)
+                return self.posted
+            if reason := why_not_continued(job, runs):
+                raise JobRejected(reason)
+            return await self._post(job, choice, is_repeat=is_repeat)
 
     async def _post(self, job: Job, choice: Choice, *, is_repeat: bool = False) -> PostedJob:
         """Begin a run of `job`, which ends with one model unless the job says otherwise."""

@@ -40,6 +40,8 @@ class _ScriptJob:
     run: str = ""
     chosen_keys: tuple[str, ...] = ()
     fallback: str = ""
+    # The parameters of job.submit that keep a copy from replacing a job that is newer.
+    guard: dict[str, str] = field(default_factory=dict)
 
 
 class Planner:
@@ -81,6 +83,7 @@ class Planner:
         params: dict[str, Any] = {"job": {**job.settings, "training": training | length}}
         if job.chosen_keys:
             params |= {"uncorrected": uncorrected, "has_samples": self._has_samples}
+        params |= job.guard
         try:
             self._planned_run = call(self._target, "job.submit", params)["run"]
         except ControlError as error:
@@ -133,7 +136,9 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
     if not current.may_change:
         return
     job = current.settings
-    script_params = {"uncorrected": IS_FLOWER} if current.chosen_keys else {}
+    script_params = dict(current.guard)
+    if current.chosen_keys:
+        script_params["uncorrected"] = IS_FLOWER
     training = dict(job["training"])
     if rounds and training["rounds"] == USUAL_ROUNDS:
         training["rounds"] = rounds
@@ -196,4 +201,5 @@ def _script_job(target: Target) -> _ScriptJob:
         run=run,
         chosen_keys=tuple(job_reply.get("chosen_keys", ())),
         fallback=job_reply.get("fallback", ""),
+        guard={"copy_of": run} if "chosen_keys" in job_reply else {},
     )

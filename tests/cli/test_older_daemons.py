@@ -42,6 +42,7 @@ def test_a_missing_key_says_that_the_daemon_is_older(ctl, daemon, data_dir):
     assert "older than this gossipctl, and its answer has no 'findings'; restart it" in problem
 
 
+@pytest.mark.study
 def test_a_missing_method_says_that_the_daemon_is_older(ctl, daemon, data_dir):
     error = {"code": -32601, "message": "no method", "data": {"kind": "method_not_found"}}
     daemon.errors = {"node.doctor": error}

@@ -23,6 +23,7 @@ def nodes():
         path
         for room in ("daemon", "gossipd_study", "overlay")
         for path in (ROOT / room).rglob("*.py")
+        if "drafts" not in path.parts  # they run in a child process, and have a class Report
     ]
     texts = [text for text in map(Path.read_text, paths) if re.search("eport|events|kind", text)]
     return [node for text in texts for node in ast.walk(ast.parse(text))]

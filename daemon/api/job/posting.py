@@ -279,6 +279,9 @@ async def submit(
         " gradients, or ''. If the job then stays the same, so does its run",
     ] = None,
     has_samples: Annotated[bool, "with `uncorrected`: whether it passes `samples`"] = False,
+    copy_of: Annotated[
+        str, "the `run` whose job this is a changed copy of; refused if it is no longer the current"
+    ] = "",
 ) -> SubmittedJob:
     """Make a job (as an object, or as TOML text) the network's job."""
     parsed = await checked_job(current.config, job, toml)
@@ -286,11 +289,16 @@ async def submit(
         training = dataclasses.replace(parsed.training, start="fresh")
         parsed = dataclasses.replace(parsed, training=training)
     script = None if uncorrected is None else ScriptTraits(uncorrected[:MAX_REASON], has_samples)
-    return await post(current, parsed, script=script)
+    return await post(current, parsed, script=script, copy_of=copy_of)
 
 
 async def post(
-    job: LocalJob, settings: Job, *, is_repeat: bool = False, script: ScriptTraits | None = None
+    job: LocalJob,
+    settings: Job,
+    *,
+    is_repeat: bool = False,
+    script: ScriptTraits | None = None,
+    copy_of: str = "",
 ) -> SubmittedJob:
     """Make a job the network's job; the options as in `LocalJob.submit`. Raises RpcError."""
     if reason := freezing.refusal(job.local, settings.model):
@@ -298,7 +306,7 @@ async def post(
     check_company(job, settings)
     wire = job.spreader.wire_for(settings)
     try:
-        posted = await job.submit(settings, is_repeat=is_repeat, script=script)
+        posted = await job.submit(settings, is_repeat=is_repeat, script=script, copy_of=copy_of)
     except (NotAnAuthor, JobRejected) as error:
         raise refused(Message.of(error)) from None
     await note_run(job.config.peer_dir, settings.name, posted.run)

@@ -1,5 +1,6 @@
 """Experiments that go on where they were interrupted, and the commands for stored results."""
 
+import contextlib
 import csv
 import os
 import random
@@ -168,7 +169,8 @@ def test_a_queue_that_is_killed_five_times_gives_the_same_results(file, tmp_path
             stdout=subprocess.DEVNULL,
         )
         time.sleep(delay_s)
-        os.kill(started.pid, signal.SIGKILL)
+        with contextlib.suppress(ProcessLookupError):  # on a fast machine, it may have finished
+            os.kill(started.pid, signal.SIGKILL)
         started.wait()
     subprocess.run([*command, "killed"], check=True, timeout=120, capture_output=True)
     assert figures(tmp_path / "killed") == figures(tmp_path / "whole")

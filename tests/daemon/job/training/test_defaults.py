@@ -6,6 +6,7 @@ import pytest
 import torch
 import trio
 
+from daemon.control.errors import RpcError
 from tests.gossipd.conftest import Script
 
 pytestmark = pytest.mark.long
@@ -59,6 +60,18 @@ async def test_the_submitters_script_decides_and_its_partners_learn_why(peers):
         )
         await submit_copy(ann, uncorrected="")  # the owner has mended the script
         assert await algorithm_at(ann) == ("scaffold", "equal")
+
+
+async def test_a_scripts_copy_does_not_replace_a_job_that_its_owner_submits_meanwhile(peers):
+    async with peers() as start:
+        ann = await start("ann", learner={"enabled": False})
+        await ann.call("job.submit", job=SCRIPT)
+        read = await shown(ann)
+        copy = {"job": read["job"], "uncorrected": "", "has_samples": True, "copy_of": read["run"]}
+        own = await ann.call("job.submit", job=SCRIPT | {"training": {"rounds": 2}})
+        with pytest.raises(RpcError, match="another job was submitted meanwhile"):
+            await ann.call("job.submit", **copy)
+        assert ann.job.run == own["run"]
 
 
 @pytest.mark.parametrize(
