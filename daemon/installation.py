@@ -19,13 +19,14 @@ class Upgraded(ImportError):
     """A module of gossipd is not imported, because the installation has changed."""
 
 
-def _stamp() -> tuple[int, int] | None:
-    """Identify the installed copy of this file. An installer writes all files anew."""
+def _stamp() -> int | None:
+    """Return when this file was installed; an installer writes all files anew.
+
+    The inode would not do: on some network file systems it changes although the file does not."""
     try:
-        status = os.stat(__file__)
+        return os.stat(__file__).st_mtime_ns
     except OSError:
         return None
-    return status.st_ino, status.st_mtime_ns
 
 
 _STAMP_AT_START = _stamp()

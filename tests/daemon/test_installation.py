@@ -2,6 +2,7 @@
 
 import importlib
 import json
+import os
 import sys
 
 import pytest
@@ -17,6 +18,7 @@ def upgrade(monkeypatch, tmp_path):
     """Returns a function that replaces the installation, as pip does."""
     file = tmp_path / "installation.py"
     file.write_text("old")
+    os.utime(file, (0, 0))
     monkeypatch.setattr(installation, "__file__", str(file))
     monkeypatch.setattr(installation, "_STAMP_AT_START", installation._stamp())
     monkeypatch.setattr(sys, "meta_path", [*sys.meta_path])
