@@ -40,6 +40,7 @@ from learner.job.combinations import (
 from learner.job.data_sources import OWN, SOURCES, check_source
 from learner.job.edges import FORM, check_edges, edges_of
 from learner.job.references import is_code_reference
+from learner.job.sections.experiment import check_experiment
 from learner.job.sections.model import check_intercepts
 from learner.job.sections.study import check_study
 from learner.job.secure_sums import check_secure_sums, with_defaults
@@ -277,6 +278,7 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
     problems += check_fragments(job, source)
     problems += check_personal(job, source)
     problems += check_script(job, source)
+    problems += check_experiment(job.experiment, source, trains_script=job.trains_script)
     problems += check_delay(job, source)
     problems += check_clock(job, source)
     problems += check_scaling(job, source)

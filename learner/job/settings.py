@@ -21,6 +21,7 @@ from learner.job.brought_code import is_brought
 from learner.job.data_sources import DOWNLOAD, is_local
 from learner.job.references import call, is_code_reference
 from learner.job.sections.data import AUGMENTATIONS, Data, Partition
+from learner.job.sections.experiment import Experiment
 from learner.job.sections.model import AS_RELEASED, BY_OUTPUTS, MODELS, Model
 from learner.job.sections.statistics import Statistics
 from learner.job.sections.study import Study
@@ -41,6 +42,7 @@ __all__ = [
     "TOPOLOGIES",
     "Algorithm",
     "Data",
+    "Experiment",
     "Gossip",
     "Job",
     "Model",
@@ -323,6 +325,7 @@ class Job:
     privacy: Privacy = section(Privacy)
     study: Study = section(Study)
     statistics: Statistics = section(Statistics)
+    experiment: Experiment = section(Experiment)
     # The keys that the file of a job for scripts has in [algorithm] (`learner.job.defaults`). None
     # for other jobs, and for a posted job or its copy, which has all of them.
     algorithm_keys: tuple[str, ...] | None = found(None)

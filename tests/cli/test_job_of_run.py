@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from cli.peer.script import _submit_job
+from cli.peer.script_job import submit_job
 from learner.job.reading import job_from_file, job_from_table
 from learner.schema import as_table
 
@@ -45,5 +45,5 @@ def test_what_a_file_leaves_open_is_no_change(tmp_path, text, current, chosen_ke
     file = tmp_path / "job.toml"
     file.write_text(f"{text}\n[model]\nname = 'script'\n")
     daemon = Daemon(current, chosen_keys)
-    _submit_job(daemon, job_from_file(file), file)
+    submit_job(daemon, job_from_file(file), file)
     assert daemon.submitted == submitted

@@ -101,6 +101,15 @@ class Training:
         since=20,
         continues=True,
     )
+    start_wait_s: float = setting(
+        120.0,
+        "seconds for which the first round of training scripts waits for members whose scripts are"
+        " starting, or that have trained the run before; 0 is off",
+        minimum=0,
+        maximum=7 * 86_400,
+        since=21,
+        continues=True,
+    )
     evaluate_every: int = setting(
         0,
         "rounds between evaluations, each before and after mixing; 0: so that they take at most 5 %"

@@ -1,0 +1,69 @@
+"""What the config of a run may hold. Scripts, daemons and the checks of a job share these rules.
+
+A config travels in the job, from the founder to every partner's script. So it holds only numbers,
+truth values and short texts, and never anything that could be run.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Mapping
+
+Value = bool | int | float | str
+Config = dict[str, Value]
+
+# The variables by which `gossipd run` passes its flags to the script.
+SET = "GOSSIPD_SET"  # --set, as a JSON object of texts: {"lr": "0.03"}
+FRESH = "GOSSIPD_FRESH"  # --fresh, as the job's version at the start; 0 without a job
+
+# With these limits, a config takes at most 7 kB of ASCII, and a job may have 16 kB.
+MAX_KEYS = 48
+MAX_KEY = 40  # characters
+MAX_TEXT = 100  # characters, also of a run's name
+MAX_INTEGER = 2**53  # JavaScript reads larger ones inexactly
+
+
+def why_no_config(config: Mapping[str, object]) -> str:
+    """Say why a run cannot have this config; '' if it can."""
+    if len(config) > MAX_KEYS:
+        return f"it has {len(config)} keys, and at most {MAX_KEYS} are possible"
+    for key, value in config.items():
+        if not key.isidentifier() or len(key) > MAX_KEY:
+            return f"the key {key[:MAX_KEY]!r} is no Python name of at most {MAX_KEY} characters"
+        if reason := _why_no_value(value):
+            return f"{key} {reason}"
+    return ""
+
+
+def _why_no_value(value: object) -> str:
+    if isinstance(value, str):
+        return why_no_text(value)
+    if isinstance(value, int):
+        return "" if abs(value) <= MAX_INTEGER else "is beyond 2**53"
+    if isinstance(value, float):
+        return "" if math.isfinite(value) else "is not finite"
+    return f"is a {type(value).__name__}, but must be a number, a truth value or a short text"
+
+
+def why_no_text(text: str) -> str:
+    """Say why a config or a run's name cannot have this text; '' if it can."""
+    if len(text) > MAX_TEXT:
+        return f"has more than {MAX_TEXT} characters"
+    return "" if text.isprintable() else "has a line break or a control character"
+
+
+def are_equal(config: Mapping[str, Value], other: Mapping[str, Value]) -> bool:
+    """Compare two configs with their types. To Python, 1, 1.0 and True are equal."""
+    return json.dumps(config, sort_keys=True) == json.dumps(other, sort_keys=True)
+
+
+def config_in_words(config: Mapping[str, Value]) -> str:
+    """Return a text such as "epochs=3, lr=0.03, optimizer='adam'"."""
+    return ", ".join(f"{key}={config[key]!r}" for key in sorted(config))
+
+
+def run_in_words(name: str, config: Mapping[str, Value]) -> str:
+    """Name a run in a sentence: "the run 'fold0' (lr=0.03)"."""
+    text = f"the run {name!r}" if name else "the run"
+    return f"{text} ({config_in_words(config)})" if config else text
