@@ -43,10 +43,10 @@ from daemon.job.posting.attachments import STREAM as ATTACHMENTS
 from daemon.job.posting.board import JobRejected
 from daemon.job.posting.member_versions import MemberVersions
 from daemon.job.posting.participation import Part, Participation
+from daemon.job.processes.kept_learner import StartLearner
 from daemon.job.state.average_notes import AverageNote
 from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import JOBS_SINCE, NOTES, InJob, JobOffer, JobRequest, JobState
-from daemon.job.training.launcher import StartLearner
 from daemon.job.training.places import Places
 from daemon.member_names import MemberNames
 from daemon.results.run_record import keep_record

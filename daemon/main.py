@@ -31,9 +31,9 @@ from daemon.identity.credentials import Credentials
 from daemon.identity.joining import CannotJoin, join_network
 from daemon.identity.renewal import keep_certificate
 from daemon.installation import guard_imports
+from daemon.job.processes.kept_learner import StartLearner
 from daemon.job.processes.learner_process import Learner, open_learner
 from daemon.job.processes.process_log import bound_log
-from daemon.job.training.launcher import StartLearner
 from daemon.listening import explain_listen_error, is_undecided, listen_address, open_at_free_port
 from daemon.node import Node
 from daemon.participation import enter_network, keep_members, leave_network
@@ -215,7 +215,7 @@ async def _open_overlay(
         nice = of_job.learner.nice
 
         @asynccontextmanager
-        async def start(run: str, reach: Reach | None) -> AsyncIterator[Learner]:
+        async def start(run: Callable[[], str], reach: Reach | None) -> AsyncIterator[Learner]:
             with pools.new(run) as pool:
                 async with open_learner(log_file, pool, nice=nice, reach=reach) as learner:
                     yield learner

@@ -18,7 +18,7 @@ from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
 from daemon.identity.invitations import Registrar
 from daemon.identity.renewal import take_site
-from daemon.job.training.launcher import StartLearner
+from daemon.job.processes.kept_learner import StartLearner
 from daemon.port_mapping.keeper import PortMapping
 from daemon.previews import preview
 from daemon.site_tickets import SiteTickets

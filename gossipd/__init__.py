@@ -5,6 +5,7 @@ gossipd, because scripts often have modules called `cli` or `learner` themselves
 gossipd's own programs, and is not for scripts.)
 
     peer = gossipd.attach(model)          # then peer.step(loss=loss) after each optimizer step
+    config = gossipd.config(lr=0.01)      # the values of the experiment that the founder runs
     daemon = gossipd.connect()            # then daemon.call("train.status")
     daemon = gossipd.start("alice")       # the same, for a new daemon with this data directory
     gossipd.load("model.safetensors").predict({"age": 61, "smoker": "yes"})
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from gossipd.exports.loading import load
     from gossipd.inputs.model_file import Model
     from gossipd.peer import Peer
+    from gossipd.script.config import config
     from gossipd.script.protocol import NotRunning, Refused
     from gossipd.starting import StartedDaemon, start
     from gossipd.totals import total
@@ -38,6 +40,7 @@ __all__ = [
     "Refused",
     "StartedDaemon",
     "attach",
+    "config",
     "connect",
     "load",
     "start",
@@ -56,6 +59,7 @@ _MODULES = {
     "Refused": "script.protocol",
     "StartedDaemon": "starting",
     "attach": "attaching",
+    "config": "script.config",
     "connect": "daemon",
     "load": "exports.loading",
     "start": "starting",

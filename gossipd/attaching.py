@@ -19,17 +19,19 @@ from gossipd.script.connecting import connect_in_first_process, connect_to_learn
 from gossipd.script.connection import Attachment
 from gossipd.script.correction import why_not_corrected
 from gossipd.script.evaluations import Metrics, in_evaluation_mode
+from gossipd.script.first_model import check_first_model
 from gossipd.script.handshake import Hello, to_properties
 from gossipd.script.momentum import has_nesterov_momentum
 from gossipd.script.optimizers import Optimizers
-from gossipd.script.plan import IS_FLOWER, Planner
+from gossipd.script.plan import IS_FLOWER, JobTable, Planner
 from gossipd.script.private_steps import PrivateTraining
-from gossipd.script.process_peers import is_alone, remember, take_place
+from gossipd.script.process_peers import finish_previous, is_alone, remember, take_place
 from gossipd.script.protocol import (
     ChannelClosed,
     Refused,
 )
 from gossipd.script.ranks import Ranks, current_ranks
+from gossipd.script.runs import RunRequest, check_run_name
 from gossipd.script.terminal import say
 from gossipd.script.unfreezing import TrainedModel
 
@@ -38,6 +40,7 @@ def attach(
     model: Any,
     optimizer: Any = None,
     *,
+    run: str = "",
     steps: int = 0,
     samples: int = 1,
     batch_size: int = 0,
@@ -53,6 +56,7 @@ def attach(
     found_samples: int = 1,
     has_trained: bool = False,
     whole_turns: bool = False,
+    fit_job: Callable[[JobTable], JobTable] | None = None,
 ) -> Peer:
     """Make this script a peer of the network. Returns when its first turn begins, with the weights
     from which the network trains.
@@ -61,6 +65,10 @@ def attach(
     or a dictionary of tensors or arrays. `optimizer` is the torch optimizer whose steps count, or a
     list of optimizers, of which the last one counts. Without it, the script calls `peer.step()`
     after each step.
+
+    `run` names the run, such as "fold3". A run is known by this name and by the values of
+    `gossipd.config`. A new one starts from the founder's model; a known one goes on, or gives its
+    final model. The founder's script begins each run, and the others wait for it.
 
     `steps` is how many this script will do, such as `epochs * len(loader)`. If it founds the run
     and the job does not say `training.rounds`, this is the run's length. `samples` is the size of
@@ -78,10 +86,10 @@ def attach(
     `alone` (or GOSSIPD_ALONE=1) trains without a daemon. `has_trained`: the weights were trained on
     this owner's records, so a run with secure aggregation must not start from them.
 
-    Four arguments are for gossipd's own integrations. `privately` is for gossipd.private.
+    Five arguments are for gossipd's own integrations. `privately` is for gossipd.private.
     `in_trainer` is for the callbacks of trainers, and `found_samples` is their count of the
-    records, for a script that passes no `samples`. `whole_turns` is for gossipd.flower, whose turns
-    have no single steps.
+    records, for a script that passes no `samples`. `whole_turns` and `fit_job` are for
+    gossipd.flower, whose turns have no single steps.
 
     Tensors that training changes and that are not exchanged are reported. `shared` adds them to the
     exchange, `personal` says that they may differ between owners. Both list modules (a loss with
@@ -92,6 +100,7 @@ def attach(
 
     Raises NotRunning without a daemon, and Refused if the network trains another model.
     """
+    check_run_name(run)
     ranks = current_ranks()
     trained = TrainedModel(model, ranks, shared=shared, personal=personal)
     declared = trained.declared
@@ -107,12 +116,16 @@ def attach(
     trained.has_stepped = has_trained or _has_trained_already(trained, optimizers)
 
     records = samples if samples > 1 else found_samples
-    planner = Planner(target, steps=steps, has_samples=records > 1, passes_samples=samples > 1)
+    planner = Planner(
+        target, steps=steps, has_samples=records > 1, passes_samples=samples > 1, fit_job=fit_job
+    )
+    request = RunRequest(target, run, planner, ranks)
     script = _Script(
         trained,
         ranks,
         optimizers,
-        planner,
+        request,
+        optimizer_settings={} if optimizers is None else optimizers.settings(),
         samples=records,
         batch_size=batch_size,
         evaluates=evaluate is not None,
@@ -121,6 +134,8 @@ def attach(
         whole_turns=whole_turns,
         privately=privately,
     )
+    if request.follows_other_run:
+        finish_previous(target.socket_path)
     place = take_place(target.socket_path, optimizers)
     peer = Peer(
         trained,
@@ -131,6 +146,12 @@ def attach(
         evaluate=evaluate,
         privately=privately,
         in_trainer=in_trainer,
+    )
+    check_first_model(
+        peer,
+        trained.modules[0] if trained.modules else model,
+        request,
+        optimizer=script.optimizer_settings,
     )
     if not peer.finished:
         remember(place, peer)
@@ -159,7 +180,8 @@ class _Script:
     trained: TrainedModel
     ranks: Ranks
     optimizers: Optimizers | None
-    planner: Planner
+    request: RunRequest
+    optimizer_settings: dict[str, str]  # as they were at the call of `attach`
     samples: int
     batch_size: int
     evaluates: bool
@@ -173,9 +195,10 @@ class _Script:
         hello = self._hello()
         weights = self.trained.weights
         attachment = connect_in_first_process(
-            self.ranks, lambda: connect_to_learner(target, weights, hello, self.planner)
+            self.ranks, lambda: connect_to_learner(target, weights, hello, self.request)
         )
         welcome = attachment.welcome
+        self.request.welcome = welcome
         if attachment.channel is not None and welcome.accepts_folder:
             with contextlib.suppress(ChannelClosed):  # the next read notices it
                 describe_to(
@@ -214,6 +237,7 @@ class _Script:
             follows_clock=not self.whole_turns,
             why_uncorrected=IS_FLOWER if self.whole_turns else uncorrected,
             has_nesterov_momentum=has_nesterov_momentum(self.optimizers),
+            optimizer=self.optimizer_settings,
         )
 
 

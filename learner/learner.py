@@ -8,6 +8,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable
 from typing import Any, get_args
 
@@ -46,7 +47,7 @@ COMMANDS: dict[type[Any], Callable[[Session, Any, Received], Answer]] = {
 
 
 class Learner:
-    """Answers commands; the first one must be Configure."""
+    """Answers commands; the first one must be Configure. A further Configure begins another run."""
 
     def __init__(self) -> None:
         self._session: Session | None = None
@@ -78,10 +79,10 @@ class Learner:
         if self._is_working and not isinstance(command, messages.LOOKS):
             raise LearnerError("job", f"{name} came in the middle of a round")
         if isinstance(command, messages.Configure):
+            self._drop_session()
             self._session = Session(command, self._pause, self.pool)
             rows = messages.ReadRows(command.job, command.source, command.own)
             self._training = Training(rows, self._session)
-            self._study = None
             return self._session.configured()
         if isinstance(command, StudyCommand):
             if self._study is None:
@@ -93,6 +94,16 @@ class Learner:
             raise LearnerError("job", f"{name} came before Configure")
         with self._session.serving(command):
             return COMMANDS[type(command)](self._session, command, payload)
+
+    def _drop_session(self) -> None:
+        """Free the socket and the memory of the run before, if this learner has had one."""
+        had_session = self._session is not None
+        self.close()
+        self._session = None
+        self._training = None
+        self._study = None
+        if had_session:
+            gc.collect()  # a session's parts refer to each other
 
     def _pause(self, working: messages.Working) -> None:
         if self.pause is None:

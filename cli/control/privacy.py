@@ -54,6 +54,7 @@ WITHOUT_GRADIENTS = (
 KINDS = {
     "gradient": "the mean gradient of a round's records, if this site computed one; it is a part\n"
     "of each round or share, whose size includes it",
+    "earlier": "the final model of a script's run, for a member that has missed that run",
     "records": "how many records this site has, not the records themselves",
     "statement": "this site's signed account of its part in the run",
     "terms": "this site's part of a study's totals, masked from three sites on",

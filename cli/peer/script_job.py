@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from gossipd.daemon import Daemon
-from learner.job.defaults import NAME, WEIGHTING, open_keys, possible_defaults
-from learner.job.reading import default_script_job, read_table
+from learner.job.defaults import (
+    WEIGHTING,
+    as_chosen_for,
+    as_submitted,
+    open_keys,
+)
+from learner.job.reading import default_script_job, job_from_table, read_table
 from learner.job.settings import Job
-from learner.schema import as_table
 
 # The keys of [training] that a script may decide (`gossipd.script.plan`).
 PLANNED = ("rounds", "local_steps")
@@ -26,26 +29,24 @@ def submit_job(daemon: Daemon, job: Job | None, file: Path | None) -> None:
             return
         job = default_script_job()
     if shown["job"] is not None and file is not None:
-        chosen_keys = shown.get("chosen_keys", [])  # a daemon of 0.4.0 chooses nothing
-        job = _as_planned(job, shown["job"], read_table(file), chosen_keys)
-        if _is_current(job, shown["job"], chosen_keys):
+        current = job_from_table(shown["job"], source="the network's job", is_posted=True)
+        if shown.get("template") == as_submitted(job):
             return
-    table = _table_of(job)
-    if job.algorithm_keys is not None:  # the daemon chooses what the file leaves open
-        algorithm = table.pop("algorithm")
-        if job.algorithm_keys:
-            table["algorithm"] = {key: algorithm[key] for key in job.algorithm_keys}
-    daemon.call("job.submit", job=table)
+        chosen_keys = shown.get("chosen_keys", [])  # a daemon of 0.4.0 chooses nothing
+        planned = _as_planned(job, current, read_table(file), chosen_keys)
+        if _is_current(planned, current, chosen_keys):
+            return
+        if not current.experiment.number:  # the runs of an experiment are planned one by one
+            job = planned
+    daemon.call("job.submit", job=as_submitted(job))
 
 
-def _as_planned(
-    job: Job, current: dict[str, Any], written: dict[str, Any], chosen_keys: list[str]
-) -> Job:
+def _as_planned(job: Job, current: Job, written: dict[str, Any], chosen_keys: list[str]) -> Job:
     """Return `job` with what a script has planned for the `current` job, unless it is `written`."""
     training = written.get("training", {})
-    length = {key: current["training"][key] for key in PLANNED if key not in training}
+    length = {key: getattr(current.training, key) for key in PLANNED if key not in training}
     job = replace(job, training=replace(job.training, **length))
-    weighting = current["algorithm"][WEIGHTING]  # a client of Flower sets it
+    weighting = current.algorithm.weighting  # a client of Flower sets it
     algorithm = written.get("algorithm")  # may be a name
     is_written = isinstance(algorithm, dict) and WEIGHTING in algorithm
     if is_written or WEIGHTING in chosen_keys or weighting == job.algorithm.weighting:
@@ -54,17 +55,10 @@ def _as_planned(
     return replace(job, algorithm=replace(job.algorithm, weighting=weighting), algorithm_keys=keys)
 
 
-def _is_current(job: Job, current: dict[str, Any], chosen_keys: list[str]) -> bool:
-    """Whether `job` is the `current` one, apart from what it leaves open in [algorithm]."""
+def _is_current(job: Job, current: Job, chosen_keys: list[str]) -> bool:
+    """Whether `job` is the `current` one, apart from what it leaves open in [algorithm], and from
+    the run that a script has asked for."""
     keys = open_keys(job)
-    table = _table_of(job)
-    if current["algorithm"][NAME] in possible_defaults(job):
-        table["algorithm"] |= {key: current["algorithm"][key] for key in keys}
     names_chosen_key = job.algorithm_keys is not None and not set(chosen_keys) <= set(keys)
-    return table == current and not names_chosen_key
-
-
-def _table_of(job: Job) -> dict[str, Any]:
-    """Return a job as the daemon shows it."""
-    table: dict[str, Any] = json.loads(json.dumps(as_table(job)))
-    return table
+    job = replace(as_chosen_for(job, keys, current), experiment=current.experiment)
+    return job.to_json() == current.to_json() and not names_chosen_key

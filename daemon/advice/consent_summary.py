@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 from daemon.advice.consent import TRUST, lacking, on_threshold, open_threshold, sends_gradients
 from gossipd.bases.pin import megabytes
 from gossipd.inputs.columns import UNSEEN
+from gossipd.script.config_values import config_in_words
 from learner.job.columns import group_column
 
 if TYPE_CHECKING:
@@ -81,12 +82,19 @@ def summary(answer: ShownJob) -> list[str]:
         _totals(answer),
         _figures_of_site(answer["job"]),
         _budget(answer),
+        _experiment(answer["job"]),
         *_changes(answer),
         _use(answer),
         _request(answer),
         WITHDRAWING,
     ]
     return [sentence for sentence in sentences if sentence]
+
+
+def _experiment(job: dict[str, Any]) -> str:
+    """Give all values that the owner's script would get: a list of changes may be shortened."""
+    config = job.get("experiment", {}).get("config")
+    return f"Your script gets these values: {config_in_words(config)}." if config else ""
 
 
 def _trains(job: dict[str, Any]) -> bool:

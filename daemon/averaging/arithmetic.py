@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 import trio
 
 from daemon.averaging.request import AverageFailed
+from daemon.job.processes.kept_learner import StartLearner
 from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFailed
-from daemon.job.training.launcher import StartLearner
 from learner.protocol.channel import Buffer
 from learner.protocol.means import CheckValues, MeanCommand, MeanStepDone
 from learner.protocol.shared_memory import Payload, Pool
@@ -62,7 +62,7 @@ class Arithmetic:
             self._current = await self._orders.receive()
             try:
                 with self.pool.opened():
-                    async with self._start_learner(SCOPE, None) as learner:
+                    async with self._start_learner(lambda: SCOPE, None) as learner:
                         await self._serve(learner)
             except (LearnerDied, LearnerFailed) as error:
                 self._current.failure = str(error)

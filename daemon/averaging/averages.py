@@ -21,9 +21,9 @@ from daemon.averaging.callers import digest
 from daemon.averaging.layout import Layout
 from daemon.averaging.partners import LINKED_S, MAX_USERS, Partners
 from daemon.averaging.request import AverageFailed, Mean, Request
+from daemon.job.processes.kept_learner import StartLearner
 from daemon.job.state.average_notes import AverageNote, AverageOver, AverageStep
 from daemon.job.state.sum_notes import GroupTerms
-from daemon.job.training.launcher import StartLearner
 from learner.protocol.means import PADDING_BYTES
 from overlay.links.rate_limits import ROUND_ALLOWANCE
 from overlay.transfer.data_link import MAX_AHEAD, Blob, FetchFailed

@@ -38,14 +38,19 @@ from daemon.job.posting.record_keeper import RecordKeeper
 from daemon.job.posting.sizes import share_sizes
 from daemon.job.posting.spreading import JobSpreader
 from daemon.job.posting.withdrawals import Withdrawals
+from daemon.job.processes.kept_learner import StartLearner
 from daemon.job.round.modes import exchange_of
+from daemon.job.scripts.expected import ExpectedScript
+from daemon.job.scripts.experiments import Experiments
+from daemon.job.scripts.finding import RunFinder, template_of
+from daemon.job.scripts.missed_runs import STREAM as EARLIER
+from daemon.job.scripts.missed_runs import MissedRuns
 from daemon.job.state.gate import ANY_JOB, AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training import features
 from daemon.job.training.checkpoint_folders import saved_runs, why_not_continued
 from daemon.job.training.defaults import Choice, Defaults
 from daemon.job.training.extension import Extension
-from daemon.job.training.launcher import StartLearner
 from daemon.job.training.places import Places
 from daemon.job.training.supervisor import Supervisor
 from daemon.storage.sent import GRADIENT
@@ -131,6 +136,7 @@ class LocalJob:
         self._readiness = Readiness(local, self.notices, self.board, first or local)
         self._early_end = EarlyEnd(local, self.notices)
         self.base = JobBase(local, self.board, config, bases)
+        self.experiments = Experiments(local)
         self._supervisor = Supervisor(
             local,
             self.board,
@@ -141,6 +147,20 @@ class LocalJob:
             self.base,
             self.notices,
             self.extension,
+            self.experiments,
+        )
+        self.run_finder = RunFinder(
+            local,
+            self.board,
+            self.experiments,
+            self.final_models,
+            template=self.template,
+            has_script=self._supervisor.has_script,
+            is_stopped=lambda: self._supervisor.is_stopped,
+        )
+        self.missed_runs = MissedRuns(local, self.board, self.experiments, config.data_dir)
+        self.expected_script = ExpectedScript(
+            local, self.notices, self.board, starts_script=bool(config.learner.script)
         )
         self.dispatcher = Dispatcher(
             local, self.spreader, self.notices, self.orders, self._supervisor
@@ -185,6 +205,11 @@ class LocalJob:
             return "this peer takes part in no job (learner.enabled)"
         return self._supervisor.why_not_run()
 
+    def template(self) -> Job:
+        """Return the job from which this peer's script makes a new run."""
+        choice = self.defaults.current()
+        return template_of(self.experiments.template(), self.posted, choice.keys if choice else ())
+
     async def restore(self) -> None:
         """Restore the state of the previous start of the daemon."""
         await self.local.trust.restore()
@@ -217,6 +242,7 @@ class LocalJob:
                 nursery.start_soon(self.extension.run, self._supervisor.open_table)
                 nursery.start_soon(self._supervisor.supervise)
                 nursery.start_soon(self._supervisor.script.run)
+                nursery.start_soon(self.expected_script.keep)
 
     def _trained_job(self) -> Job | None:
         is_trained = self.is_trained and not self.is_removed
@@ -245,9 +271,12 @@ class LocalJob:
         current job, the run stays. A `copy_of` a run is rejected once another run has replaced that
         one. Raises as `JobSpreader.submit`."""
         async with self._submitting:
-            runs = await trio.to_thread.run_sync(saved_runs, self.config.data_dir)
+            related = self.experiments.related_versions(job)
+            runs = await trio.to_thread.run_sync(saved_runs, self.config.data_dir, related)
             if copy_of and copy_of != self.run:
                 raise JobRejected("another job was submitted meanwhile, and that one stays")
+            is_by_script = script is not None or bool(copy_of)
+            template = self.template() if is_by_script else job
             job = with_wire(job, self.spreader.wire_for(job).wire)
             job, choice = self.defaults.choose(job, runs, script)
             if script is not None and self.posted is not None and self.posted.job == job:
@@ -255,7 +284,9 @@ class LocalJob:
                 return self.posted
             if reason := why_not_continued(job, runs):
                 raise JobRejected(reason)
-            return await self._post(job, choice, is_repeat=is_repeat)
+            posted = await self._post(job, choice, is_repeat=is_repeat)
+            self.experiments.on_submitted(posted, template)
+            return posted
 
     async def _post(self, job: Job, choice: Choice, *, is_repeat: bool = False) -> PostedJob:
         """Begin a run of `job`, which ends with one model unless the job says otherwise."""
@@ -370,6 +401,10 @@ class LocalJob:
             raise FetchFailed(f"there is no stream {want.stream[:20]!r} in this job")
         if want.stream in self.extension.streams:
             return await self.extension.provide(peer, want)
+        if want.stream.partition(" ")[0] == EARLIER:
+            version, blob = await self.missed_runs.provide(want)
+            self.local.record_blob(peer, version, EARLIER, blob)
+            return blob
         if want.stream == COLUMNS:
             blob = await self.attachments.provide(want)
             self.local.record_blob(peer, self.local.progress.run, want.stream, blob)
@@ -396,6 +431,9 @@ class LocalJob:
             allowed_messages = (
                 exchange_of(posted.job).allowed_messages if posted.job.trains else AllowedMessages()
             )
+            if posted.job.experiment.number:
+                allowed_messages += AllowedMessages(streams=(EARLIER,))
+            self.experiments.on_posted(posted)
             local.gate.begin_run(posted.run, allowed_messages + self.extension.begin_run())
             choice = topology_of(posted.job.gossip, may_call=not posted.refused)
             local.overlay.set_topology(choice)

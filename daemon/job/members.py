@@ -39,6 +39,7 @@ class Members:
     ended: frozenset[str] = frozenset()  # their training scripts have ended
     stalled: frozenset[str] = frozenset()  # they make no progress
     preparing: frozenset[str] = frozenset()  # they apply a pretrained base, and join afterwards
+    expected: frozenset[str] = frozenset()  # other learners whose scripts will probably come
     older: frozenset[str] = frozenset()  # their releases do not say whether they are ready
     # They may soon train again. With the Trio time at which this peer noticed the interruption.
     interrupted: Mapping[str, float] = field(default_factory=dict)
@@ -54,6 +55,7 @@ class Reports:
     withdrawals: Mapping[str, str] = field(default_factory=dict)  # with the kind of each
     ready: Set[str] = frozenset()
     trained: Set[str] = frozenset()
+    with_script: Set[str] = frozenset()  # see `daemon.job.scripts.expected`
     ended_before: Set[str] = frozenset()  # their scripts had ended before this daemon started
 
 
@@ -80,6 +82,7 @@ def members_of(reports: Reports, network: Network, *, before: Members, now: floa
     may_return = reports.trained - ended - reports.withdrawals.keys()
     away = {peer for peer in may_return if not network.is_live(peer)}
     interrupted = away | with_code(*INTERRUPTIONS).intersection(others)
+    will_not_train = left_out - with_code(reasons.NO_SCRIPT, reasons.APPROVAL)
     return Members(
         # A silent member is presumed ready, unless it has given a reason for not training.
         ready=frozenset(reports.ready | (network.silent - left_out)),
@@ -87,6 +90,7 @@ def members_of(reports: Reports, network: Network, *, before: Members, now: floa
         ended=ended,
         stalled=with_code(reasons.STALLED, reasons.SKIPPED).intersection(others),
         preparing=with_code(reasons.PREPARING).intersection(others),
+        expected=frozenset(reports.with_script & others) - will_not_train - ended,
         older=network.older,
         interrupted={peer: before.interrupted.get(peer, now) for peer in interrupted},
         others_ended=others <= ended | left_out,

@@ -102,6 +102,9 @@ class ShownJob(JobStanding):
     totals: Annotated[list[str], "what a study's totals reveal, in sentences"]
     chosen_keys: Annotated[list[str], "the keys of [algorithm] that a script's job left to gossipd"]
     fallback: Annotated[str, "why a script's job that names no algorithm has not scaffold, or ''"]
+    template: Annotated[
+        dict[str, Any] | None, "a script's job as this peer's owner has submitted it; else null"
+    ]
 
 
 class NoJob(TypedDict):

@@ -19,6 +19,7 @@ import re
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Any
 
 from gossipd.attaching import attach
@@ -26,7 +27,8 @@ from gossipd.client import locate
 from gossipd.flower.clients import Client, Config, Result, client_of
 from gossipd.flower.parameters import Named, Parameters, named, shapes
 from gossipd.peer import Peer
-from gossipd.script.plan import USUAL_ROUNDS, check_weighting, plan_fits
+from gossipd.script.config import declared_config
+from gossipd.script.plan import USUAL_ROUNDS, check_weighting, for_flower, plan_fits
 from gossipd.script.process_peers import is_alone
 from gossipd.script.protocol import Refused
 from gossipd.script.record_count import CountedMetrics
@@ -52,6 +54,7 @@ def run(
     evaluate_config: Configs | None = None,
     node_config: Config | None = None,
     run_config: Config | None = None,
+    run: str = "",
     samples: int = 0,
     weighted: bool = True,
     agree: Mapping[str, Any] | None = None,
@@ -80,7 +83,8 @@ def run(
         config or {},
         (config or {}) if evaluate_config is None else evaluate_config,
     )
-    if not (alone := alone or is_alone()):
+    alone = alone or is_alone()
+    if not (alone or run or declared_config().values):  # a new run gets its plan from `fit_job`
         plan_fits(locate(data_dir=data_dir), rounds, weighted=weighted)
 
     first = calls.first() if parameters is None else named(parameters)
@@ -95,6 +99,8 @@ def run(
         in_trainer=True,
         has_trained=training.starts_from_fit,
         whole_turns=True,
+        run=run,
+        fit_job=partial(for_flower, rounds=rounds, weighted=weighted),
     )
     with contextlib.closing(peer):
         if weighted and not alone:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 from gossipd.client import UNREACHABLE, ControlError, Target, call
 from gossipd.script.connection import Attachment
 from gossipd.script.handshake import Hello, Welcome
-from gossipd.script.plan import Planner
 from gossipd.script.preemption import refuse_if_preempted
 from gossipd.script.protocol import (
     ChannelClosed,
@@ -19,55 +18,57 @@ from gossipd.script.protocol import (
     NotRunning,
     Refused,
 )
-from gossipd.script.ranks import Ranks
+from gossipd.script.ranks import Ranks, in_first_process
+from gossipd.script.runs import RunRequest
 from gossipd.script.segments import BYTES_PER_VALUE, Segments
 from gossipd.script.tensors import Weights, dimension
-from gossipd.script.terminal import say
+from gossipd.script.terminal import Waiting
 from gossipd.system import local_connections
 
-POLL_S = 0.3
 SCRIPT = "script"  # the job's model.name for training scripts
 
 
 def connect_in_first_process(ranks: Ranks, connect: Callable[[], Attachment]) -> Attachment:
     """Connect in the first process; the others get the welcome, or the same error."""
     attachment: Attachment | None = None
-    outcome: Welcome | Exception | None = None
-    if ranks.is_first:
-        try:
-            attachment = connect()
-            outcome = attachment.welcome
-        except (NotRunning, Refused) as error:
-            outcome = error
-    shared_outcome: Welcome | Exception = ranks.share(outcome)
-    if isinstance(shared_outcome, Exception):
-        raise shared_outcome
-    return attachment or Attachment(shared_outcome)
+
+    def welcome_of_new_connection() -> Welcome:
+        nonlocal attachment
+        attachment = connect()
+        return attachment.welcome
+
+    welcome = in_first_process(ranks, welcome_of_new_connection)
+    return attachment or Attachment(welcome)
 
 
 def connect_to_learner(
-    target: Target, weights: Weights, hello: Hello, planner: Planner
+    target: Target, weights: Weights, hello: Hello, request: RunRequest
 ) -> Attachment:
-    """Wait for the learner and connect to it. Raises NotRunning or Refused."""
-    last_reason = ""
+    """Wait for the script's run and its learner, and connect. Raises NotRunning or Refused."""
+    waiting = Waiting()
     while True:
         refuse_if_preempted()
-        planner.plan(hello.why_uncorrected or "")  # another job may arrive while the script waits
-        path = _script_socket(target)
-        with contextlib.suppress(OSError):
-            channel = JsonChannel(local_connections.connect(path))
-            try:
-                channel.send("hello", **hello.to_message())
-                if (reply := channel.receive()) is not None:
-                    attachment = _attachment_from(reply, channel, weights)
-                    planner.explain()
-                    return attachment
-            except ChannelClosed:  # the daemon ends, or serves another script
-                channel.close()
-        if (reason := _why_waiting(target)) != last_reason:
-            say(f"waiting: {reason}")
-            last_reason = reason
-        time.sleep(POLL_S)
+        location = request.locate(hello)  # another job may arrive while the script waits
+        if not location.reason:
+            addressed = replace(hello, run=location.run, is_run_finished=location.is_finished)
+            if (attachment := _connect(target, weights, addressed)) is not None:
+                request.on_attached(location)
+                return attachment
+        waiting.pause(location.reason or _why_waiting(target))
+
+
+def _connect(target: Target, weights: Weights, hello: Hello) -> Attachment | None:
+    """Return None if no learner takes the script now. Raises Refused."""
+    path = _script_socket(target)
+    with contextlib.suppress(OSError):
+        channel = JsonChannel(local_connections.connect(path))
+        try:
+            channel.send("hello", **hello.to_message())
+            if (reply := channel.receive()) is not None:
+                return _attachment_from(reply, channel, weights)
+        except ChannelClosed:  # the daemon ends, or the learner has another run
+            channel.close()
+    return None
 
 
 def _script_socket(target: Target) -> Path:

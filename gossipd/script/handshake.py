@@ -24,6 +24,9 @@ class Hello:
     version: int = VERSION
     pid: int = 0
     processes: int = 1
+    run: str = ""
+    """The id of the run that the daemon has named; '' for whichever is current."""
+    is_run_finished: bool = False
 
     parameters: Shapes
     buffers: Shapes = field(default_factory=list)
@@ -54,6 +57,8 @@ class Hello:
     why_uncorrected: str | None = None
     """Why `scaffold` cannot correct the script's gradients; '' if it can."""
     has_nesterov_momentum: bool = False
+    optimizer: dict[str, str] = field(default_factory=dict)
+    """The settings of its optimizers, by name."""
 
     @classmethod
     def from_message(cls, message: Message) -> Hello:
@@ -80,6 +85,10 @@ class Welcome:
     """Whether the learner needs the `sizes` of each turn, and may send `undo`."""
     corrects_gradients: bool = False
     has_secure_aggregation: bool = False
+    run: str = ""
+    """The id of the run."""
+    optimizer: dict[str, str] = field(default_factory=dict)
+    """As in the hello with which this peer has begun the run."""
 
     # What older daemons cannot do.
     continues_after_end: bool = False
@@ -109,6 +118,10 @@ def _to_strings(values: Sequence[Any]) -> tuple[str, ...]:
     return tuple(map(str, values))
 
 
+def _to_texts(table: Mapping[str, Any]) -> dict[str, str]:
+    return {str(name): str(value) for name, value in table.items()}
+
+
 def _to_shapes(pairs: Sequence[Any]) -> Shapes:
     return [(str(name), tuple(map(int, shape))) for name, shape in pairs]
 
@@ -119,6 +132,8 @@ _HELLO_KEYS: _Keys = {
     "version": ("version", int),
     "pid": ("pid", int),
     "processes": ("processes", int),
+    "run": ("run", str),
+    "run_finished": ("is_run_finished", bool),
     "parameters": ("parameters", _to_shapes),
     "buffers": ("buffers", _to_shapes),
     "rest": ("state_extras", dict),
@@ -136,6 +151,7 @@ _HELLO_KEYS: _Keys = {
     "by_clock": ("follows_clock", bool),
     "uncorrected": ("why_uncorrected", str),
     "nesterov": ("has_nesterov_momentum", bool),
+    "optimizer": ("optimizer", _to_texts),
 }
 _WELCOME_KEYS: _Keys = {
     "pid": ("pid", int),
@@ -146,6 +162,8 @@ _WELCOME_KEYS: _Keys = {
     "guards": ("has_guard", bool),
     "corrects": ("corrects_gradients", bool),
     "joint": ("has_secure_aggregation", bool),
+    "run": ("run", str),
+    "optimizer": ("optimizer", _to_texts),
     "ends": ("continues_after_end", bool),
     "grows": ("accepts_new_layers", bool),
     "folders": ("accepts_folder", bool),

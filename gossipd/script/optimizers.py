@@ -96,6 +96,17 @@ class Optimizers:
         """Whether their state has momentum, which shows an earlier step."""
         return bool(self._momenta())
 
+    def settings(self) -> dict[str, str]:
+        """Describe the optimizers: their classes, and each hyperparameter that is a number or a
+        truth value. A learning rate is given as it was before its schedule."""
+        values: dict[str, list[str]] = {"optimizer": [type(each).__name__ for each in self.all]}
+        for group in (group for optimizer in self.all for group in optimizer.param_groups):
+            for name, value in (group | {"lr": group.get("initial_lr", group.get("lr"))}).items():
+                numbers = value if isinstance(value, tuple) else (value,)
+                if name != "initial_lr" and all(isinstance(n, int | float) for n in numbers):
+                    values.setdefault(name, []).append(str(value))
+        return {name: ", ".join(dict.fromkeys(texts)) for name, texts in values.items()}
+
     def drop_momentum(self) -> None:
         """Forget the direction of the earlier steps. Adam keeps the scale of its gradients."""
         for momentum in self._momenta():

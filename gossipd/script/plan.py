@@ -12,7 +12,7 @@ Rules kept here:
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -27,6 +27,8 @@ HOW_TO_WEIGH = (
     '. For that, its submitter writes algorithm = {{{}weighting = "samples"}} at the top of the'
     " job; your partners then learn this number"
 )
+
+JobTable = dict[str, Any]
 
 
 @dataclass(frozen=True)
@@ -54,9 +56,13 @@ class Planner:
         steps: int,
         has_samples: bool,
         passes_samples: bool,
+        fit_job: Callable[[JobTable], JobTable] | None = None,
     ) -> None:
         """`steps` are the optimizer steps that the script plans, or 0. It `has_samples` also if a
-        Trainer's callback has counted them, but then `passes_samples` is false."""
+        Trainer's callback has counted them, but then `passes_samples` is false. `fit_job` makes
+        further changes to the job of a new run."""
+        self._fit_job = fit_job
+        self._has_found_job = False
         self._target = target
         self._steps = steps
         self._has_samples = has_samples
@@ -67,17 +73,14 @@ class Planner:
     def plan(self, uncorrected: str) -> None:
         """Submit what the script decides, once for each run. Its steps count only for the job that
         it finds at first. `uncorrected` says why its gradients cannot be corrected, or is ''."""
-        steps = self._steps
-        self._steps = 0
+        steps = 0 if self._has_found_job else self._steps
+        self._has_found_job = True
         job = _script_job(self._target)
         if not job.may_change or job.run == self._planned_run:
             return
         self._planned_run = job.run
         training = job.settings["training"]
-        length = {}
-        if steps and training["rounds"] == USUAL_ROUNDS:
-            local_steps = min(training["local_steps"], steps)
-            length = {"local_steps": local_steps, "rounds": steps // local_steps}
+        length = _planned_length(training, steps)
         if not (length or job.chosen_keys):
             return
         params: dict[str, Any] = {"job": {**job.settings, "training": training | length}}
@@ -92,6 +95,21 @@ class Planner:
         if length:
             _announce_length(training | length)
 
+    def submit(self, job: JobTable, *, replaces: str, uncorrected: str) -> None:
+        """Begin a new run of `job` with the script's plan, in place of the run `replaces`. Raises
+        ControlError."""
+        length = _planned_length(job["training"], self._steps)
+        planned = {**job, "training": job["training"] | length}
+        params = {
+            "job": planned if self._fit_job is None else self._fit_job(planned),
+            "uncorrected": uncorrected,
+            "has_samples": self._has_samples,
+            "copy_of": replaces,
+        }
+        self._planned_run = call(self._target, "job.submit", params)["run"]
+        if length:
+            _announce_length(planned["training"])
+
     def explain(self) -> None:
         """Say once why the job has not the default algorithm, and if it ignores `samples`."""
         job = _script_job(self._target)
@@ -102,6 +120,14 @@ class Planner:
             if line and line not in self._explained:
                 self._explained.add(line)
                 say(line)
+
+
+def _planned_length(training: Mapping[str, Any], steps: int) -> dict[str, int]:
+    """Return the keys of [training] that give a run so many steps; none if the job decides."""
+    if not steps or training["rounds"] != USUAL_ROUNDS:
+        return {}
+    local_steps = min(training["local_steps"], steps)
+    return {"local_steps": local_steps, "rounds": steps // local_steps}
 
 
 def _announce_length(training: Mapping[str, Any]) -> None:
@@ -139,12 +165,8 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
     script_params = dict(current.guard)
     if current.chosen_keys:
         script_params["uncorrected"] = IS_FLOWER
-    training = dict(job["training"])
-    if rounds and training["rounds"] == USUAL_ROUNDS:
-        training["rounds"] = rounds
-    if training["local_steps"] == DEFAULT_STEPS and not training["delay"]:
-        training["local_steps"] = 1
-    planned = {**job, "training": training}
+    planned = _with_whole_turns(job, rounds)
+    training = planned["training"]
     if weighted and job["algorithm"]["weighting"] == "equal":
         algorithm = job["algorithm"] | {"weighting": "samples"}
         try:
@@ -164,6 +186,26 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
             call(target, "job.submit", {"job": planned, **script_params})
         except ControlError as error:
             say(f"the run keeps the length of its job: {error}")
+
+
+def _with_whole_turns(job: JobTable, rounds: int) -> JobTable:
+    training = dict(job["training"])
+    if rounds and training["rounds"] == USUAL_ROUNDS:
+        training["rounds"] = rounds
+    if training["local_steps"] == DEFAULT_STEPS and not training["delay"]:
+        training["local_steps"] = 1
+    return {**job, "training": training}
+
+
+def for_flower(job: JobTable, *, rounds: int, weighted: bool) -> JobTable:
+    """Return the job of a new run as `plan_fits` would leave it."""
+    planned = _with_whole_turns(job, rounds)
+    algorithm = job.get("algorithm", {})
+    is_equal = algorithm.get("weighting", "equal") == "equal"
+    may_weigh = job["privacy"]["mechanism"] == "none" and not job["robust"]["liars"]
+    if weighted and is_equal and may_weigh:
+        planned["algorithm"] = algorithm | {"weighting": "samples"}
+    return planned
 
 
 def check_weighting(target: Target) -> None:
@@ -195,9 +237,11 @@ def _script_job(target: Target) -> _ScriptJob:
     neighbours = status["neighbour_states"].values()
     # A neighbour may still be in the run before; older daemons do not say in which it is.
     rounds = [peer["round"] for peer in neighbours if peer.get("run", run) == run]
+    is_own = job_reply["author"] in (None, own_id)
+    is_planned = bool(job_reply["job"].get("experiment", {}).get("number"))  # by `Planner.submit`
     return _ScriptJob(
         job_reply["job"],
-        may_change=job_reply["author"] in (None, own_id) and not any((status["round"], *rounds)),
+        may_change=is_own and not is_planned and not any((status["round"], *rounds)),
         run=run,
         chosen_keys=tuple(job_reply.get("chosen_keys", ())),
         fallback=job_reply.get("fallback", ""),

@@ -23,6 +23,9 @@ class AttachedPeer(Protocol):
     def end(self) -> None:
         """Train no further."""
 
+    def wait(self) -> None:
+        """Train no further, and wait for the end of the run."""
+
     def on_replaced(self, by: object) -> None:
         """Another `attach`, with the optimizers `by`, takes its place."""
 
@@ -36,6 +39,12 @@ _has_failed = False
 def is_alone() -> bool:
     """Whether the environment says that scripts train without a daemon."""
     return os.environ.get("GOSSIPD_ALONE", "") not in ("", "0")
+
+
+def finish_previous(socket_path: object) -> None:
+    """Let this thread's peer end its run in order, if its loop was left before the end."""
+    if (previous := _peers.get((threading.get_ident(), str(socket_path)))) is not None:
+        previous.wait()
 
 
 def take_place(socket_path: object, optimizers: object) -> PeerKey:

@@ -13,14 +13,15 @@ from __future__ import annotations
 import datetime
 import math
 import sys
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from gossipd.script.protocol import Refused
+from gossipd.script.protocol import NotRunning, Refused
 
 if TYPE_CHECKING:
     import torch
 
+T = TypeVar("T")
 FOREVER = datetime.timedelta(days=365)
 
 
@@ -123,6 +124,20 @@ class DistributedRanks(Ranks):
             return spread
         self._distributed.broadcast(whole, src=0)
         return whole
+
+
+def in_first_process(ranks: Ranks, work: Callable[[], T]) -> T:
+    """Do `work` in the first process. All get its result, or the same NotRunning or Refused."""
+    outcome: T | Exception | None = None
+    if ranks.is_first:
+        try:
+            outcome = work()
+        except (NotRunning, Refused) as error:
+            outcome = error
+    shared: T | Exception = ranks.share(outcome)
+    if isinstance(shared, Exception):
+        raise shared
+    return shared
 
 
 def current_ranks() -> Ranks:

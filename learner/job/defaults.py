@@ -19,13 +19,16 @@ Nor with secure aggregation, where a large owner's update would hardly be hidden
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection
 from dataclasses import dataclass, replace
+from typing import Any
 
 from learner.job.algorithms import QUASI_GLOBAL, SCAFFOLD
 from learner.job.reading import problems_of
+from learner.job.sections.experiment import EXPERIMENTS_SINCE
 from learner.job.settings import Job
-from learner.schema import as_table, flat, toml_value
+from learner.schema import as_table, flat, table_without, toml_value
 
 PLAIN = "dpsgd"
 # The keys of [algorithm] that gossipd may choose.
@@ -50,6 +53,20 @@ def open_keys(job: Job) -> tuple[str, ...]:
     if written is None or NAME in written or not job.trains:
         return ()
     return (NAME,) if WEIGHTING in written else (NAME, WEIGHTING)
+
+
+def as_submitted(job: Job) -> dict[str, Any]:
+    """Return the table from which a daemon reads `job` with the same open keys. Settings that 0.4.0
+    lacks are left out while they have their defaults, so that such a daemon reads it too."""
+    table = table_without(
+        job, lambda setting, value: setting.since >= EXPERIMENTS_SINCE and value == setting.default
+    )
+    if job.algorithm_keys is not None:
+        algorithm = table.pop("algorithm")
+        if job.algorithm_keys:
+            table["algorithm"] = {key: algorithm[key] for key in job.algorithm_keys}
+    plain: dict[str, Any] = json.loads(json.dumps(table))  # with lists in place of tuples
+    return plain
 
 
 def choose(

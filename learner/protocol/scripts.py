@@ -21,7 +21,8 @@ class ScriptAttached:
 @dataclass(frozen=True, slots=True)
 class TellScript:
     """Tell the training script, if there is one, to `pause`, `resume` or `finish`, that its model
-    cannot be trained (`refuse`), or something for its owner (`say`). Answered by ScriptTold."""
+    cannot be trained (`refuse`), or something for its owner (`say`). The word '' tells it nothing.
+    Answered by ScriptTold."""
 
     word: str
     reason: str = ""
@@ -29,4 +30,6 @@ class TellScript:
 
 @dataclass(frozen=True, slots=True)
 class ScriptTold:
-    """The script has been told."""
+    """The script has been told. After the word '', `is_attached` says whether there is one."""
+
+    is_attached: bool = False

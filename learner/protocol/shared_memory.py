@@ -95,11 +95,12 @@ class Pools:
     ever hold the bytes of another job."""
 
     def __init__(self) -> None:
-        self._pools: list[tuple[str, Pool]] = []
+        self._pools: list[tuple[Callable[[], str], Pool]] = []
 
     @contextmanager
-    def new(self, run: str) -> Iterator[Pool]:
-        """The pool for one learner of `run`, which gets the run's data until this block ends."""
+    def new(self, run: Callable[[], str]) -> Iterator[Pool]:
+        """The pool for one learner, which gets the data of its current `run` until this block ends.
+        All its runs are of one job."""
         entry = run, Pool()
         self._pools.append(entry)
         try:
@@ -111,7 +112,7 @@ class Pools:
         """As `Pool.allocate`, for data of the run `scope`, or 'RUN#anything'. Memory for
         other data is used once; so it is if two jobs have the same text, and with it the same name
         for their runs."""
-        pools = [pool for run, pool in self._pools if run == scope.partition("#")[0]]
+        pools = [pool for run, pool in self._pools if run() == scope.partition("#")[0]]
         return (pools[0] if len(pools) == 1 else Pool()).allocate(size_bytes)
 
 

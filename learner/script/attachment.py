@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import NoReturn
 
 from gossipd.script.handshake import Hello, Welcome
+from gossipd.script.protocol import JsonChannel
 from learner.aggregation.mean import finite_rows
 from learner.errors import LearnerError
 from learner.job.settings import Job
 from learner.model.fragments import Ranges
 from learner.script import folder
+from learner.script.finished_runs import load_finished_run
 from learner.script.greeting import check_hello, make_welcome, warnings_for
 from learner.script.run_model import RunModel
 from learner.script.server import NO_SCRIPT, ScriptServer
@@ -53,7 +56,9 @@ class AttachedScript:
         self._replaces_model = True  # whether the script has to drop its own steps
         self._finish_reason = ""  # once the job is finished
         self._last_evaluation_problem = ""
-        self.server = ScriptServer(path, self._greet, self._keep_archive)
+        self.server = ScriptServer(
+            path, self._greet, self._keep_archive, run=run.name, give_earlier=self._give_earlier
+        )
 
     # Admission.
 
@@ -91,7 +96,7 @@ class AttachedScript:
         memory = self._model.admit(hello)
         has_grown = memory is not self._model.memory
         needs_weights = has_grown or not self._model.has_weights
-        welcome = make_welcome(self._job, hello, part=self._part, needs_weights=needs_weights)
+        welcome = self._welcome(hello, self._run.name, self._model, needs_weights=needs_weights)
         descriptors = memory.descriptors_for(corrects=welcome.corrects_gradients)
         if has_grown:  # the script attaches again, to the learner that begins with these layers
             return welcome, descriptors
@@ -104,6 +109,24 @@ class AttachedScript:
         if self._model.has_weights:
             self.warnings.append(WEIGHTS_REPLACED)
         return welcome, descriptors
+
+    def _welcome(self, hello: Hello, run: str, model: RunModel, *, needs_weights: bool) -> Welcome:
+        welcome = make_welcome(self._job, hello, part=self._part, needs_weights=needs_weights)
+        return replace(welcome, run=run, optimizer=model.optimizer)
+
+    def _give_earlier(self, channel: JsonChannel, hello: Hello) -> None:
+        """Send a script the model of a finished run. Raises LearnerError or ChannelClosed."""
+        model, reason = load_finished_run(self._job, self._run.parent, hello)
+        welcome = self._welcome(hello, hello.run, model, needs_weights=False)
+        welcome = replace(welcome, has_guard=False, corrects_gradients=False, accepts_folder=False)
+        try:
+            channel.send("welcome", segments=model.memory.descriptors[:1], **welcome.to_message())
+            channel.send("finish", model=0, replace=True, changed=[], reason=reason)
+        except OSError as error:
+            message = f"the script cannot get the model's memory ({error.strerror})"
+            raise LearnerError("script", message) from None
+        finally:
+            model.close()
 
     def _keep_archive(self, descriptor: int) -> None:
         """Store how the script's library saves its model, for exports."""

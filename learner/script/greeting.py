@@ -38,6 +38,10 @@ UNCORRECTED = (
     "this script averages its model, but its gradients are not corrected (scaffold): {}. That can"
     " cost the joint model most of its gain"
 )
+NO_RUN = (
+    "the network trains {}, but this script does not ask for it. It needs gossipd 0.5.0 or later,"
+    " and the same calls of gossipd.config and gossipd.attach as the founder's script"
+)
 NO_DELAY = "a private script ignores training.delay: it takes no step before that is counted"
 
 
@@ -73,6 +77,8 @@ def read_hello(message: Message) -> Hello:
 
 def check_hello(job: Job, hello: Hello) -> None:
     """Raise LearnerError (script) if a script cannot take its steps as the job needs them."""
+    if job.experiment.number and not hello.run:
+        raise LearnerError("script", NO_RUN.format(job.experiment))
     if script_mu(job) and not hello.has_nesterov_momentum:
         raise LearnerError("script", NO_MOMENTUM)
     if job.training.round_s:

@@ -11,6 +11,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+import json
 from dataclasses import dataclass
 
 import torch
@@ -38,6 +39,7 @@ from learner.training.local_training import State
 # A checkpoint's tensors.
 PROPERTIES_KEY = "script.facts"
 HASHES_KEY = "script.frozen"
+OPTIMIZER_KEY = "script.optimizer"
 TOO_OLD = "its copy of gossipd is too old for a job with privacy.secure_aggregation; upgrade it"
 HAS_TRAINED = (
     "it has trained its model already, and all members could see these first weights, in spite of"
@@ -69,6 +71,8 @@ class RunModel:
         """What must be equal at all peers besides the layout, as the first script said it."""
         self.frozen_hashes: tuple[str, ...] = ()
         """The hashes of its frozen weights (`gossipd.script.frozen`)."""
+        self.optimizer: dict[str, str] = {}
+        """The settings of its optimizers. They stay at this peer."""
         self.has_weights = False
         self.is_joint = job.privacy.secure_aggregation
         self.growth: Growth | None = None
@@ -103,6 +107,8 @@ class RunModel:
                 " submit the job with --fresh",
             )
         self._compare_properties(hello)
+        if not self.has_weights:
+            self.optimizer = hello.optimizer
         return self.memory
 
     def _compare_properties(self, hello: Hello) -> None:
@@ -162,6 +168,8 @@ class RunModel:
             state[PROPERTIES_KEY] = _tensor(encode((), self.properties))
         if self.frozen_hashes:
             state[HASHES_KEY] = _tensor("\n".join(self.frozen_hashes).encode())
+        if self.optimizer:
+            state[OPTIMIZER_KEY] = _tensor(json.dumps(self.optimizer).encode())
         return state
 
     def restore(self, state: State) -> None:
@@ -170,6 +178,8 @@ class RunModel:
             self.properties = to_properties(decode(bytes(state[PROPERTIES_KEY].numpy())))
         if HASHES_KEY in state and not self.frozen_hashes:
             self.frozen_hashes = tuple(bytes(state[HASHES_KEY].numpy()).decode().split("\n"))
+        if OPTIMIZER_KEY in state and not self.optimizer:
+            self.optimizer = json.loads(bytes(state[OPTIMIZER_KEY].numpy()))
 
     def close(self) -> None:
         """No further script can get the memory."""

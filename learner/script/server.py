@@ -1,7 +1,8 @@
 """The learner's end of the connection to a training script (`gossipd.script.protocol`).
 
 Rules kept here:
-- one script at a time: a second one is refused with the reason;
+- one script at a time: a second one is refused with the reason. One that only wants the model of
+  an earlier run gets it, and is never the current script;
 - messages can arrive in another order than they are waited for, because an evaluation may be asked
   for while the script hands in its weights;
 - waiting never blocks the learner for longer than WAIT_S.
@@ -34,14 +35,25 @@ Greet = Callable[[Hello], tuple[Welcome, Sequence[int]]]
 class ScriptServer:
     """Accepts training scripts at a path and exchanges messages with the current one."""
 
-    def __init__(self, path: Path, greet: Greet, keep: Callable[[int], None]) -> None:
+    def __init__(
+        self,
+        path: Path,
+        greet: Greet,
+        keep: Callable[[int], None],
+        *,
+        run: str,
+        give_earlier: Callable[[JsonChannel, Hello], None],
+    ) -> None:
         """`greet` answers a hello with the welcome and the file descriptors, or raises
         LearnerError to refuse the script. `keep` gets the file descriptor of a message `folder`.
-        Raises LearnerError (disk) if it cannot listen."""
+        `give_earlier` answers a script that asks for a finished run other than this `run`, and may
+        raise LearnerError too. Raises LearnerError (disk) if it cannot listen."""
         self.refusal = ""
         """Why the last script was refused, '' if it was not."""
         self.steps = 0
         """The steps that the script has done in its turn."""
+        self._run = run
+        self._give_earlier = give_earlier
         self._greet = greet
         self._keep_archive = keep
         self._channel: JsonChannel | None = None
@@ -68,25 +80,32 @@ class ScriptServer:
             channel = JsonChannel(self._listener.accept())
         except (BlockingIOError, ConnectionError):  # the script has gone, or tries again
             return
-        self._read()  # notices that the last script has ended
+        self.read()  # notices that the last script has ended
         try:
-            hello = channel.receive(HELLO_S)
-            if hello is None or hello["kind"] != "hello":
+            message = channel.receive(HELLO_S)
+            if message is None or message["kind"] != "hello":
                 channel.close()
-            elif self._channel is not None:
-                _refuse(channel, "another training script is attached to this peer; end it first")
             else:
-                self._welcome(channel, hello)
+                self._answer(channel, read_hello(message))
         except ChannelClosed:
             channel.close()
-
-    def _welcome(self, channel: JsonChannel, hello: Message) -> None:
-        try:
-            welcome, segments = self._greet(read_hello(hello))
         except LearnerError as error:
             self.refusal = str(error)
             _refuse(channel, str(error))
-            return
+
+    def _answer(self, channel: JsonChannel, hello: Hello) -> None:
+        """Raises LearnerError to refuse the script."""
+        if hello.run not in ("", self._run):
+            if hello.is_run_finished:
+                self._give_earlier(channel, hello)
+            channel.close()  # else a run has just begun or ended, and the script asks again
+        elif self._channel is not None:
+            _refuse(channel, "another training script is attached to this peer; end it first")
+        else:
+            self._welcome(channel, hello)
+
+    def _welcome(self, channel: JsonChannel, hello: Hello) -> None:
+        welcome, segments = self._greet(hello)
         try:
             channel.send("welcome", segments=segments, **welcome.to_message())
         except OSError as error:
@@ -145,7 +164,7 @@ class ScriptServer:
         ready = channels.wait_readable(sources, WAIT_S)
         if self._listener in ready:
             self.accept()
-        self._read()
+        self.read()
 
     def drop(self, refusal: str = "") -> None:
         """End the connection to the script; `refusal` says why if its model cannot be trained."""
@@ -159,7 +178,7 @@ class ScriptServer:
         self.drop()
         self._listener.close()
 
-    def _read(self) -> None:
+    def read(self) -> None:
         """Sort the messages that have arrived into the inbox."""
         with contextlib.suppress(ChannelClosed):
             while self._channel is not None and (message := self._channel.receive(0.0)) is not None:

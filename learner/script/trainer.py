@@ -124,6 +124,11 @@ class ScriptTrainer:
         """Wait until a script is attached."""
         self._script.wait(wait, on_grown=self._reset_guard)
 
+    def has_script(self) -> bool:
+        """Whether a script is attached now."""
+        self._server.read()
+        return self._server.is_attached
+
     def _reset_guard(self) -> None:
         if self.guard is not None:
             self.guard.forget()

@@ -374,8 +374,11 @@ class Session:
         return messages.ScriptAttached(self._trainer.samples[0]), NO_PAYLOAD
 
     def tell_script(self, command: messages.TellScript, payload: Received) -> Answer:
-        if self._script is not None:
-            self._script.tell(command.word, command.reason)
+        if self._script is None:
+            return messages.ScriptTold(), NO_PAYLOAD
+        if not command.word:
+            return messages.ScriptTold(self._script.has_script()), NO_PAYLOAD
+        self._script.tell(command.word, command.reason)
         return messages.ScriptTold(), NO_PAYLOAD
 
     @property

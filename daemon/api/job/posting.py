@@ -39,7 +39,7 @@ from gossipd.messages import Message, Remedy
 from learner.job.analysis import why_too_many_terms
 from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness
-from learner.job.defaults import ScriptTraits
+from learner.job.defaults import ScriptTraits, as_submitted
 from learner.job.reading import job_from_table, job_from_toml
 from learner.job.references import is_code_reference
 from learner.job.secure_sums import MIN_MEMBERS
@@ -82,6 +82,7 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
     author = posted.brief()["author"]
     changes = board.changes
     choice = job.defaults.current()
+    template = job.experiments.template() if posted.run == board.own_run else None
     return {
         **posted.brief(),
         "unapproved": board.unapproved,
@@ -105,6 +106,7 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
         "totals": revealed(posted.job),
         "chosen_keys": list(choice.keys) if choice else [],
         "fallback": in_words(posted.job, choice),
+        "template": None if template is None else as_submitted(template),
         "job": as_table(posted.job),
     }
 
@@ -153,6 +155,7 @@ def unposted(settings: Job, config: Config) -> ShownJob:
         "totals": revealed(settings),
         "chosen_keys": [],
         "fallback": "",
+        "template": None,
         "code": None,
         "base": described(settings.base, config),
         "sums": None,

@@ -8,6 +8,7 @@ Rules kept here:
   (`learner.approve`), and so does every job that contains code or needs a base;
 - the same job again needs no second approval, unless it is private and has spent some of its ε. Nor
   does a job for scripts that only has dpsgd in place of scaffold, and so sends less;
+- an approval of a script's run covers the other runs with its config, unless they are private;
 - an approval of a lower threshold is for one run, so its owner is asked again about the next.
 """
 
@@ -68,13 +69,29 @@ class Approval:
         approved = self.job
         if approved is None:
             return False
-        if is_fallback(posted.job, approved):
+        if is_fallback(posted.job, approved) or _is_other_run(posted.job, approved):
             return True
         if not left_out:
             return False
         if has_plain_totals(posted.job) and not has_plain_totals(approved):
             return False  # so few sites remain that their totals are no longer masked
         return replace(approved, study=replace(approved.study, without=left_out)) == posted.job
+
+
+def _is_other_run(job: Job, approved: Job) -> bool:
+    """Whether `job` is a run of a script with the approved config. Its length may be another one,
+    because folds differ in size."""
+    if not (job.experiment.number and approved.experiment.number) or job.privacy.active:
+        return False
+    training = replace(
+        approved.training, rounds=job.training.rounds, local_steps=job.training.local_steps
+    )
+    like_approved = replace(
+        approved,
+        training=training,
+        experiment=replace(job.experiment, config=approved.experiment.config),
+    )
+    return like_approved == job
 
 
 def kind_of(job: Job) -> str:
@@ -107,6 +124,8 @@ def why_asked(job: Job, *, approve: str, private_data: str) -> str:
         return f"the job {job.name} would {action} on your data ({private_data})"
     if job.base is not None:
         return f"the job {job.name} needs the pretrained model {job.base}"
+    if approve == "always" and job.experiment.number:
+        return f"{job.experiment} of the job {job.name} is new"
     if approve == "always":
         return f"the job {job.name} is new"
     return ""

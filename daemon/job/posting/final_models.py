@@ -27,6 +27,8 @@ from learner.job.merging import why_models_differ
 from learner.job.settings import Job
 from learner.protocol.messages import ModelHashed
 
+MAX_LISTED = 16  # members in a sentence
+
 
 @dataclass(frozen=True, slots=True)
 class FinalModel(FinalHashes):
@@ -193,6 +195,22 @@ class FinalModels:
         if comparison.away:
             clauses.append(f"the run has ended without {names_of(comparison.away)}")
         return Message("; ".join(clauses))
+
+    def participation(self) -> str:
+        """Say who has taken part in how many of the run's rounds; '' if no other member could."""
+        local = self._local
+        rounds = local.progress.position.round
+        counts = dict.fromkeys(local.other_learners(), "none")
+        for peer, statement in self._statements().items():
+            is_exact = bool(statement.model_sha256)
+            counts[peer] = f"{'' if is_exact else 'at least '}{statement.rounds}"
+        for peer, model in self.posted().items():
+            counts[peer] = str(model.rounds or "none")
+        if len(counts) < 2:
+            return ""
+        entries = sorted(f"{local.name_of(peer)} in {count}" for peer, count in counts.items())
+        more = f", and {len(entries) - MAX_LISTED} more" if len(entries) > MAX_LISTED else ""
+        return f"took part in the {rounds} rounds: {', '.join(entries[:MAX_LISTED])}{more}"
 
     def _of_older_members(self) -> dict[str, Statement]:
         """Return the final statements of the members that have posted nothing on FINAL."""

@@ -20,7 +20,9 @@ def changes_between(approved: Job, job: Job) -> dict[str, str]:
     before = flat(as_table(approved))
     now = flat(as_table(job))
     for key in sorted(before.keys() | now.keys()):
-        if key.startswith(BASE_KEY_PREFIX) or before.get(key) == now.get(key):
+        if key.startswith(BASE_KEY_PREFIX) or key == "experiment.number":
+            continue
+        if before.get(key) == now.get(key):
             continue
         if key in CODE_KEYS:
             changes[key] = "the code of the model"

@@ -18,7 +18,7 @@ from daemon.job.members import Members, Network, Reports, members_of
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.topics import READY, REASON, STATEMENT
+from daemon.job.state.topics import READY, REASON, SCRIPT, STATEMENT
 from learner.job.settings import Job
 
 ENDED_KEY = "ended scripts"  # in the store: a run, and the members whose scripts have ended in it
@@ -46,7 +46,8 @@ class MemberWatch:
 
     def begin_run(self) -> None:
         """Forget what the members did in the last run."""
-        self._local.members = Members(older=self._local.members.older)
+        members = self._local.members
+        self._local.members = Members(older=members.older, expected=members.expected)
 
     async def keep(self) -> None:
         """Follow the members, until cancelled."""
@@ -74,6 +75,7 @@ class MemberWatch:
             withdrawals=local.progress.withdrawals,
             ready={peer for peer, flags in notices.read(READY, run).items() if flags.is_ready},
             trained={notice.peer for notice in notices.about(STATEMENT.name, run)},
+            with_script=notices.read(SCRIPT).keys() if job.trains_script else frozenset(),
             ended_before=self._ended_before(run) if remembers_ended else frozenset(),
         )
         network = Network(

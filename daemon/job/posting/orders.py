@@ -45,7 +45,7 @@ class Orders:
 
     def merge(self) -> None:
         """Tell all peers that the current run ends with one model."""
-        self._notices.publish(MERGE, "end", run=self._local.progress.run)
+        self._notices.publish(MERGE, "end", run=self._local.progress.run, at_once=True)
         self.obey()
 
     def obey(self) -> None:

@@ -1,8 +1,8 @@
 """Tells whether this peer is ready to train the current run, and decides when a study begins.
 
-Some jobs wait before their first round: for a minimum number of peers or, in a study, for all
-expected sites. A site is an institution that one member stands for. The study's *roster* lists each
-site with its standing (ready, away, not approved, …), which owners see while they wait.
+Some jobs wait before their first round: for a minimum number of peers, for training scripts or, in
+a study, for all expected sites. A site is an institution that one member stands for. The study's
+*roster* lists each site with its standing (ready, away, not approved, …), which owners see.
 
 Neighbours report their states over their links. For all other members, each peer of such a job
 sends a notice on the topic READY, from which `daemon.job.members` knows who is ready.
@@ -56,6 +56,10 @@ MISFIT_CODES = {
 FlagsByPeer = dict[str, ReadyFlags]  # the flags of each member's notice, by peer id
 
 
+def _waits_for_members(job: Job) -> bool:
+    return bool(job.study.sites) or job.peers_needed > 1 or job.trains_script
+
+
 class Readiness:
     """Updates one job's `roster`, `others` and `has_begun` in `Progress.start`."""
 
@@ -75,7 +79,7 @@ class Readiness:
         while True:
             local.sites.follow()  # applies the changes of the member table
             posted = self._board.posted
-            if posted is not None and (posted.job.study.sites or posted.job.peers_needed > 1):
+            if posted is not None and _waits_for_members(posted.job):
                 self._update(posted)
             is_study_waiting = local.progress.start.roster and not local.progress.start.has_begun
             with trio.move_on_after(POLL_S if is_study_waiting else math.inf):

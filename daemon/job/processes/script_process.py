@@ -7,7 +7,7 @@ Rules kept here:
   again, after a growing delay;
 - a script that ends with exit code 0, or before its first turn, is not restarted: it has finished,
   or it has a mistake that its owner must correct. It starts again with `gossipctl train start`, or
-  with the next job;
+  with the next job, such as the first run of another experiment;
 - a script that has to end gets time to save. All of its processes end with it.
 """
 
@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+from collections.abc import Callable
 
 import trio
 
@@ -39,7 +40,11 @@ TERMINATE_S = 5.0
 class ScriptProcess:
     """Starts and ends the training script of one peer."""
 
-    def __init__(self, local: LocalPeer, board: JobBoard, config: Config) -> None:
+    def __init__(
+        self, local: LocalPeer, board: JobBoard, config: Config, *, may_run: Callable[[], bool]
+    ) -> None:
+        """`may_run` returns whether the job may run here."""
+        self._may_run = may_run
         self._local = local
         self._board = board
         self._config = config
@@ -79,7 +84,7 @@ class ScriptProcess:
         """Run the script whenever the learner waits for one, until cancelled."""
         wait_s = FIRST_RESTART_S
         while self._config.learner.script:
-            while self._local.progress.state is not State.NO_SCRIPT or self._problem:
+            while not self._is_needed():
                 await self._local.news()
             began = trio.current_time()
             tries = self._tries
@@ -102,6 +107,10 @@ class ScriptProcess:
             )
             await trio.sleep(wait_s)
             wait_s = min(2 * wait_s, MAX_RESTART_S)
+
+    def _is_needed(self) -> bool:
+        is_missing = self._local.progress.state is State.NO_SCRIPT
+        return is_missing and not self._problem and self._may_run()
 
     async def end(self, *, save_s: float = SAVE_S) -> None:
         """End the script, after it had time to save."""

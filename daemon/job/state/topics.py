@@ -83,6 +83,8 @@ ORDER = _declare("order", TEXT, is_stored=True)
 MERGE = _declare("merge", TEXT, is_stored=True, needs_exchange=True)
 # Which settings of a job for scripts gossipd has chosen, and why the algorithm is not scaffold.
 DEFAULTS = _declare("defaults", TEXT, is_stored=True)
+# That a member's training script is starting, or has trained the run before.
+SCRIPT = _declare("script", TEXT)
 # The authority's key, encrypted for its deputies, and a deputy's confirmation that it has the key.
 DEPUTIES = _declare("deputies", values.SEALED_KEYS, is_stored=True)
 DEPUTY = _declare("deputy", values.YES)

@@ -4,6 +4,7 @@ model a new run may continue.
 Rules kept here:
 - every run keeps its last checkpoint until the owner deletes it; only the current run keeps two;
 - a run's name and job are read from its newest readable checkpoint;
+- a run of a script's experiment continues only an earlier version of that same run;
 - a run with secure aggregation starts from no other earlier model than a joint one.
 """
 
@@ -20,7 +21,7 @@ from daemon.job.round.modes import exchange_of
 from gossipd.system.files import remove_tree
 from learner.job.defaults import continues, is_fallback
 from learner.job.reading import job_from_json
-from learner.job.settings import Job
+from learner.job.settings import Experiment, Job
 from learner.metadata.checkpoint_metadata import (
     CheckpointMetadata,
     NoCheckpoint,
@@ -91,10 +92,13 @@ def checkpoint_dir(data_dir: Path, run: str) -> Path:
     return data_dir / "checkpoints" / run
 
 
-def saved_runs(data_dir: Path) -> list[SavedRun]:
-    """All runs with a checkpoint folder, the last saved first. Folders with other names belong to
-    the owner and are ignored."""
-    folders = [path for path in (data_dir / "checkpoints").glob("*") if is_run_name(path.name)]
+def saved_runs(data_dir: Path, only: Iterable[str] | None = None) -> list[SavedRun]:
+    """The runs with a checkpoint folder, the last saved first: all, or `only` those with these
+    names. Folders with other names belong to the owner and are ignored."""
+    if only is None:
+        folders = [path for path in (data_dir / "checkpoints").glob("*") if is_run_name(path.name)]
+    else:
+        folders = [path for run in only if (path := checkpoint_dir(data_dir, run)).is_dir()]
     return sorted(map(_saved_run, folders), key=lambda run: (run.saved_at, run.run), reverse=True)
 
 
@@ -170,11 +174,17 @@ def _may_start_from(saved: SavedRun, job: Job, run: str, gave_way: str) -> bool:
     its fresh start if it only takes the place of the run before."""
     if saved.run == run:
         return False
+    earlier = saved.job
     if job.training.start != "fresh":
-        return _has_same_columns(job, saved.job)
-    if saved.run != gave_way or saved.job is None:
+        return _is_same_run(job, earlier) and _has_same_columns(job, earlier)
+    if saved.run != gave_way or earlier is None:
         return False
-    return _version_of(run) == _version_of(saved.run) + 1 and is_fallback(job, saved.job)
+    return _version_of(run) == _version_of(saved.run) + 1 and is_fallback(job, earlier)
+
+
+def _is_same_run(job: Job, earlier: Job | None) -> bool:
+    """Whether both jobs are the same run of an experiment, or neither is of one."""
+    return job.experiment == (Experiment() if earlier is None else earlier.experiment)
 
 
 def _version_of(run: str) -> int:
@@ -202,7 +212,8 @@ def why_not_continued(job: Job, runs: Iterable[SavedRun]) -> str:
         before = saved.job
         if before is None or saved.metadata is None or not saved.metadata.trained:
             continue
-        if _model_of(before) == _model_of(job) and _has_same_columns(job, before):
+        is_same_model = _model_of(before) == _model_of(job) and _is_same_run(job, before)
+        if is_same_model and _has_same_columns(job, before):
             return why_exposed(job, before, saved.run)
     return ""
 

@@ -83,6 +83,8 @@ class Conclusion:
                 done = f"{done}; {differences}"
             if progress.health.drops:
                 done = f"{done}; {collapse_warning(progress.health.drops).text}"
+            if participation := self._final_models.participation():
+                await self._learner.call(TellScript("say", participation), ScriptTold)
             await self._learner.call(TellScript("finish", done), ScriptTold)
         self._report_end(reason)
 

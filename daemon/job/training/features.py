@@ -9,8 +9,10 @@ Rules kept here:
   without their records. It does not wait for one that is paused, stopped, blocked or has failed;
 - Byzantine members may delay on purpose. As many as may be Byzantine get as long again as all the
   others took, and at least STRAGGLER_S;
-- the first round of scripts also waits, up to FIRST_WEIGHTS_S, for neighbours that are fetching the
-  first weights. They count for `min_peers`, and would miss rounds that take no time;
+- the first round of scripts waits, up to `training.start_wait_s`, for members whose scripts are
+  expected (`daemon.job.scripts.expected`);
+- it also waits, up to FIRST_WEIGHTS_S, for neighbours that are fetching the first weights. They
+  count for `min_peers`, and would miss rounds that take no time;
 - the features of a job that this peer has are kept, however long it has been finished.
 """
 
@@ -86,6 +88,7 @@ class FirstRound:
         self._began = trio.current_time()
         self._preparing_until = math.inf
         self._fetching_until = math.inf if job.trains_script else -math.inf
+        self._scripts_s = job.training.start_wait_s
         self.until = math.inf
 
     def sites(self) -> str:
@@ -98,7 +101,27 @@ class FirstRound:
 
     def waits(self) -> str:
         """Say for which members the first round waits; '' if it does not wait."""
-        return self._waits_for_records() or self._waits_for_weights()
+        return self._waits_for_records() or self._waits_for_scripts() or self._waits_for_weights()
+
+    def _waits_for_scripts(self) -> str:
+        """Return a reason while an expected member is not ready, for a limited time."""
+        local = self._local
+        members = local.members
+        if local.progress.position.round or not members.expected or self._have_others_begun():
+            return ""
+        # No round waits for a member that is still left out, so it could miss a short run.
+        awaited = {
+            peer
+            for peer in members.expected
+            if peer in members.left_out or not (local.reports_ready(peer) or peer in members.ready)
+        }
+        self.until = self._began + self._scripts_s
+        if not awaited or trio.current_time() >= self.until:
+            return ""
+        return (
+            f"the first round waits for the script of {local.names_of(awaited)}, at most"
+            f" {self._scripts_s:g} s (training.start_wait_s)"
+        )
 
     def _waits_for_weights(self) -> str:
         """Return a reason while a neighbour fetches the first weights, for a limited time."""

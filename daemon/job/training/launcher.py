@@ -6,8 +6,7 @@ The supervisor decides when a learner may run, and what follows its failure.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -19,10 +18,12 @@ from daemon.job.life import LAUNCHING, STARTING, Activity, State
 from daemon.job.monitors.status_metrics import show_checkpoint
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.posted_job import PostedJob
+from daemon.job.processes.kept_learner import LearnerKeeper, StartLearner
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.processes.reach import reach_of
 from daemon.job.processes.script_process import ScriptProcess
 from daemon.job.round.counter import RoundCounter
+from daemon.job.scripts.experiments import Experiments
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.status_keeper import Scope
 from daemon.job.training import features
@@ -43,12 +44,10 @@ from learner.protocol.messages import (
     RowsRead,
     Working,
 )
-from learner.sandbox.confinement import Reach
 
 if TYPE_CHECKING:
     from daemon.job.training.run import Run
 
-StartLearner = Callable[[str, Reach | None], AbstractAsyncContextManager[Learner]]
 FOR_TOTALS = Activity(State.WAITING, "the job has no model, and its totals are not complete")
 
 
@@ -66,6 +65,7 @@ class Launcher:
         failures: Failures,
         notices: Notices,
         extension: Extension,
+        experiments: Experiments,
     ) -> None:
         self.current: Run | None = None
         self.is_configured = False  # whether the last learner could load the job
@@ -78,19 +78,24 @@ class Launcher:
         self._failures = failures
         self._notices = notices
         self._extension = extension
+        self._experiments = experiments
+        self._last_run = ""  # that a learner has loaded
 
-    async def run(self, posted: PostedJob) -> None:
+    async def run(self, posted: PostedJob, learners: LearnerKeeper) -> None:
         """Run one learner until cancelled; returns only if the run has to begin anew.
 
         Raises LearnerDied, LearnerFailed or PartImpossible, also in an exception group."""
         with self._local.doing(None) as stage:
             if posted.job.trains:
-                await self._run_with_model(posted, stage)
+                await self._run_with_model(posted, stage, learners)
             else:
+                await learners.release()
                 await self._run_without_model(posted, stage)
 
-    async def _run_with_model(self, posted: PostedJob, stage: Scope) -> None:
-        """Load the job into a new learner, and train."""
+    async def _run_with_model(
+        self, posted: PostedJob, stage: Scope, learners: LearnerKeeper
+    ) -> None:
+        """Load the job into a learner, and train."""
         try:  # imported here: a daemon without a job needs none of it
             from daemon.job.training.run import Run
         except Upgraded as error:
@@ -99,7 +104,8 @@ class Launcher:
         local = self._local
         progress = self._local.progress
         configuration = self._configuration
-        runs = await self._store.in_thread(saved_runs, self._config.data_dir)
+        related = self._experiments.related_versions(posted.job, also=self._last_run)
+        runs = await self._store.in_thread(saved_runs, self._config.data_dir, related)
         continuable = await configuration.continuable(posted, runs)
         gave_way = await self._store.in_thread(self._store.get, GAVE_WAY)
         trained = trained_before(posted.job, continuable, run=posted.run, gave_way=gave_way)
@@ -109,7 +115,7 @@ class Launcher:
         try:
             reach = reach_of(self._config, posted.job, configuration.folder(posted))
             async with (
-                self._start_learner(posted.run, reach) as learner,
+                learners.lend(posted.run, posted.job, reach) as learner,
                 trio.open_nursery() as nursery,
             ):
                 nursery.start_soon(_watch, learner)
@@ -141,6 +147,7 @@ class Launcher:
                     local.report("learner.started", {"pid": learner.pid, "run": posted.run})
                     # Only now: if the newest checkpoint is damaged, the learner loads an older one.
                     await self._store.in_thread(drop_older_checkpoints, runs, posted.run)
+                    self._last_run = posted.run
                     nursery.start_soon(self._extension.compute, learner)
                     await self.current.train()
                     nursery.cancel_scope.cancel()
@@ -164,7 +171,7 @@ class Launcher:
                 command = await self._configuration.command(
                     posted, [], version, on_delay=partial(_show_delay, stage)
                 )
-                async with self._start_learner(posted.run, None) as learner:
+                async with self._start_learner(lambda: posted.run, None) as learner:
                     progress.learner_pid = learner.pid
                     self.is_configured = False
                     await learner.call(ReadRows(command.job, command.source, command.own), RowsRead)
@@ -191,7 +198,7 @@ class Launcher:
     async def open_table(self, posted: PostedJob) -> AsyncIterator[Learner]:
         """Open a learner that has read the job's table, and runs none of the job's code."""
         command = await self._configuration.table_command(posted)
-        async with self._start_learner(posted.run, None) as learner:
+        async with self._start_learner(lambda: posted.run, None) as learner:
             await learner.call(command, RowsRead)
             yield learner
 

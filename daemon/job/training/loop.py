@@ -64,8 +64,8 @@ OTHER_LAYERS = (
     "this peer's script trains other layers than that of {}, so their models are not mixed."
     " Unfreeze the same layers in the same round at all peers, for example by peer.steps_done"
 )
-# A peer that continues a run waits at most this long for the first links. Without them it would do
-# short rounds alone.
+# A peer that continues a run, or begins one of an experiment, waits at most this long for the first
+# links. Without them it would do short rounds alone.
 FIRST_LINK_S = 10.0
 CHECK_S = 1.0  # how often a wait with a time limit is checked
 
@@ -114,7 +114,8 @@ class Loop:
         self._round_lock = round_lock
         self._stage = start.stage
         self._await_script = start.await_script
-        self._links_until = trio.current_time() + FIRST_LINK_S if start.was_joint else -math.inf
+        has_partners = start.was_joint or job.experiment.number > 0
+        self._links_until = trio.current_time() + FIRST_LINK_S if has_partners else -math.inf
         history = start.history
         self._last = history[-1] if history else RoundResult()
         self._best = BestModel(local, learner, start.folder, job.training.best_by)

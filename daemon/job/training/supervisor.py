@@ -26,8 +26,10 @@ from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.posted_job import PostedJob
+from daemon.job.processes.kept_learner import LearnerKeeper, StartLearner
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.processes.script_process import SAVE_S, ScriptProcess
+from daemon.job.scripts.experiments import Experiments
 from daemon.job.state.closed_group import OUTSIDE
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training.configuration import Configuration
@@ -35,7 +37,7 @@ from daemon.job.training.data_part import PartImpossible
 from daemon.job.training.data_use import record_use
 from daemon.job.training.extension import Extension
 from daemon.job.training.failures import Failures
-from daemon.job.training.launcher import Launcher, StartLearner
+from daemon.job.training.launcher import Launcher
 from daemon.job.training.places import Places
 from gossipd.messages import Message, Remedy
 from learner.job import reasons
@@ -43,6 +45,7 @@ from learner.protocol.messages import (
     ScriptTold,
     TellScript,
 )
+from overlay.transport.websocket import open_unwrapping_nursery
 
 if TYPE_CHECKING:
     from daemon.job.training.run import Run
@@ -80,6 +83,7 @@ class Supervisor:
         base: JobBase,
         notices: Notices,
         extension: Extension,
+        experiments: Experiments,
     ) -> None:
         """`start_learner` opens a new learner for a run. It ends with its block, and is confined to
         the files of its `Reach` if it gets one."""
@@ -88,11 +92,12 @@ class Supervisor:
         self._config = config
         self._store = local.store
         self._configuration = Configuration(local, board, config, attachments)
+        self._start_learner = start_learner
         self._places = places
         self._base = base
         # A finished run whose learner was ended to make room for another job, with its status.
         self._resting: dict[str, Status] = {}
-        self.script = ScriptProcess(local, board, config)
+        self.script = ScriptProcess(local, board, config, may_run=self.may_run)
         self._stopped = False
         self._extension = extension
         self._failures = Failures(local, config.data_dir / "learner.log")
@@ -105,6 +110,7 @@ class Supervisor:
             failures=self._failures,
             notices=notices,
             extension=extension,
+            experiments=experiments,
         )
         self.open_table = self._launcher.open_table
         self._job_scope: trio.CancelScope | None = None
@@ -114,6 +120,11 @@ class Supervisor:
     def current(self) -> Run | None:
         """The run, while a learner has loaded it."""
         return self._launcher.current
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether this peer's owner has stopped training."""
+        return self._stopped
 
     async def restore(self) -> None:
         """Restore whether the owner stopped training."""
@@ -126,6 +137,7 @@ class Supervisor:
         with trio.CancelScope(shield=True):  # a client that disconnects must not interrupt this
             if stopped:
                 await self.save(evaluates=True)
+                self._stopped = True  # before the script hears it, and asks for its next run
                 await self.finish_script("this peer's owner has stopped training")
             elif self._extension.try_again():
                 self._resting = {}
@@ -209,14 +221,28 @@ class Supervisor:
             save_s = 0.0 if scope.cancelled_caught else SAVE_S
         await self.script.end(save_s=save_s)
 
+    async def has_script(self) -> bool:
+        """Whether a training script is attached to the current run."""
+        if self.current is None:
+            return False
+        try:
+            reply, _ = await self.current.ask(TellScript(""), ScriptTold)
+        except (LearnerDied, LearnerFailed):
+            return False
+        return reply.is_attached
+
     async def supervise(self) -> None:
         """Run one learner after the other, until cancelled."""
+        async with open_unwrapping_nursery() as nursery:
+            await self._supervise(LearnerKeeper(self._start_learner, nursery, self._board))
+
+    async def _supervise(self, learners: LearnerKeeper) -> None:
         wait_s = FIRST_RESTART_S
         while True:
-            posted = await self._next_job()
+            posted = await self._next_job(learners)
             began = trio.current_time()
             with trio.CancelScope() as self._job_scope:
-                if (error := await self._run_until_failure(posted)) is None:
+                if (error := await self._run_until_failure(posted, learners)) is None:
                     continue
                 if (lived_s := trio.current_time() - began) > STABLE_S:
                     wait_s = FIRST_RESTART_S
@@ -252,7 +278,7 @@ class Supervisor:
         reason = Message.of(error).with_remedies(f"it is tried again after {wait_s:g} s")
         return Status(State.FAILED, reason, reason_code)
 
-    async def _next_job(self) -> PostedJob:
+    async def _next_job(self, learners: LearnerKeeper) -> PostedJob:
         """Wait for a job that may run here, and for its turn."""
         places = self._places
         job = self._config.job
@@ -268,7 +294,10 @@ class Supervisor:
             if obstacle is None and posted is not None:
                 self._resting = {}
                 return posted
-            await self._local.news()
+            if learners.has_learner:
+                await learners.release()  # which takes time, so look again
+            else:
+                await self._local.news()
 
     def may_run(self) -> bool:
         """Whether the current job may run here, once it has its base and its turn."""
@@ -297,14 +326,16 @@ class Supervisor:
             return Status(State.STOPPED, Message(reason, APPROVE), reasons.APPROVAL)
         return None
 
-    async def _run_until_failure(self, posted: PostedJob) -> BaseException | None:
+    async def _run_until_failure(
+        self, posted: PostedJob, learners: LearnerKeeper
+    ) -> BaseException | None:
         """Run a learner; returns the LearnerDied, LearnerFailed or PartImpossible that ended it, or
         None if the run begins anew."""
         error: BaseException = LearnerDied("it ended by itself")
         self._learner_ended = trio.Event()
         try:
             await record_use(self._local, self._board, self._config, posted)
-            await self._launcher.run(posted)
+            await self._launcher.run(posted, learners)
             return None
         except* (LearnerDied, LearnerFailed, PartImpossible) as group:
             error = _first(group)

@@ -72,7 +72,12 @@ class CuriousLearner:
 @pytest.mark.parametrize("other_bytes", [SHARED_BYTES, 2 * SHARED_BYTES])
 def test_a_learner_never_sees_another_jobs_bytes_and_rounds_need_no_new_memory(other_bytes):
     pools, one, other = Pools(), CuriousLearner(), CuriousLearner()
-    with pools.new("a") as first, first.opened(), pools.new("b") as second, second.opened():
+    with (
+        pools.new(lambda: "a") as first,
+        first.opened(),
+        pools.new(lambda: "b") as second,
+        second.opened(),
+    ):
         for _ in range(5):
             one.gets(pools.allocate(SHARED_BYTES, "a"), b"a")
             assert other.sees() <= {b"b"}
@@ -84,10 +89,10 @@ def test_a_learner_never_sees_another_jobs_bytes_and_rounds_need_no_new_memory(o
 
 def test_memory_that_outlives_its_learner_is_not_used_again():
     pools, ended = Pools(), CuriousLearner()
-    with pools.new("a") as pool, pool.opened():
+    with pools.new(lambda: "a") as pool, pool.opened():
         late = pools.allocate(SHARED_BYTES, "a")
         ended.gets(late, b"a")
-    with pools.new("a") as pool, pool.opened():
+    with pools.new(lambda: "a") as pool, pool.opened():
         del late
         pools.allocate(SHARED_BYTES, "a")[:1] = b"b"
     assert ended.sees() == {b"a"}
@@ -95,9 +100,9 @@ def test_memory_that_outlives_its_learner_is_not_used_again():
 
 def test_two_jobs_whose_runs_have_one_name_share_no_memory():
     pools, one = Pools(), CuriousLearner()
-    with pools.new("a") as first, first.opened():
+    with pools.new(lambda: "a") as first, first.opened():
         one.gets(pools.allocate(SHARED_BYTES, "a"), b"a")
-        with pools.new("a") as second, second.opened():
+        with pools.new(lambda: "a") as second, second.opened():
             pools.allocate(SHARED_BYTES, "a")[:1] = b"b"
     assert one.sees() == {b"a"}
 

@@ -358,7 +358,7 @@ def test_a_link_does_not_keep_what_it_has_received(run):
             link = DataLink(client, blobs(a=data), allocate=pools.allocate)
             nursery.start_soon(link.run)
             nursery.start_soon(DataLink(server, blobs(a=data)).run)
-            with pools.new("job") as pool, pool.opened():
+            with pools.new(lambda: "job") as pool, pool.opened():
                 _, received = await link.fetch("job", "a", 1, check=fits)
                 received[:3] = b"old"
                 del received

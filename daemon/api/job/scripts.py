@@ -1,0 +1,137 @@
+"""The control API's methods by which a training script finds its run (`daemon.job.scripts`)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Annotated, Any
+
+import trio
+
+from daemon.control.declaring import Audit, WithoutDaemon, method
+from daemon.control.errors import Code, RpcError, job_invalid, refused
+from daemon.job.local_job import LocalJob
+from daemon.job.scripts.finding import Action, Answer, Request
+from daemon.job.scripts.missed_runs import why_not_shared
+from daemon.node import Node
+from gossipd.api.scripts import FetchedModel, FoundConfig, FoundRun
+from gossipd.script.config_values import why_no_config, why_no_text
+from learner.job.defaults import as_submitted
+from learner.job.settings import Experiment
+
+FreshAfter = Annotated[int | None, "with gossipd run --fresh: the job's version at its start"]
+NOT_SHARED = (
+    "{reason}. If that run has ended without this peer, it cannot get the model, because {cause}."
+    " It takes part in the next experiment"
+)
+
+
+@method(
+    "script.config",
+    read_only=True,
+    errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED],
+    without_daemon=WithoutDaemon.REFUSED,
+)
+async def config(
+    node: Node,
+    job: LocalJob,
+    /,
+    values: Annotated[dict[str, Any] | None, "those of gossipd run --set"] = None,
+    fresh_after: FreshAfter = None,
+) -> FoundConfig:
+    """For gossipd.config: the values of the experiment that this peer's script follows."""
+    _check("", values or {})
+    finder = job.run_finder
+    if reason := finder.why_no_experiments():
+        raise refused(reason)
+    leads = finder.leads(is_founder=node.credentials.is_founder)
+    answer = Answer(Action.ATTACH)
+    if not leads:
+        answer, values = finder.choose_experiment(values or {}, fresh_after)
+    return {
+        "leads": leads,
+        "reason": answer.reason,
+        "experiment": answer.experiment,
+        "config": values or {},
+        "is_past": answer.is_past,
+        "is_leader_running": job.expected_script.is_running_at_leader(),
+    }
+
+
+@method(
+    "script.find_run",
+    read_only=True,
+    errors=[Code.JOB_INVALID],
+    without_daemon=WithoutDaemon.REFUSED,
+)
+async def find_run(
+    node: Node,
+    job: LocalJob,
+    /,
+    name: Annotated[str, "the run's name"] = "",
+    config: Annotated[dict[str, Any] | None, "the script's values"] = None,
+    experiment: Annotated[int | None, "that of the script's last run, if it has had one"] = None,
+    fresh_after: FreshAfter = None,
+) -> FoundRun:
+    """For gossipd.attach: whether a script attaches to its run, submits it, or waits for it."""
+    _check(name, config or {})
+    request = Request(name, config or {}, experiment, fresh_after)
+    answer = await job.run_finder.find(request, is_founder=node.credentials.is_founder)
+    if answer.action is Action.WAIT and answer.version:
+        answer = _with_missed_run(job, request, answer)
+    return {
+        "action": answer.action.value,
+        "reason": answer.reason,
+        "experiment": answer.experiment,
+        "run": answer.version,
+        "is_finished": answer.is_finished,
+        "is_past": answer.is_past,
+        "is_leader_running": job.expected_script.is_running_at_leader(),
+        "job": None if answer.job is None else as_submitted(answer.job),
+    }
+
+
+def _with_missed_run(job: LocalJob, request: Request, waiting: Answer) -> Answer:
+    """Let a script that waits attach, if a neighbour has given the model of its run."""
+    wanted = Experiment(waiting.experiment, request.config, request.name)
+    if received := job.missed_runs.received(wanted):
+        return replace(waiting, action=Action.ATTACH, version=received, is_finished=True)
+    posted = job.posted
+    is_training = posted is not None and not job.experiments.is_finished(posted.run)
+    if posted is not None and is_training and (cause := why_not_shared(posted.job)):
+        return replace(waiting, reason=NOT_SHARED.format(reason=waiting.reason, cause=cause))
+    return waiting
+
+
+@method(
+    "script.fetch_model", errors=[Code.JOB_INVALID], audit=Audit(shows=("name",), is_repeated=True)
+)
+async def fetch_model(
+    job: LocalJob,
+    /,
+    name: Annotated[str, "the name of a run of the current experiment"],
+    max_bytes: Annotated[int, "the size of the script's model as float32"],
+) -> FetchedModel:
+    """For gossipd.attach: ask the neighbours for the model of a run that this peer has missed."""
+    _check(name, {})
+    try:
+        return {"has_arrived": await job.missed_runs.fetch(name, max_bytes=max_bytes)}
+    except OSError as error:
+        message = f"the run's model cannot be stored: {error.strerror or error}; check the disk"
+        raise RpcError(Code.STORE_FAILED, message) from None
+
+
+@method("script.expect", audit=Audit(is_always_possible=True))
+async def expect(job: LocalJob, /) -> None:
+    """For gossipd run: let the others wait for this peer's script, until the client disconnects.
+
+    This method never answers."""
+    with job.expected_script.running():
+        await trio.sleep_forever()
+
+
+def _check(name: str, config: dict[str, Any]) -> None:
+    """Raises RpcError."""
+    if reason := why_no_text(name):
+        raise job_invalid(f"the run's name {reason}")
+    if reason := why_no_config(config):
+        raise job_invalid(f"the config is not possible: {reason}")

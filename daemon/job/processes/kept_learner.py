@@ -1,0 +1,129 @@
+"""Keep a learner's process from one run of an experiment to the next.
+
+A new process imports PyTorch, which takes longer than a small run. So a task of its own holds the
+process, and lends it to one run after the other.
+
+Rules kept here:
+- a learner is kept only if no command was interrupted, so that it waits for the next one;
+- a learner that runs a job's code is never kept: that code may have changed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import TypeVar
+
+import trio
+
+from daemon.job.posting.board import JobBoard
+from daemon.job.processes.learner_process import Between, Learner, LearnerDied, LearnerFailed
+from learner.job.settings import Job
+from learner.protocol.channel import Buffer
+from learner.protocol.messages import Command, Reply
+from learner.protocol.shared_memory import Payload
+from learner.sandbox.confinement import Reach
+
+R = TypeVar("R", bound=Reply)
+# Opens a new learner, which ends with the block. The function names the run that it has.
+StartLearner = Callable[[Callable[[], str], Reach | None], AbstractAsyncContextManager[Learner]]
+
+
+def may_share_learner(job: Job, following: Job) -> bool:
+    """Whether the learner of `job` may go on with the `following` one."""
+    runs_code = job.local_names() or following.local_names()
+    return job.trains_script and following.experiment.number > 0 and not runs_code
+
+
+class _HeldLearner:
+    """A `Learner` that knows whether a command is unanswered."""
+
+    def __init__(self, learner: Learner) -> None:
+        self.open_commands = 0
+        self.release = trio.Event()
+        self.has_ended = trio.Event()
+        self._learner = learner
+
+    @property
+    def pid(self) -> int:
+        return self._learner.pid
+
+    async def call(
+        self,
+        command: Command,
+        answer: type[R],
+        payload: Sequence[Payload] = (),
+        between: Between | None = None,
+    ) -> tuple[R, Buffer]:
+        self.open_commands += 1
+        try:
+            reply = await self._learner.call(command, answer, payload, between)
+        except LearnerFailed:
+            self.open_commands -= 1
+            raise
+        self.open_commands -= 1
+        return reply
+
+    async def died(self) -> LearnerDied:
+        return await self._learner.died()
+
+
+class LearnerKeeper:
+    """Holds at most one learner of a job."""
+
+    def __init__(self, start_learner: StartLearner, nursery: trio.Nursery, board: JobBoard) -> None:
+        """The learner ends with `nursery` at the latest."""
+        self._start_learner = start_learner
+        self._nursery = nursery
+        self._board = board
+        self._held: _HeldLearner | None = None
+        self._run = ""
+        self._job: Job | None = None  # of the run
+
+    @property
+    def has_learner(self) -> bool:
+        """Whether a learner's process is held."""
+        return self._held is not None
+
+    @contextlib.asynccontextmanager
+    async def lend(self, run: str, job: Job, reach: Reach | None) -> AsyncIterator[Learner]:
+        """Open a learner for a run of `job`. It ends with the block, unless another run has been
+        posted by then that may share it. Raises LearnerDied."""
+        if self._job is None or not may_share_learner(self._job, job):
+            await self.release()
+        self._run = run
+        self._job = job
+        if self._held is None:
+            self._held = await self._nursery.start(self._hold, reach)
+        held = self._held
+        assert held is not None
+        try:
+            yield held
+        finally:
+            posted = self._board.posted
+            is_followed = (
+                posted is not None and posted.run != run and may_share_learner(job, posted.job)
+            )
+            if held.open_commands or not is_followed:
+                await self.release()
+
+    async def release(self) -> None:
+        """End the learner, if there is one."""
+        held = self._held
+        self._held = None
+        if held is not None:
+            held.release.set()
+            with trio.CancelScope(shield=True):
+                await held.has_ended.wait()
+
+    async def _hold(self, reach: Reach | None, task_status: trio.TaskStatus[_HeldLearner]) -> None:
+        held = None
+        try:
+            async with self._start_learner(lambda: self._run, reach) as learner:
+                held = _HeldLearner(learner)
+                task_status.started(held)
+                await held.release.wait()
+        finally:
+            if held is not None:
+                held.has_ended.set()

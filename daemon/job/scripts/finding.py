@@ -1,0 +1,305 @@
+"""Decide which run a training script gets. The script asks again until it may attach.
+
+    the run that it asks for      at the leader               at another peer
+    has ended here                gets its model              gets its model
+    is the current one            attaches                    attaches
+    is new, or was interrupted    submits it                  waits, or fetches its model
+
+A *plain* script has neither a config nor a name for its run. It attaches to the job as it is,
+unless that is a run of an experiment, or the script was started with --fresh.
+
+Rules kept here:
+- a script stays in the experiment of its first run. If the leader begins another, it is refused;
+- a new run never replaces one that another script trains here, or that the others are ending;
+- the next run of an experiment does not end a pause or a stop, as other submissions do.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, replace
+
+import trio
+
+from daemon.job.posting.board import JobBoard
+from daemon.job.posting.final_models import FinalModels
+from daemon.job.posting.posted_job import PostedJob
+from daemon.job.scripts.experiments import Experiments
+from daemon.job.state.local_peer import LocalPeer
+from gossipd.script.config_values import Config, are_equal, config_in_words, run_in_words
+from learner.job.reading import default_script_job
+from learner.job.settings import Experiment, Job
+
+NO_JOB = "the network has no job yet; it begins when the founder starts a script"
+BUILT_IN = (
+    "the network's job trains a built-in model. To train scripts, its founder submits a job with"
+    ' model.name = "script"'
+)
+HAS_TOTALS = (
+    "the job has totals of scripts (statistics.script), which belong to a single run. Leave"
+    " gossipd.config and run=… out of the script"
+)
+OTHER_SCRIPT = "another training script is attached to this peer; end it first"
+REPLACED = (
+    "{leader} has begun {run}, which is not of this script's experiment. Start the script again:"
+    " gossipd.config then has the values of that run"
+)
+STOPPED = "training was stopped {}. When it may go on, start the script again"
+
+
+class Action(enum.StrEnum):
+    """What a script does next. The control API has these words."""
+
+    ATTACH = "attach"
+    SUBMIT = "submit"
+    WAIT = "wait"
+    REFUSE = "refuse"
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """What a script asks for. `experiment` is the number of the one to which it has attached
+    before, if it has. With --fresh, `fresh_after` is the job's version at its start."""
+
+    name: str
+    config: Config
+    experiment: int | None = None
+    fresh_after: int | None = None
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether the script has neither a config nor a name for its run."""
+        return not (self.name or self.config)
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """The action, and what it needs."""
+
+    action: Action
+    reason: str = ""  # to wait or to refuse
+    experiment: int = 0
+    version: str = ""  # to attach to; '' for whichever is current
+    is_finished: bool = False  # whether that version has ended here
+    is_past: bool = False  # whether the experiment trains no run now, at a peer that follows
+    job: Job | None = None  # to submit
+
+
+class RunFinder:
+    """Answers the scripts of one job."""
+
+    def __init__(
+        self,
+        local: LocalPeer,
+        board: JobBoard,
+        experiments: Experiments,
+        final_models: FinalModels,
+        *,
+        template: Callable[[], Job],
+        has_script: Callable[[], Awaitable[bool]],
+        is_stopped: Callable[[], bool],
+    ) -> None:
+        """`template` returns the job from which the leader makes a run. `has_script` asks the
+        learner whether a script is attached. `is_stopped`: by this peer's owner."""
+        self._local = local
+        self._board = board
+        self._experiments = experiments
+        self._final_models = final_models
+        self._template = template
+        self._has_script = has_script
+        self._is_stopped = is_stopped
+        self._ending_since = ("", 0.0)  # a version, and the Trio time since which the next waits
+
+    def leads(self, *, is_founder: bool) -> bool:
+        """Whether this peer's script submits the runs."""
+        posted = self._board.posted
+        if posted is None:
+            return is_founder
+        is_author = posted.brief()["author"] == self._local.overlay.my_id
+        return is_author or posted.run == self._board.own_run
+
+    def why_no_experiments(self) -> str:
+        """Say why the job cannot have experiments; '' if it can."""
+        posted = self._board.posted
+        if posted is not None and not posted.job.trains_script:
+            return BUILT_IN
+        return HAS_TOTALS if posted is not None and posted.job.statistics.script else ""
+
+    # The config, at a peer that follows.
+
+    def choose_experiment(self, values: Config, fresh_after: int | None) -> tuple[Answer, Config]:
+        """Choose the experiment for a script whose owner has set `values`; without any, the current
+        one. Returns its config too."""
+        posted = self._board.posted
+        if posted is None:
+            return Answer(Action.WAIT, NO_JOB), {}
+        current = posted.job.experiment
+        candidates = [(current.number, current.config)] if current.number else []
+        if values:
+            stored = self._experiments.newest_first()
+            candidates += [(number, known.config) for number, known in stored]
+        for number, config in candidates:
+            is_wanted = all(config.get(key) == value for key, value in values.items())
+            if is_wanted and not self._is_before_fresh(number, fresh_after):
+                answer = Answer(Action.ATTACH, experiment=number, is_past=self._is_past(number))
+                return answer, config
+        wanted = f"an experiment with {config_in_words(values)}" if values else "an experiment"
+        return Answer(Action.WAIT, f"{self._leader} has not begun {wanted} yet"), {}
+
+    def _is_past(self, number: int) -> bool:
+        """Whether an experiment has no run that is being trained."""
+        posted = self._board.posted
+        if posted is None or posted.job.experiment.number != number:
+            return True
+        return self._experiments.is_finished(posted.run)
+
+    def _is_before_fresh(self, number: int, fresh_after: int | None) -> bool:
+        """Whether a script that follows with --fresh passes over an experiment."""
+        return fresh_after is not None and number <= fresh_after and self._is_past(number)
+
+    @property
+    def _leader(self) -> str:
+        return self._local.progress.author or "the job's submitter"
+
+    # The run.
+
+    async def find(self, request: Request, *, is_founder: bool) -> Answer:
+        """Say what a script does next."""
+        leads = self.leads(is_founder=is_founder)
+        if request.is_plain:
+            return await self._find_plain(request, leads=leads)
+        if reason := self.why_no_experiments():
+            return Answer(Action.REFUSE, reason)
+        stop = "by this peer's owner" if self._is_stopped() else self._local.stopped_for_all
+        if stop and request.experiment is not None:
+            return Answer(Action.REFUSE, STOPPED.format(stop))
+        return await self._lead(request) if leads else self._follow(request)
+
+    async def _find_plain(self, request: Request, *, leads: bool) -> Answer:
+        posted = self._board.posted
+        if posted is None or not posted.job.trains_script:
+            return Answer(Action.ATTACH)  # the script finds no learner, and says why
+        current = posted.job.experiment
+        if current.number and request.experiment is not None:
+            return Answer(Action.REFUSE, f"{self._leader} has begun {current} in its place")
+        is_finished = self._experiments.is_finished(posted.run)
+        is_fresh = request.fresh_after is not None and posted.version <= request.fresh_after
+        if leads and (current.number or is_fresh):
+            job = self._template()
+            if is_fresh:
+                job = replace(job, training=replace(job.training, start="fresh"))
+            return await self._submit(job, continues_experiment=False)
+        if current.number:
+            reason = f"{self._leader} trains {current}, but this script has no config and no name"
+            return Answer(Action.WAIT, f"{reason} for its run")
+        if is_fresh and is_finished:
+            return Answer(Action.WAIT, f"{self._leader} has not begun a new run yet")
+        return Answer(Action.ATTACH)
+
+    async def _lead(self, request: Request) -> Answer:
+        posted = self._board.posted
+        template = self._template()
+        number = request.experiment or self._experiments.led_before(
+            request.config, template, after=request.fresh_after or 0
+        )
+        if not number:
+            number = 1 if posted is None else posted.version + 1
+        wanted = Experiment(number, request.config, request.name)
+        if (answer := self._known_run(wanted)) is not None:
+            return answer
+        # An interrupted run goes on. A new one has no earlier model (`checkpoint_folders`).
+        training = replace(template.training, start="continue")
+        job = replace(template, training=training, experiment=wanted)
+        is_same = posted is not None and posted.job.experiment.number == number
+        return await self._submit(job, continues_experiment=is_same)
+
+    def _follow(self, request: Request) -> Answer:
+        posted = self._board.posted
+        if posted is None:
+            return Answer(Action.WAIT, NO_JOB)
+        current = posted.job.experiment
+        number = request.experiment or self._followed_experiment(request, posted)
+        answer = self._known_run(Experiment(number, request.config, request.name))
+        if answer is not None:
+            return replace(answer, is_past=self._is_past(number))
+        if current.number not in (0, number) and not self._is_past(current.number):
+            return Answer(Action.REFUSE, REPLACED.format(leader=self._leader, run=current))
+        wanted = run_in_words(request.name, request.config)
+        reason = f"{self._leader} has not begun {wanted} yet"
+        if not number or current.number != number:
+            return Answer(Action.WAIT, reason)
+        if not self._is_past(number):
+            reason = f"{self._leader} trains {current}, and this script asks for {wanted}"
+        # The others may have ended it while this peer was away.
+        return Answer(Action.WAIT, reason, experiment=number, version=posted.run)
+
+    def _followed_experiment(self, request: Request, posted: PostedJob) -> int:
+        """Return the number of the experiment that has a script's config; 0 if there is none."""
+        numbers = [
+            number
+            for number, known in self._experiments.newest_first()
+            if are_equal(known.config, request.config)
+            and not self._is_before_fresh(number, request.fresh_after)
+        ]
+        current = posted.job.experiment.number
+        return current if current in numbers else next(iter(numbers), 0)
+
+    def _known_run(self, wanted: Experiment) -> Answer | None:
+        """Attach to a run that has ended here or is the current one; None for any other."""
+        posted = self._board.posted
+        if version := self._experiments.finished_version(wanted):
+            return Answer(
+                Action.ATTACH, experiment=wanted.number, version=version, is_finished=True
+            )
+        if posted is not None and posted.run in self._experiments.versions(wanted):
+            return Answer(Action.ATTACH, experiment=wanted.number, version=posted.run)
+        return None
+
+    async def _submit(self, job: Job, *, continues_experiment: bool) -> Answer:
+        """Let the script submit `job`, unless the current run has to go on."""
+        local = self._local
+        posted = self._board.posted
+        answer = Answer(Action.SUBMIT, experiment=job.experiment.number, job=job)
+        if posted is None:
+            return answer
+        if continues_experiment and local.pause:
+            return Answer(Action.WAIT, f"training is paused {local.pause}")
+        if self._experiments.is_finished(posted.run):
+            if ending := self._still_ending(posted):
+                return Answer(Action.WAIT, f"the run before is ending at {local.names_of(ending)}")
+        elif await self._has_script():
+            return Answer(Action.REFUSE, OTHER_SCRIPT)
+        elif continues_experiment and local.progress.ending.has_script_ended:
+            return Answer(Action.WAIT, f"the others still train {posted.job.experiment}")
+        return replace(answer, version=posted.run)
+
+    def _still_ending(self, posted: PostedJob) -> set[str]:
+        """Return the members at which a run that has ended here still needs a moment. A Byzantine
+        one may never end, so they count for `training.start_wait_s` at most."""
+        local = self._local
+        now = trio.current_time()
+        if self._ending_since[0] != posted.run:
+            self._ending_since = (posted.run, now)
+        if now > self._ending_since[1] + posted.job.training.start_wait_s:
+            return set()
+        neighbours = {
+            peer
+            for peer, state in local.view.states().items()
+            if state.run == posted.run and state.life.takes_part and peer in local.overlay.links
+        }
+        return neighbours | self._final_models.training() | self._final_models.merging()
+
+
+def template_of(stored: Job | None, posted: PostedJob | None, chosen_keys: tuple[str, ...]) -> Job:
+    """Return the `stored` template. An earlier release has stored none: then it is the current job,
+    in whose [algorithm] gossipd has chosen these keys. Without a job it is the default one."""
+    if stored is not None:
+        return stored
+    if posted is None:
+        return default_script_job()
+    job = replace(posted.job, experiment=Experiment())
+    if not chosen_keys:
+        return job
+    written = () if "weighting" in chosen_keys else ("weighting",)
+    return replace(job, algorithm_keys=written)

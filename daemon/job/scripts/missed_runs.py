@@ -1,0 +1,139 @@
+"""Give a peer the final model of a run that has ended without it.
+
+A script goes through the runs of its experiment in order. One that joins late, or comes back after
+a crash, so asks for runs that the job has left behind.
+
+Rules kept here:
+- only runs of the current experiment are given, to members that may get the current run's model;
+- a donor gives what any member could fetch from it at that run's end: the joint model, or in a job
+  without a merge its own;
+- so no model is given if it has personal layers, or if a single neighbour may be Byzantine.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from pathlib import Path
+
+import trio
+
+from daemon.job.exchange.downloads import SILENT_DONOR_S
+from daemon.job.exchange.inbox import NEWEST
+from daemon.job.posting.board import JobBoard
+from daemon.job.posting.posted_job import PostedJob, digest_of
+from daemon.job.scripts.experiments import Experiments
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.training.checkpoint_folders import checkpoint_dir
+from learner.job.reading import job_from_json
+from learner.job.sections.experiment import EXPERIMENTS_SINCE
+from learner.job.settings import Experiment, Job
+from learner.metadata.checkpoint_metadata import NoCheckpoint
+from learner.metadata.final_weights import RECEIVED, read_final_weights, write_received
+from overlay.identity.ids import short
+from overlay.transfer.data_link import Blob, FetchFailed
+from overlay.wire.messages import Offer, Want
+
+log = logging.getLogger("gossipd.train")
+
+STREAM = "earlier"  # and a space, and the run's name
+
+
+def why_not_shared(job: Job) -> str:
+    """Say why no peer gives the model of an earlier run of this job; '' if they do."""
+    if job.model.personal:
+        return "the job has personal layers"
+    return "with a robust rule no single neighbour is trusted" if job.robust.active else ""
+
+
+class MissedRuns:
+    """Gives and fetches the final models of the current experiment."""
+
+    def __init__(
+        self, local: LocalPeer, board: JobBoard, experiments: Experiments, data_dir: Path
+    ) -> None:
+        self._local = local
+        self._board = board
+        self._experiments = experiments
+        self._data_dir = data_dir
+
+    async def provide(self, want: Want) -> tuple[str, Blob]:
+        """Return the id of the run's version, and its model. Raises FetchFailed."""
+        posted = self._board.posted
+        if posted is None or why_not_shared(posted.job) or self._board.unapproved:
+            raise FetchFailed("this peer gives no model of an earlier run")
+        wanted = replace(posted.job.experiment, run=want.stream.partition(" ")[2])
+        version = self._experiments.finished_version(wanted)
+        if not version:
+            raise FetchFailed("this run has not ended here")
+        folder = checkpoint_dir(self._data_dir, version)
+        try:
+            metadata, weights = await trio.to_thread.run_sync(read_final_weights, folder)
+        except (OSError, NoCheckpoint):
+            raise FetchFailed("this run's checkpoint cannot be read") from None
+        if not _may_share(metadata.job, posted):
+            raise FetchFailed("this run had other settings")
+        return version, Blob(metadata.round, metadata.layout, 0, weights)
+
+    def received(self, wanted: Experiment) -> str:
+        """Return the name by which the learner finds a run's fetched model; '' without one."""
+        path = self._path_of(wanted)
+        return path.name if path.exists() else ""
+
+    async def fetch(self, name: str, *, max_bytes: int) -> bool:
+        """Ask the neighbours for the model of the run `name`, and store it. Returns whether it has
+        arrived. Raises OSError."""
+        local = self._local
+        posted = self._board.posted
+        if posted is None or not posted.job.experiment.number or why_not_shared(posted.job):
+            return False
+        for peer in sorted(local.overlay.links):
+            is_able = peer in local.overlay.links and not local.ignores(peer)
+            if not is_able or local.overlay.version_of(peer) < EXPERIMENTS_SINCE:
+                continue
+            if (download := await self._download(peer, posted, name, max_bytes)) is not None:
+                wanted = replace(posted.job.experiment, run=name)
+                await trio.to_thread.run_sync(self._store, wanted, *download)
+                return True
+        return False
+
+    async def _download(
+        self, peer: str, posted: PostedJob, name: str, max_bytes: int
+    ) -> tuple[str, memoryview] | None:
+        """Return the digest of a neighbour's layout, and its weights; None if it gives none."""
+
+        def check(offer: Offer) -> None:
+            if offer.size_bytes > max_bytes:
+                raise FetchFailed("its model is larger than the script's")
+
+        def on_progress(received: int, size: int) -> None:
+            silence.deadline = trio.current_time() + SILENT_DONOR_S
+
+        with trio.move_on_after(SILENT_DONOR_S) as silence:
+            try:
+                offer, weights = await self._local.overlay.fetch(
+                    peer, posted.run, f"{STREAM} {name}", NEWEST, check=check, progress=on_progress
+                )
+            except FetchFailed as error:
+                log.debug("no model of the run %r from %s: %s", name, short(peer), error)
+            else:
+                return offer.layout, weights
+        return None
+
+    def _store(self, wanted: Experiment, layout: str, weights: memoryview) -> None:
+        """Write a model, and delete those of other experiments."""
+        path = self._path_of(wanted)
+        write_received(path, layout, weights)
+        for other in path.parent.glob(f"{RECEIVED}*"):
+            if not other.name.startswith(f"{RECEIVED}{wanted.number}-"):
+                other.unlink()
+
+    def _path_of(self, wanted: Experiment) -> Path:
+        return checkpoint_dir(self._data_dir, f"{RECEIVED}{wanted.number}-{digest_of(str(wanted))}")
+
+
+def _may_share(text: str, posted: PostedJob) -> bool:
+    """Whether the model of the job with this text may go to the current job's recipients."""
+    earlier = job_from_json(text, source="the checkpoint's job")
+    further = posted.job.study.recipients_beyond(earlier.study.recipients)
+    return not (further or why_not_shared(earlier))

@@ -1,0 +1,34 @@
+"""The results of the methods `script.*`, by which a training script finds its run."""
+
+from typing import Annotated, Any, TypedDict
+
+
+class ExperimentStanding(TypedDict):
+    """The experiment that a script gets."""
+
+    reason: Annotated[str, "why the script waits or is refused, or ''"]
+    experiment: Annotated[int, "its number; 0 if there is none"]
+    is_past: Annotated[bool, "at a peer that follows: whether it trains no run now"]
+    is_leader_running: Annotated[bool, "whether gossipd run has a script at the job's submitter"]
+
+
+class FoundConfig(ExperimentStanding):
+    """The values for `gossipd.config`."""
+
+    leads: Annotated[bool, "whether this peer submits the runs, so that its own values count"]
+    config: Annotated[dict[str, Any], "the experiment's values, unless this peer leads or waits"]
+
+
+class FoundRun(ExperimentStanding):
+    """What a script does next."""
+
+    action: Annotated[str, "attach, submit, wait or refuse"]
+    run: Annotated[str, "the run to attach to ('' for any); else the current one, or ''"]
+    is_finished: Annotated[bool, "whether the run to attach to has ended"]
+    job: Annotated[dict[str, Any] | None, "the job to submit, without the script's plan"]
+
+
+class FetchedModel(TypedDict):
+    """The model of a run that this peer has missed."""
+
+    has_arrived: Annotated[bool, "false if no neighbour has given it"]

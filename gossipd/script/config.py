@@ -1,0 +1,223 @@
+"""`gossipd.config`: a script's settings, with the values of the experiment that it trains.
+
+The script of the peer that has submitted the job *leads*: its defaults and `gossipd run --set` give
+the values. Every other script *follows*, and gets them from the job.
+
+Rules kept here:
+- a script gets values only under the keys that it declares, and of its defaults' types;
+- the call changes nothing at the daemon, so a program may import a script that makes it;
+- a child process that makes the same call, such as a worker of a DataLoader, gets the same values.
+"""
+
+from __future__ import annotations
+
+import difflib
+import json
+import numbers
+import os
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from gossipd.client import TIMED_OUT, UNREACHABLE, ControlError, Target, call, locate
+from gossipd.script.config_values import (
+    FRESH,
+    SET,
+    Config,
+    Value,
+    config_in_words,
+    why_no_config,
+)
+from gossipd.script.preemption import refuse_if_preempted
+from gossipd.script.process_peers import is_alone
+from gossipd.script.protocol import Refused
+from gossipd.script.ranks import current_ranks, in_first_process
+from gossipd.script.terminal import Waiting
+
+INHERITED = "GOSSIPD_CONFIG_OF_PARENT"
+# A follower whose experiment has ended waits so long for the next, because owners who start their
+# commands together do so in any order. Only then does it take the old models.
+NEXT_EXPERIMENT_S = 30.0
+FOR_NEXT_EXPERIMENT = (
+    "this peer has finished the last experiment. If no other begins within"
+    f" {NEXT_EXPERIMENT_S:g} s, this script gets its old models"
+)
+OLD_DAEMON = "this daemon is too old for gossipd.config and for named runs; upgrade it"
+METHOD_NOT_FOUND = "method_not_found"
+TRUTH_VALUES = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
+TYPE_NAMES = {bool: "true or false", int: "an integer", float: "a number", str: "a text"}
+
+
+@dataclass
+class DeclaredConfig:
+    """What this process trains. `experiments` has, by a daemon's socket, the number of the
+    experiment to which it has attached with these `values`."""
+
+    values: Config = field(default_factory=dict)
+    followed: int = 0  # the experiment that the values are from; 0 if they are this script's own
+    experiments: dict[str, int] = field(default_factory=dict)
+
+
+_declared = DeclaredConfig()
+_gives_up_at: dict[int, float] = {}  # by a finished experiment: the end of the wait for the next
+
+
+def config(data_dir: str | os.PathLike[str] | None = None, /, **defaults: Any) -> dict[str, Any]:
+    """Declare the script's settings, and return them with the values of its experiment.
+
+    `defaults` are numbers, truth values and short texts. At the founder, `gossipd run --set
+    lr=0.03` changes one; other values begin another experiment. A partner's script gets the
+    founder's values, and waits until there are some. Without a daemon, the script gets its own. The
+    positional argument is the daemon's data directory, as in `gossipd.attach`.
+
+    Call it once, before `attach`; with torch.distributed, after `init_process_group`.
+
+    Raises TypeError or ValueError for other defaults, and Refused for a value whose key or type
+    the script does not declare."""
+    global _declared
+    declared = {key: _plain(key, value) for key, value in defaults.items()}
+    if reason := why_no_config(declared):
+        raise ValueError(f"gossipd.config: {reason}")
+    own = _set_values(declared)
+    call_key = json.dumps([declared, own, fresh_after(), str(data_dir)])
+    followed, values = _of_parent(call_key) or in_first_process(
+        current_ranks(), lambda: _find(data_dir, declared, own)
+    )
+    os.environ[INHERITED] = json.dumps([os.getpid(), call_key, followed, values])
+    if json.dumps([followed, values]) != json.dumps([_declared.followed, _declared.values]):
+        _declared = DeclaredConfig(values, followed)
+    return declared | own | {key: _typed(values[key], declared[key]) for key in values}
+
+
+def declared_config() -> DeclaredConfig:
+    """Return what the last call of `config` has declared; no values before the first."""
+    return _declared
+
+
+def fresh_after() -> int | None:
+    """Return the job's version at the start of `gossipd run --fresh`; None without that flag."""
+    text = os.environ.get(FRESH, "")
+    return int(text) if text.isdecimal() else None
+
+
+def set_texts() -> dict[str, str]:
+    """Return the flags --set of `gossipd run`. Raises Refused."""
+    try:
+        return {
+            str(key): str(text) for key, text in json.loads(os.environ.get(SET) or "{}").items()
+        }
+    except (ValueError, AttributeError):
+        raise Refused(f"{SET} is for gossipd run; unset it, and write --set KEY=VALUE") from None
+
+
+def awaits_next_experiment(answer: Mapping[str, Any]) -> bool:
+    """Whether a follower still waits for another experiment than the finished one in a daemon's
+    answer. The wait lasts longer while the founder's script runs, which may be loading its data."""
+    if not answer["is_past"]:
+        return False
+    now = time.monotonic()
+    gives_up_at = _gives_up_at.setdefault(answer["experiment"], now + NEXT_EXPERIMENT_S)
+    return now < gives_up_at or answer["is_leader_running"]
+
+
+def is_unknown_method(error: ControlError) -> bool:
+    """Whether a call has failed because the daemon is of an earlier release."""
+    return isinstance(error.data, dict) and error.data.get("kind") == METHOD_NOT_FOUND
+
+
+def _plain(key: str, value: Any) -> Value:
+    """Convert a default to a built-in type: it may be NumPy's."""
+    if isinstance(value, bool):
+        return value
+    if isinstance(value, str):
+        return str.__str__(value)
+    if isinstance(value, numbers.Integral):
+        return int(value)
+    if isinstance(value, numbers.Real):
+        return float(value)
+    raise TypeError(
+        f"gossipd.config: {key} is a {type(value).__name__}, but must be a number, a truth value or"
+        ' a short text. Write a list as a text, such as "64,32", and split it in the script'
+    )
+
+
+def _set_values(declared: Config) -> Config:
+    """Read the flags --set by the types of the defaults. Raises Refused."""
+    values = {}
+    for key, text in set_texts().items():
+        if key not in declared:
+            near = difflib.get_close_matches(key, declared, n=1)
+            hint = f"did you mean {near[0]}?" if near else f"it has: {', '.join(declared)}"
+            raise Refused(f"--set {key}: the script's gossipd.config has no such key; {hint}")
+        kind = type(declared[key])
+        try:
+            values[key] = TRUTH_VALUES[text.lower()] if kind is bool else kind(text)
+        except (KeyError, ValueError):
+            default = f"because its default is {declared[key]!r}"
+            raise Refused(f"--set {key}={text}: it must be {TYPE_NAMES[kind]}, {default}") from None
+    if reason := why_no_config(values):
+        raise Refused(f"--set: {reason}")
+    return values
+
+
+def _of_parent(call_key: str) -> tuple[int, Config] | None:
+    """Return the result of an equal call in the process that has started this one."""
+    try:
+        pid, key, followed, values = json.loads(os.environ.get(INHERITED, ""))
+    except (ValueError, TypeError):
+        return None
+    return (followed, values) if pid != os.getpid() and key == call_key else None
+
+
+def _find(
+    data_dir: str | os.PathLike[str] | None, declared: Config, own: Config
+) -> tuple[int, Config]:
+    """Return the number of the experiment that this script follows, or 0, and the run's values."""
+    answer = None if is_alone() else _await_experiment(locate(data_dir=data_dir), own)
+    if answer is None or answer["leads"]:
+        return 0, declared | own
+    _check_followed(answer["config"], declared)
+    return answer["experiment"], answer["config"]
+
+
+def _await_experiment(target: Target, own: Config) -> dict[str, Any] | None:
+    """Return the answer of `script.config` once there are values; None without a daemon."""
+    waiting = Waiting()
+    while True:
+        refuse_if_preempted()
+        try:
+            answer: dict[str, Any] = call(
+                target, "script.config", {"values": own, "fresh_after": fresh_after()}
+            )
+        except ControlError as error:
+            if error.exit_code == UNREACHABLE:
+                return None  # `attach` says so, unless the script trains alone
+            if error.exit_code != TIMED_OUT:
+                raise Refused(OLD_DAEMON if is_unknown_method(error) else str(error)) from None
+            waiting.pause(str(error))
+            continue
+        if not answer["reason"] and not awaits_next_experiment(answer):
+            return answer
+        waiting.pause(answer["reason"] or FOR_NEXT_EXPERIMENT)
+
+
+def _check_followed(values: Config, declared: Config) -> None:
+    """Raise Refused unless the script declares each of the founder's values, with its type."""
+    for key, value in values.items():
+        shown = config_in_words({key: value})
+        if key not in declared:
+            raise Refused(
+                f"the founder's experiment has {shown}, but this script's gossipd.config has no"
+                " such key. Use the same script as the founder"
+            )
+        if type(_typed(value, declared[key])) is not type(declared[key]):
+            raise Refused(
+                f"the founder's experiment has {shown}, but this script's gossipd.config takes"
+                f" {TYPE_NAMES[type(declared[key])]} there. Use the same script as the founder"
+            )
+
+
+def _typed(value: Value, default: Value) -> Value:
+    """An integer serves where a float is declared."""
+    return float(value) if type(value) is int and type(default) is float else value

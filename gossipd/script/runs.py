@@ -1,0 +1,178 @@
+"""Ask the daemon for a script's run, and submit it if this script leads.
+
+`daemon.job.scripts.finding` decides. A *plain* script has neither a config nor a name for its run.
+It also works with a daemon that knows nothing of this, and attaches to the job as it is.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import threading
+import time
+from dataclasses import dataclass
+from typing import Any
+
+from gossipd.client import MAX_TIMEOUT_S, TIMED_OUT, UNREACHABLE, ControlError, Target, call
+from gossipd.script.config import (
+    FOR_NEXT_EXPERIMENT,
+    OLD_DAEMON,
+    awaits_next_experiment,
+    declared_config,
+    fresh_after,
+    is_unknown_method,
+    set_texts,
+)
+from gossipd.script.config_values import run_in_words, why_no_text
+from gossipd.script.handshake import Hello, Welcome
+from gossipd.script.plan import Planner
+from gossipd.script.protocol import NotRunning, Refused
+from gossipd.script.ranks import Ranks
+from gossipd.script.segments import BYTES_PER_VALUE
+from gossipd.script.tensors import dimension
+
+FETCH_S = 2.0  # between two requests for the model of a missed run
+NO_CONFIG = (
+    "--set has no effect, because the script has not called gossipd.config before gossipd.attach."
+    " Declare its settings, as in: config = gossipd.config(lr=0.01)"
+)
+OTHER_CONFIGS = (
+    "this script's processes have different configs: call gossipd.config in each, after"
+    " torch.distributed.init_process_group"
+)
+OLD_FOR_FRESH = "this daemon is too old for --fresh; upgrade it"
+
+
+@dataclass(frozen=True)
+class Location:
+    """Where a script attaches, or the `reason` why it waits."""
+
+    reason: str = ""
+    run: str = ""  # the id; '' for whichever is current
+    experiment: int = 0
+    is_finished: bool = False
+
+
+class _ThreadHistory(threading.local):
+    """What the scripts of this thread have asked for so far."""
+
+    def __init__(self) -> None:
+        self.last: dict[str, tuple[str, str]] = {}  # by a daemon's socket: the config and the name
+        self.attached: set[str] = set()  # the ids of the runs
+
+
+_history = _ThreadHistory()
+
+
+def check_run_name(name: object) -> None:
+    """Raise TypeError or ValueError unless a run can have this name."""
+    if not isinstance(name, str):
+        raise TypeError(f'a run\'s name is a text, as in run=f"fold{{fold}}", not {name!r}')
+    if reason := why_no_text(name):
+        raise ValueError(f"the run's name {reason}")
+
+
+class RunRequest:
+    """The run of one call of `attach`. It is asked for again whenever the learner was lost."""
+
+    def __init__(self, target: Target, name: str, planner: Planner, ranks: Ranks) -> None:
+        """All processes of the script call this. Raises Refused."""
+        self.welcome: Welcome | None = None
+        """The last one that the script has got."""
+        self.socket = str(target.socket_path)
+        self._target = target
+        self._name = name
+        self._planner = planner
+        self._declared = declared_config()
+        self._is_plain = not (name or self._declared.values)
+        self._experiment = None if self._is_plain else self._declared.experiments.get(self.socket)
+        self._fetched_at = -math.inf
+        config = json.dumps(self._declared.values, sort_keys=True)
+        if set_texts() and not self._declared.values and not self._declared.followed:
+            raise Refused(NO_CONFIG)
+        if not ranks.all(ranks.share(config) == config):
+            raise Refused(OTHER_CONFIGS)
+        last_config, last_name = _history.last.get(self.socket, ("", ""))
+        self.follows_other_run = last_config == config and last_name != name
+        """Whether the last `attach` was for another run of the same experiment."""
+        _history.last[self.socket] = (config, name)
+
+    def __str__(self) -> str:
+        return run_in_words(self._name, self._declared.values)
+
+    def locate(self, hello: Hello) -> Location:
+        """Ask the daemon once, and do what it says. Raises NotRunning or Refused."""
+        try:
+            answer = self._ask()
+            if answer["action"] == "submit":
+                return self._submit(answer, hello)
+        except ControlError as error:
+            if not self._is_plain or (is_unknown_method(error) and fresh_after() is not None):
+                return self._after_error(error)
+            answer = {"action": "attach"}  # the script tries the learner, and then finds out why
+        if answer["action"] == "refuse":
+            raise Refused(answer["reason"])
+        if answer["action"] == "wait":
+            self._fetch_if_missed(answer, hello)
+            return Location(answer["reason"])
+        if self._is_plain:
+            self._planner.plan(hello.why_uncorrected or "")
+            return Location()
+        is_first = self._experiment is None and not self._declared.followed
+        if is_first and awaits_next_experiment(answer):
+            return Location(FOR_NEXT_EXPERIMENT)
+        return Location("", answer["run"], answer["experiment"], answer["is_finished"])
+
+    def on_attached(self, location: Location) -> None:
+        """The learner has welcomed the script, which stays in this experiment."""
+        self._experiment = location.experiment
+        _history.attached.add(location.run)
+        if not self._is_plain:
+            self._declared.experiments[self.socket] = location.experiment
+        if not location.is_finished:
+            self._planner.explain()
+
+    def _ask(self) -> dict[str, Any]:
+        params = {
+            "name": self._name,
+            "config": self._declared.values,
+            "experiment": self._experiment,
+            "fresh_after": fresh_after(),
+        }
+        answer: dict[str, Any] = call(self._target, "script.find_run", params)
+        return answer
+
+    def _submit(self, answer: dict[str, Any], hello: Hello) -> Location:
+        """Begin the run. Raises Refused, unless another job has come first."""
+        uncorrected = hello.why_uncorrected or ""
+        try:
+            self._planner.submit(answer["job"], replaces=answer["run"], uncorrected=uncorrected)
+        except ControlError as error:
+            if error.exit_code in (UNREACHABLE, TIMED_OUT):
+                return self._after_error(error)
+            if self._ask()["run"] == answer["run"]:
+                raise Refused(f"{self} cannot begin: {error}") from None
+        return Location(f"{self} begins")
+
+    def _after_error(self, error: ControlError) -> Location:
+        if error.exit_code == UNREACHABLE:
+            raise NotRunning(f"{error}, or set GOSSIPD_ALONE=1 to train without a network")
+        if error.exit_code == TIMED_OUT:
+            return Location(str(error))
+        if is_unknown_method(error):
+            raise Refused(OLD_FOR_FRESH if self._is_plain else OLD_DAEMON)
+        raise Refused(str(error))
+
+    def _fetch_if_missed(self, answer: dict[str, Any], hello: Hello) -> None:
+        """If the job is at a run of this experiment that the script has not come to yet, the run
+        that it asks for may have ended without this peer. Raises Refused."""
+        is_behind = answer["run"] and answer["run"] not in _history.attached
+        if not is_behind or time.monotonic() - self._fetched_at < FETCH_S:
+            return
+        max_bytes = BYTES_PER_VALUE * dimension([*hello.parameters, *hello.buffers])
+        patient = self._target._replace(timeout_s=MAX_TIMEOUT_S)  # a large model, a slow line
+        try:
+            call(patient, "script.fetch_model", {"name": self._name, "max_bytes": max_bytes})
+        except ControlError as error:
+            self._after_error(error)
+        self._fetched_at = time.monotonic()

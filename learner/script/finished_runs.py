@@ -1,0 +1,63 @@
+"""Load the model of a run that has ended before the learner's own, for a script that asks for it.
+
+The daemon has told the script which version of the job that is (`daemon.job.scripts.finding`).
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import torch
+
+from gossipd.script.handshake import Hello
+from learner.errors import LearnerError
+from learner.job.settings import Job
+from learner.metadata.final_weights import RECEIVED, WEIGHTS_KEY, read_received
+from learner.model import checkpoint
+from learner.script.run_model import RunModel
+from learner.script.shared_model import layout_of, stored_layout
+
+MISSED = "this run has ended without this peer, and a neighbour has given its model"
+DELETED = (
+    "the run has ended, and its model is no longer stored here. To train it anew, its founder"
+    " starts the script with gossipd run --fresh"
+)
+
+
+def load_finished_run(job: Job, checkpoints: Path, hello: Hello) -> tuple[RunModel, str]:
+    """Return the model of `hello.run`, and why that run is finished. `checkpoints` has the folders
+    of all runs. Raises LearnerError if there is no such model, or the script's is another one."""
+    if not re.fullmatch(r"[\w-]+", hello.run):
+        raise LearnerError("script", f"{hello.run[:64]!r} is no run")
+    path = checkpoints / hello.run
+    if hello.run.startswith(RECEIVED):
+        return _load_received(job, path, hello), MISSED
+    layout = stored_layout(path)
+    saved, _ = checkpoint.load_newest(path)
+    if layout is None or saved is None:
+        raise LearnerError("script", DELETED)
+    model = RunModel(job, layout)
+    try:
+        model.restore(saved.tensors)
+        model.memory.x.copy_(saved.tensors[WEIGHTS_KEY])
+        model.has_weights = True
+        model.admit(hello)
+    except BaseException:
+        model.close()
+        raise
+    return model, f"this run has ended earlier, after {saved.metadata.round} rounds"
+
+
+def _load_received(job: Job, path: Path, hello: Hello) -> RunModel:
+    try:
+        digest, weights = read_received(path)
+    except (OSError, ValueError) as error:
+        raise LearnerError("script", f"the run's model cannot be read: {error}") from None
+    layout = layout_of(hello, buffers=job.model.buffers == "average")
+    values = torch.frombuffer(bytearray(weights), dtype=torch.uint8)
+    if digest != layout.digest or len(values) != torch.float32.itemsize * layout.dimension:
+        raise LearnerError("layout", "its model is not that of this run. Start the run's script")
+    model = RunModel(job, layout)
+    model.memory.x.copy_(values.view(torch.float32))
+    return model
