@@ -19,11 +19,12 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
 from gossipd.cores import script_thread_variables
+from gossipd.script.config_values import FRESH, SET
 from gossipd.script.preemption import MARKER, SIGNAL_SPREAD_S
 from gossipd.system import processes
 
@@ -43,15 +44,19 @@ def noted_signals() -> Iterator[list[int]]:
         yield signals
 
 
-def run_command(command: Sequence[str], socket: Path, signals: list[int]) -> int:
+def run_command(
+    command: Sequence[str], socket: Path, signals: list[int], flags: Mapping[str, str]
+) -> int:
     """Run a script for the daemon at `socket`. Returns its exit code; 128 + n if signal n ended it.
 
-    `signals` is the list of `noted_signals`. A Ctrl-C for the script is taken out of it."""
+    `signals` is the list of `noted_signals`. A Ctrl-C for the script is taken out of it.
+    `flags` has the variables for --set and --fresh."""
     marker = _new_marker(socket)
     can_be_preempted = bool(processes.scheduler_signals())
     environment = {
         **(TORCHRUN_SIGNALS if can_be_preempted else {}),
-        **os.environ,
+        **{name: value for name, value in os.environ.items() if name not in (SET, FRESH)},
+        **flags,
         **script_thread_variables(command),
         "GOSSIPD_SOCKET": str(socket),
         MARKER: str(marker),

@@ -15,6 +15,7 @@ def add_commands(commands: Any) -> None:
     run = commands.add_parser("run", **described(
         "train with your own script, as a peer of a network",
         "gossipd run train.py --epochs 10", "gossipd run --join gossipd-… train.py",
+        "gossipd run --set lr=0.03 --set epochs=5 train.py",
         "gossipd run torchrun --nproc-per-node 2 train.py",
     ))  # fmt: skip
     run.description = (
@@ -30,7 +31,36 @@ def add_commands(commands: Any) -> None:
     add("--data-dir", help=f"the daemon's data directory; default: {DATA_FOLDER_TEXT}")
     add("--listen", metavar="HOST:PORT", help="address for other peers")
     add("--join", action="append", metavar="TICKET", help="join a network (gossipctl invite)")
+    add_set_flag(run)
+    add("--fresh", action="store_true", help="repeat the experiment from new weights")
     add("script", nargs=argparse.REMAINDER, help="the script (or a command) and its arguments")
+
+
+def add_set_flag(command: argparse.ArgumentParser) -> None:
+    """Declare --set, which `gossipd local` has too. Its result is a dictionary of texts."""
+    command.add_argument(
+        "--set",
+        action=_SetValue,
+        default={},
+        metavar="KEY=VALUE",
+        help="a value for the script's gossipd.config; repeatable",
+    )
+
+
+class _SetValue(argparse.Action):
+    def __call__(
+        self, parser: argparse.ArgumentParser, namespace: argparse.Namespace, text: Any, *_: object
+    ) -> None:
+        from gossipd.script.config_values import why_no_config  # --help should not wait for it
+
+        key, equals, value = text.partition("=")
+        if not equals:
+            raise argparse.ArgumentError(self, f"{text!r} has no value; write KEY=VALUE: lr=0.03")
+        if reason := why_no_config({key: value}):
+            raise argparse.ArgumentError(self, reason)
+        if key in namespace.set:
+            raise argparse.ArgumentError(self, f"{key} is given twice; a run has one value for it")
+        namespace.set = {**namespace.set, key: value}
 
 
 def _run(arguments: argparse.Namespace) -> int:

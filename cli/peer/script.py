@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import http.client
 import itertools
 import json
 import signal
@@ -28,9 +29,10 @@ from typing import IO
 from cli.local.daemons import end_process
 from cli.peer.foreground import noted_signals, run_command, say
 from cli.peer.script_job import submit_job
-from gossipd.client import USAGE, ControlError, Target, locate
+from gossipd.client import USAGE, ControlError, Target, connection_errors, locate
 from gossipd.daemon import Daemon, connect
 from gossipd.launch import module_command
+from gossipd.script.config_values import FRESH, SET
 from gossipd.starting import STOP_S, stop_daemon
 from gossipd.system import processes
 from learner.job.settings import Job
@@ -57,7 +59,8 @@ def run_script(arguments: argparse.Namespace, job: Job | None) -> int:
             code = 128 + signals[0] if signals else 1
         if signals:
             name = signal.Signals(signals[0]).name
-            say(f"stopped by {name}; to continue, run the same command again")
+            how = "without --fresh" if arguments.fresh else "again"
+            say(f"stopped by {name}; to continue, run the same command {how}")
         return code
 
 
@@ -67,17 +70,43 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, signals: li
     if command[0].endswith(".py"):
         command.insert(0, sys.executable)
     with _running_daemon(arguments, signals) as (daemon, is_new):
-        if not arguments.join:
-            submit_job(daemon, job, arguments.job)
-        if signals:
-            raise NotStarted
-        code = run_command(command, daemon.target.socket_path, signals)
+        with _expecting_script(daemon.target):
+            if not arguments.join:
+                submit_job(daemon, job, arguments.job)
+            flags = _flag_variables(arguments, daemon)
+            if signals:
+                raise NotStarted
+            code = run_command(command, daemon.target.socket_path, signals, flags)
         if code != 0 or signals:
             return code
         is_done = _end_totals(daemon, signals, waits=is_new)
         if is_new and not is_done:
             _let_others_finish(daemon, signals)
         return code
+
+
+def _flag_variables(arguments: argparse.Namespace, daemon: Daemon) -> dict[str, str]:
+    """Return the variables that pass --set and --fresh to the script. Raises ControlError."""
+    variables = {}
+    if arguments.set:
+        variables[SET] = json.dumps(arguments.set)
+    if arguments.fresh:
+        variables[FRESH] = str(daemon.call("job.show")["version"])
+    return variables
+
+
+@contextmanager
+def _expecting_script(target: Target) -> Iterator[None]:
+    """Keep a call of `script.expect` open, so that a first round waits for this peer's script.
+
+    The answer is not read: only a daemon without that method sends one. Raises ControlError."""
+    request = {"jsonrpc": "2.0", "id": 1, "method": "script.expect", "params": {}}
+    headers = {"Content-Type": "application/json", **target.headers()}
+    with contextlib.closing(http.client.HTTPConnection("localhost")) as connection:
+        connection.sock = target.connect()
+        with connection_errors(target):
+            connection.request("POST", target.path, json.dumps(request), headers)
+        yield
 
 
 @contextmanager

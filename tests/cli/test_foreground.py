@@ -17,7 +17,7 @@ LAUNCHER = """
 import pathlib, sys
 from cli.peer import foreground
 with foreground.noted_signals() as signals:
-    sys.exit(foreground.run_command(sys.argv[2:], pathlib.Path(sys.argv[1]), signals))
+    sys.exit(foreground.run_command(sys.argv[2:], pathlib.Path(sys.argv[1]), signals, {}))
 """
 # It counts SIGUSR1 until SIGTERM comes.
 COUNTING = """
