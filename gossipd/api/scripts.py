@@ -32,3 +32,9 @@ class FetchedModel(TypedDict):
     """The model of a run that this peer has missed."""
 
     has_arrived: Annotated[bool, "false if no neighbour has given it"]
+
+
+class ExpectedScript(TypedDict):
+    """The time for which a script was announced is over."""
+
+    run: Annotated[str, "the job's current run, or ''"]

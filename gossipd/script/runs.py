@@ -129,7 +129,7 @@ class RunRequest:
         _history.attached.add(location.run)
         if not self._is_plain:
             self._declared.experiments[self.socket] = location.experiment
-        if not location.is_finished:
+        if not (location.is_finished or self.follows_other_run):
             self._planner.explain()
 
     def _ask(self) -> dict[str, Any]:

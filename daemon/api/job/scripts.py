@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 from typing import Annotated, Any
 
@@ -13,7 +14,7 @@ from daemon.job.local_job import LocalJob
 from daemon.job.scripts.finding import Action, Answer, Request
 from daemon.job.scripts.missed_runs import why_not_shared
 from daemon.node import Node
-from gossipd.api.scripts import FetchedModel, FoundConfig, FoundRun
+from gossipd.api.scripts import ExpectedScript, FetchedModel, FoundConfig, FoundRun
 from gossipd.script.config_values import why_no_config, why_no_text
 from learner.job.defaults import as_submitted
 from learner.job.settings import Experiment
@@ -121,12 +122,15 @@ async def fetch_model(
 
 
 @method("script.expect", audit=Audit(is_always_possible=True))
-async def expect(job: LocalJob, /) -> None:
-    """For gossipd run: let the others wait for this peer's script, until the client disconnects.
-
-    This method never answers."""
+async def expect(
+    job: LocalJob,
+    /,
+    seconds: Annotated[float | None, "after which it answers; null for never"] = None,
+) -> ExpectedScript:
+    """For gossipd run: let the others wait for this peer's script, while this call is open."""
     with job.expected_script.running():
-        await trio.sleep_forever()
+        await trio.sleep(math.inf if seconds is None else max(0.0, seconds))
+    return {"run": job.run}
 
 
 def _check(name: str, config: dict[str, Any]) -> None:

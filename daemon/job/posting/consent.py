@@ -91,7 +91,7 @@ def _is_other_run(job: Job, approved: Job) -> bool:
         training=training,
         experiment=replace(job.experiment, config=approved.experiment.config),
     )
-    return like_approved == job
+    return like_approved.to_json() == job.to_json()  # in which true is not 1
 
 
 def kind_of(job: Job) -> str:

@@ -210,7 +210,7 @@ class FinalModels:
             return ""
         entries = sorted(f"{local.name_of(peer)} in {count}" for peer, count in counts.items())
         more = f", and {len(entries) - MAX_LISTED} more" if len(entries) > MAX_LISTED else ""
-        return f"took part in the {rounds} rounds: {', '.join(entries[:MAX_LISTED])}{more}"
+        return f"who took part in the {rounds} rounds: {', '.join(entries[:MAX_LISTED])}{more}"
 
     def _of_older_members(self) -> dict[str, Statement]:
         """Return the final statements of the members that have posted nothing on FINAL."""

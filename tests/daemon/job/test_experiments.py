@@ -1,0 +1,126 @@
+"""What one run of a script's experiment has to do with another."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from daemon.job.members import Members, Network, Reports, members_of
+from daemon.job.posting.consent import Approval
+from daemon.job.posting.older_peers import unknown_to
+from daemon.job.posting.posted_job import PostedJob
+from daemon.job.scripts.experiments import template_digest
+from daemon.job.scripts.finding import template_of
+from daemon.job.state.messages import Proof
+from daemon.job.training.checkpoint_folders import SavedRun, earlier_runs
+from learner.job import reasons
+from learner.job.defaults import as_submitted
+from learner.job.reading import job_from_table
+from learner.metadata.checkpoint_metadata import CheckpointMetadata
+from learner.schema import SchemaError
+
+PRIVATE = {"privacy": {"mechanism": "records"}}
+
+
+def script_job(**table):
+    return job_from_table({"model": {"name": "script"}, **table}, source="test")
+
+
+def run_of(name="a", *, number=1, config=None, **table):
+    experiment = {"number": number, "run": name, "config": config or {"lr": 1}}
+    return script_job(experiment=experiment, **table)
+
+
+def posted(job, version=2):
+    return PostedJob(version, job, job.to_json(), Proof())
+
+
+@pytest.mark.parametrize(
+    ("earlier", "job", "continues"),
+    [
+        (run_of(), run_of(), True),
+        (run_of(), run_of("b"), False),
+        (run_of(), run_of(number=5), False),
+        (run_of(), script_job(), False),
+        (script_job(), run_of(), False),
+        (script_job(), script_job(), True),
+    ],
+)
+def test_a_run_takes_only_its_own_earlier_model(earlier, job, continues):
+    metadata = CheckpointMetadata(3, earlier.to_json(), "layout", 3)
+    saved = SavedRun(Path(posted(earlier, 1).run), 0, None, 0.0, metadata)
+    assert bool(earlier_runs(job, [saved], run=posted(job).run)) is continues
+
+
+@pytest.mark.parametrize(
+    ("approved", "job", "is_covered"),
+    [
+        (run_of(), run_of("b", training={"rounds": 7}), True),
+        (run_of(), run_of(number=5), True),
+        (run_of(), run_of("b", config={"lr": 2}), False),
+        (run_of(), run_of("b", config={"lr": True}), False),
+        (run_of(), run_of("b", gossip={"topology": "star"}), False),
+        (script_job(), run_of(), False),
+        (run_of(**PRIVATE), run_of("b", **PRIVATE), False),
+    ],
+)
+def test_an_approval_covers_the_other_runs_with_its_values(approved, job, is_covered):
+    approval = Approval(posted(approved, 1).run, approved.to_json())
+    assert approval.extends_to(posted(job)) is is_covered
+
+
+@pytest.mark.parametrize(
+    "experiment",
+    [
+        {"run": "a"},
+        {"number": 1, "run": "a\nb"},
+        {"number": 1, "config": {"lr": [1]}},
+        {"number": 1, "config": {"a.b": 1}},
+    ],
+)
+def test_a_job_with_a_malformed_experiment_is_refused(experiment):
+    with pytest.raises(SchemaError, match="experiment"):
+        script_job(experiment=experiment)
+
+
+def test_only_a_job_with_an_experiment_needs_new_partners():
+    assert not unknown_to(20, script_job())
+    assert "experiment.run" in unknown_to(20, run_of())
+
+
+@pytest.mark.parametrize(
+    ("table", "is_same"),
+    [
+        ({"training": {"min_peers": 3, "checkpoint_every": 1}}, True),
+        ({"training": {"rounds": 7}}, False),
+        ({"training": {"local_steps": 7}}, False),
+        ({"algorithm": "dpsgd"}, False),
+    ],
+)
+def test_a_job_that_trains_otherwise_makes_another_experiment(table, is_same):
+    assert (template_digest(script_job(**table)) == template_digest(script_job())) is is_same
+
+
+def test_a_job_of_an_earlier_release_is_a_template_with_its_open_keys():
+    current = replace(script_job(algorithm="scaffold"), algorithm_keys=None)
+    assert "algorithm" not in as_submitted(
+        template_of(None, posted(current), ("name", "weighting"))
+    )
+    assert as_submitted(template_of(None, posted(current), ()))["algorithm"]["name"] == "scaffold"
+
+
+@pytest.mark.parametrize(
+    ("code", "is_expected"),
+    [
+        (reasons.NO_SCRIPT, True),
+        (reasons.APPROVAL, True),
+        (reasons.FAILED, False),
+        (reasons.STOPPED, False),
+        (reasons.ENDED, False),
+    ],
+)
+def test_a_member_is_expected_unless_it_says_that_it_will_not_train(code, is_expected):
+    reports = Reports(reason_codes={"bob": code}, with_script={"bob", "gone"})
+    network = Network(lambda peer: peer != "gone", other_learners={"bob", "without a script"})
+    members = members_of(reports, network, before=Members(), now=0.0)
+    assert members.expected == ({"bob"} if is_expected else set())

@@ -1,0 +1,124 @@
+"""Which values `gossipd.config` gives a script."""
+
+import json
+import os
+
+import numpy as np
+import pytest
+
+import gossipd
+from gossipd.client import ControlError
+from gossipd.script import config as module
+from gossipd.script.config_values import SET, are_equal
+
+DEFAULTS = {"lr": 0.01, "epochs": 3, "augment": False, "optimizer": "sgd"}
+
+
+@pytest.fixture(autouse=True)
+def new_process(monkeypatch):
+    monkeypatch.setattr(module, "_declared", module.DeclaredConfig())
+    monkeypatch.setattr(module, "_gives_up_at", {})
+    monkeypatch.setenv(module.INHERITED, "")
+
+
+@pytest.fixture
+def daemon(monkeypatch):
+    """Let `script.config` give these answers in turn; returns the list of those that are left."""
+
+    def give(*changes):
+        usual = {"leads": False, "reason": "", "experiment": 4, "config": {}, "is_past": False}
+        answers = [usual | {"is_leader_running": False} | change for change in changes]
+        monkeypatch.setattr(module, "call", lambda *_: answers.pop(0))
+        return answers
+
+    return give
+
+
+def set_flags(monkeypatch, **texts):
+    monkeypatch.setenv(SET, json.dumps(texts))
+
+
+def test_flags_are_read_by_the_types_of_the_defaults(monkeypatch, daemon):
+    daemon({"leads": True})
+    set_flags(monkeypatch, lr="1", epochs="5", augment="True", optimizer="7")
+    values = gossipd.config(**DEFAULTS)
+    assert are_equal(values, {"lr": 1.0, "epochs": 5, "augment": True, "optimizer": "7"})
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ({"epoch": "5"}, "did you mean epochs?"),
+        ({"epochs": "2.5"}, "must be an integer, because its default is 3"),
+        ({"augment": "maybe"}, "true or false"),
+        ({"lr": "nan"}, "lr is not finite"),
+        ({"optimizer": "a\x1b[2J"}, "control character"),
+    ],
+)
+def test_a_flag_that_does_not_fit_is_refused(monkeypatch, flags, message):
+    set_flags(monkeypatch, **flags)
+    with pytest.raises(gossipd.Refused, match=message):
+        gossipd.config(**DEFAULTS)
+
+
+@pytest.mark.parametrize("value", [None, [1, 2], print, "x" * 101, 2**60, float("inf")])
+def test_a_default_is_a_number_a_truth_value_or_a_short_text(value):
+    with pytest.raises((TypeError, ValueError), match=r"gossipd\.config: layers"):
+        gossipd.config(layers=value)
+
+
+def test_without_a_daemon_a_script_has_its_own_values_in_plain_types(tmp_path):
+    values = gossipd.config(tmp_path, lr=np.float32(0.5), epochs=np.int64(3))
+    assert are_equal(values, {"lr": 0.5, "epochs": 3})
+
+
+def test_a_partner_gets_the_founders_values_and_keeps_its_further_ones(daemon):
+    daemon({"reason": "alice has not begun"}, {"config": {"lr": 1, "epochs": 9}})
+    assert are_equal(gossipd.config(**DEFAULTS), DEFAULTS | {"lr": 1.0, "epochs": 9})
+    assert are_equal(module.declared_config().values, {"lr": 1, "epochs": 9})
+
+
+@pytest.mark.parametrize(
+    ("values", "message"),
+    [
+        ({"path": "/etc"}, "has no such key"),
+        ({"epochs": "3"}, "takes an integer"),
+        ({"epochs": True}, "takes an integer"),
+        ({"augment": 1}, "takes true or false"),
+    ],
+)
+def test_a_partner_gets_nothing_that_it_has_not_declared(daemon, values, message):
+    daemon({"config": values})
+    with pytest.raises(gossipd.Refused, match=message):
+        gossipd.config(**DEFAULTS)
+
+
+def test_a_finished_partner_waits_while_the_founders_script_loads(monkeypatch, daemon):
+    monkeypatch.setattr(module, "NEXT_EXPERIMENT_S", 0.0)
+    old = {"config": {"lr": 0.5}, "is_past": True}
+    daemon(old | {"is_leader_running": True}, {"config": {"lr": 0.25}, "experiment": 9})
+    assert gossipd.config(lr=0.01) == {"lr": 0.25}
+    daemon(old)
+    assert gossipd.config(lr=0.01) == {"lr": 0.5}
+
+
+def test_a_child_process_gets_its_parents_values_without_asking(monkeypatch, daemon):
+    daemon({"config": {"lr": 0.25}})
+    gossipd.config(lr=0.01)
+    monkeypatch.setattr(os, "getpid", lambda: -1)
+    assert gossipd.config(lr=0.01) == {"lr": 0.25}
+
+
+def test_a_daemon_of_an_earlier_release_is_named(monkeypatch):
+    def refuse(*_):
+        raise ControlError(1, "no such method", {"kind": "method_not_found"})
+
+    monkeypatch.setattr(module, "call", refuse)
+    with pytest.raises(gossipd.Refused, match="too old"):
+        gossipd.config(lr=0.01)
+
+
+def test_a_flag_is_not_ignored_by_a_script_without_a_config(monkeypatch, tmp_path):
+    set_flags(monkeypatch, lr="0.3")
+    with pytest.raises(gossipd.Refused, match="--set has no effect"):
+        gossipd.attach({"w": np.zeros(2, np.float32)}, data_dir=tmp_path)

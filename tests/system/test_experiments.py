@@ -1,0 +1,247 @@
+"""Scripts with a config and named runs, beside real daemons."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+from cli.local.daemons import local_peer
+from gossipd.launch import module_command
+from gossipd.script.config_values import FRESH, SET
+from gossipd.system import shell
+from tests.system.waiting import wait_until
+
+pytestmark = [pytest.mark.process, pytest.mark.long, pytest.mark.posix]
+FOLDS = str(Path(__file__).with_name("folds_script.py"))
+LIMIT_S = 90.0
+
+
+def lines_of(folder, owner):
+    file = folder / f"{owner}.jsonl"
+    return [json.loads(line) for line in file.read_text().splitlines()] if file.exists() else []
+
+
+def models_of(folder, owner):
+    """The last model of each run, by its rate and fold."""
+    return {(line["lr"], line["fold"]): line["w"] for line in lines_of(folder, owner)}
+
+
+@contextmanager
+def running(command, folder, log, **variables):
+    """Run a command in a process group of its own, with its output in the file `log`."""
+    with (folder / log).open("w") as output:
+        process = subprocess.Popen(
+            command,
+            cwd=folder,
+            env=os.environ | variables,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+        )
+    try:
+        yield process
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+
+def test_three_experiments_of_three_folds_survive_a_killed_partner_and_founder(
+    tmp_path_factory, monkeypatch
+):
+    folder = tmp_path_factory.mktemp("e")
+    monkeypatch.chdir(folder)
+    with local_peer("alice", folder / "alice") as alice:
+        tickets = {name: alice.call("network.invite")["ticket"] for name in ("bob", "carol")}
+        stack = ExitStack()
+
+        def start_partner(name, *flags):
+            train = ["--train", shell.join([sys.executable, FOLDS, name])]
+            return stack.enter_context(local_peer(name, folder / name, [*train, *flags]))
+
+        partners = {name: start_partner(name, "--join", tickets[name]) for name in tickets}
+        wait_until(lambda: len(alice.call("node.status")["neighbours"]) == 2, LIMIT_S, "links")
+
+    def experiment(lr):
+        flags = ["--data-dir", "alice", "--set", f"lr={lr}"]
+        command = [*module_command("cli.gossipd"), "run", *flags, FOLDS, "alice"]
+        return running(command, folder, "alice.log")
+
+    def wait_for_all(count):
+        for owner in ("alice", *partners):
+            wait_until(
+                lambda owner=owner: len(models_of(folder, owner)) == count,
+                LIMIT_S,
+                f"{count} models at {owner}",
+            )
+
+    with stack:
+        with experiment(0.5) as founder:
+            assert founder.wait(LIMIT_S) == 0
+        assert "alice in 7, bob in 7, carol in 7" in (folder / "alice.log").read_text()
+        wait_for_all(3)
+        learners = [event["data"]["pid"] for event in partners["bob"].events("learner.started")]
+        assert len(learners) == 3
+        assert len(set(learners)) == 1
+
+        carol = partners["carol"].process
+        (folder / "kill-carol").write_text(json.dumps({"fold": 1, "pids": [carol.pid]}))
+        with experiment(0.25) as founder:
+            assert carol.wait(LIMIT_S) == -signal.SIGKILL
+            assert founder.wait(LIMIT_S) == 0
+        start_partner("carol")  # after the end, so she has missed that of fold 1, and all of fold 2
+        wait_for_all(6)
+
+        (folder / "kill-alice").write_text(json.dumps({"fold": 1, "pids": []}))
+        with experiment(0.125) as founder:
+            assert founder.wait(LIMIT_S) == -signal.SIGKILL
+        with experiment(0.125) as founder:
+            assert founder.wait(LIMIT_S) == 0
+        assert "no step was taken: the run 'fold0'" in (folder / "alice.log").read_text()
+        wait_for_all(9)
+
+    models = models_of(folder, "alice")
+    assert models_of(folder, "bob") == models
+    assert models_of(folder, "carol") == models
+    for (lr, fold), (*by_fold, steps) in models.items():
+        planned = 50 + 10 * fold
+        assert 0.8 * planned < -steps < 1.001 * planned  # a killed peer has lost a few
+        assert by_fold == pytest.approx([lr * steps * (other == fold) for other in range(3)])
+
+
+@pytest.fixture
+def pair(tmp_path_factory):
+    """Two daemons, of which bob's owner wants to be asked. `script` starts one beside either."""
+    folder = tmp_path_factory.mktemp("p")
+    (folder / "bob").mkdir()
+    (folder / "bob" / "gossipd.toml").write_text('[learner]\napprove = "always"\n')
+    with ExitStack() as stack:
+        alice = stack.enter_context(local_peer("alice", folder / "alice"))
+        bob = stack.enter_context(local_peer("bob", folder / "bob", ["--join", alice.ticket]))
+
+        def script(peer, *, code=None, lr=None, **variables):
+            program = [FOLDS, peer.name] if code is None else ["-c", code]
+            variables["GOSSIPD_DATA_DIR"] = str(peer.data_dir)
+            if lr is not None:
+                variables[SET] = json.dumps({"lr": str(lr)})
+            command = [sys.executable, *program]
+            return stack.enter_context(running(command, folder, f"{peer.name}.log", **variables))
+
+        yield folder, alice, bob, script
+
+
+def says(folder, owner, text):
+    wait_until(lambda: text in (folder / f"{owner}.log").read_text(), LIMIT_S, f"{owner}: {text}")
+
+
+def approve(peer, value):
+    wait_until(lambda: value in peer.call("job.show").get("unapproved", ""), LIMIT_S, "a question")
+    peer.call("job.approve", run=peer.call("job.show")["run"])
+
+
+def test_a_partner_that_starts_first_waits_and_is_asked_once_for_each_experiment(pair):
+    folder, alice, bob, script = pair
+    for lr, waiting in ((0.5, "the network has no job yet"), (0.25, "has finished the last")):
+        partner = script(bob)
+        says(folder, "bob", waiting)
+        founder = script(alice, lr=lr)
+        approve(bob, f"lr={lr}")
+        assert (founder.wait(LIMIT_S), partner.wait(LIMIT_S)) == (0, 0)
+    trained = [(line["lr"], line["steps"]) for line in lines_of(folder, "bob")]
+    assert trained == [(lr, steps) for lr in (0.5, 0.25) for steps in (50, 60, 70)]
+
+    # The same values again begin a run only with --fresh, and need no approval.
+    assert script(alice, lr=0.5).wait(LIMIT_S) == 0
+    assert [line["steps"] for line in lines_of(folder, "alice")[-3:]] == [0, 0, 0]
+    version = str(alice.call("job.show")["version"])
+    scripts = [script(peer, lr=0.25, **{FRESH: version}) for peer in (bob, alice)]
+    assert [process.wait(LIMIT_S) for process in scripts] == [0, 0]
+    for owner in ("alice", "bob"):
+        assert [line["steps"] for line in lines_of(folder, owner)[-3:]] == [50, 60, 70]
+
+
+PLAIN = """
+import sys, torch, gossipd
+for _ in range({models}):
+    model = torch.nn.Linear(2, 1)
+    optimizer = torch.optim.SGD(model.parameters(), lr={lr})
+    peer = gossipd.attach(model, optimizer, steps={steps})
+    while not peer.finished:
+        model(torch.ones(2)).sum().backward()
+        optimizer.step()
+    print("rounds:", peer.rounds)
+"""
+
+
+def test_a_plain_script_hears_that_its_model_is_old_and_can_begin_anew(pair):
+    folder, alice, _, script = pair
+    alice.call("job.submit", job={"model": {"name": "script"}})
+
+    def output_of(*, models=1, lr=0.1, steps=30, **variables):
+        code = PLAIN.format(models=models, lr=lr, steps=steps)
+        exit_code = script(alice, code=code, **variables).wait(LIMIT_S)
+        return exit_code, (folder / "alice.log").read_text()
+
+    exit_code, text = output_of(models=2)
+    assert exit_code == 1
+    assert "this process has attached another model to it before" in text
+    exit_code, text = output_of(lr=0.3)
+    assert exit_code == 0
+    assert "no step was taken" in text
+    assert "trained with lr 0.1, but this script has lr 0.3" in text
+    exit_code, text = output_of(lr=0.3, steps=50, **{FRESH: str(alice.call("job.show")["version"])})
+    assert "rounds: 5" in text  # the plan of the run before is not kept
+    assert "no step was taken" not in text
+
+
+WAITS_IN_RUN = """
+import pathlib, time, numpy as np, gossipd
+gossipd.config(lr={lr})
+for name in "ab":
+    peer = gossipd.attach({{"w": np.zeros(2, np.float32)}}, run=name)
+    print("attached to", name, flush=True)
+    while not peer.finished:
+        time.sleep(0.2)
+        peer.step()
+"""
+
+
+def test_no_script_replaces_a_run_that_is_trained_or_stopped(pair):
+    folder, alice, _, script = pair
+    alice.call("job.submit", job={"model": {"name": "script"}})
+    first = script(alice, code=WAITS_IN_RUN.format(lr=1))
+    says(folder, "alice", "attached to a")
+    run = alice.call("job.show")["run"]
+    (folder / "alice.log").rename(folder / "first.log")
+    assert script(alice, code=WAITS_IN_RUN.format(lr=2)).wait(LIMIT_S) == 1
+    says(folder, "alice", "another training script is attached")
+    alice.call("job.stop")
+    assert first.wait(LIMIT_S) == 1
+    says(folder, "first", "training was stopped for everybody")
+    assert alice.call("job.show")["run"] == run
+
+
+def test_a_run_waits_for_a_member_of_the_run_before_for_the_stated_time(pair):
+    folder, alice, bob, script = pair
+    partner = script(bob)
+    founder = script(alice)
+    approve(bob, "lr=0.5")
+    assert (founder.wait(LIMIT_S), partner.wait(LIMIT_S)) == (0, 0)
+    bob.call("job.approve", run=bob.call("job.show")["run"], later=True)
+    alice.call("job.submit", job={"model": {"name": "script"}, "training": {"start_wait_s": 3}})
+    assert script(alice).wait(LIMIT_S) == 0
+    waits = [
+        event["data"]["reason"]
+        for event in alice.events("train.state", limit=1000)
+        if "at most 3 s" in event["data"]["reason"]
+    ]
+    assert waits[0].startswith("the first round waits for the script of bob")
+    says(folder, "alice", "alice in 7, bob in none")
+    before, *folds = lines_of(folder, "alice")[-4:]
+    assert folds[0]["began_at"] - before["ended_at"] > 3
+    assert [fold["steps"] for fold in folds] == [50, 60, 70]  # another job: another experiment
