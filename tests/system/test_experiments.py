@@ -56,16 +56,11 @@ def test_three_experiments_of_three_folds_survive_a_killed_partner_and_founder(
 ):
     folder = tmp_path_factory.mktemp("e")
     monkeypatch.chdir(folder)
-    with local_peer("alice", folder / "alice") as alice:
-        tickets = {name: alice.call("network.invite")["ticket"] for name in ("bob", "carol")}
-        stack = ExitStack()
+    stack = ExitStack()
 
-        def start_partner(name, *flags):
-            train = ["--train", shell.join([sys.executable, FOLDS, name])]
-            return stack.enter_context(local_peer(name, folder / name, [*train, *flags]))
-
-        partners = {name: start_partner(name, "--join", tickets[name]) for name in tickets}
-        wait_until(lambda: len(alice.call("node.status")["neighbours"]) == 2, LIMIT_S, "links")
+    def start_partner(name, *flags):
+        train = ["--train", shell.join([sys.executable, FOLDS, name])]
+        return stack.enter_context(local_peer(name, folder / name, [*train, *flags]))
 
     def experiment(lr):
         flags = ["--data-dir", "alice", "--set", f"lr={lr}"]
@@ -81,6 +76,12 @@ def test_three_experiments_of_three_folds_survive_a_killed_partner_and_founder(
             )
 
     with stack:
+        with local_peer("alice", folder / "alice") as alice:
+            partners = {
+                name: start_partner(name, "--join", alice.ticket) for name in ("bob", "carol")
+            }
+            wait_until(lambda: len(alice.call("node.status")["neighbours"]) == 2, LIMIT_S, "links")
+
         with experiment(0.5) as founder:
             assert founder.wait(LIMIT_S) == 0
         assert "alice in 7, bob in 7, carol in 7" in (folder / "alice.log").read_text()

@@ -9,9 +9,17 @@ import pytest
 
 PIPE = subprocess.PIPE
 IMPORTS = "import sys, threading, time; from gossipd.system import console, signals\n"
+# The thread waits for the loop: an exception inside `Thread.start` may become a RuntimeError.
 UNTIL_STOPPED = """
+def deliver():
+    while not is_looping:
+        time.sleep(0.01)
+    {}
+
+is_looping = False
 signals.on_termination(lambda number: sys.exit(128 + number))
-threading.Thread(target=lambda: {}, daemon=True).start()
+threading.Thread(target=deliver, daemon=True).start()
+is_looping = True
 for _ in range(2000):
     time.sleep(0.01)
 """
@@ -39,7 +47,7 @@ def test_the_console_stops_a_process_in_order(event, exit_code):
     """Windows delivers an event by calling CtrlRoutine in a new thread."""
     deliver = f"ctypes.windll.kernelbase.CtrlRoutine({event})"
     with start("import ctypes" + UNTIL_STOPPED.format(deliver)) as process:
-        assert process.wait(60) == exit_code
+        assert process.wait(60) == exit_code, process.stderr.read()
 
 
 def test_a_closed_output_ends_a_program_quietly():
