@@ -7,7 +7,7 @@ import socket
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from daemon.config.settings import DEFAULT_PORT, Config
+from daemon.config.settings import DEFAULT_PORT, LAUNCHER_LOCK, Config
 from daemon.identity.credentials import Credentials
 from daemon.identity.joining import given_addresses
 from daemon.storage.store import Store
@@ -22,6 +22,8 @@ def is_undecided(config: Config, store: Store, credentials: Credentials) -> bool
     It needs no port so far, and as a partner it never will."""
     given = config.overlay
     if given.listen or given.advertise or given.join or given.insecure or store.get("host"):
+        return False
+    if (config.data_dir / LAUNCHER_LOCK).exists():  # `gossipd run` writes that log too
         return False
     return credentials.is_founder and config.background_log.exists()
 

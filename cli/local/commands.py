@@ -3,22 +3,52 @@
 from __future__ import annotations
 
 import argparse
+import sys
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.arguments import described, job_of
+from cli.peer.run import add_set_flag
+
+if TYPE_CHECKING:
+    from cli.local.scripts import Script
+
+SCRIPT_PEERS = 3
 
 
 def add_commands(commands: Any) -> None:
     """Declare the commands."""
     local = commands.add_parser("local", **described(
-        "run a job with several daemons on this machine",
+        "run a job or a training script with several daemons on this machine",
         "gossipd local job.toml --peers 4 --png accuracy.png",
+        "gossipd local --peers 3 --set lr=0.03 train.py --data ./scans",
     ))  # fmt: skip
     local.set_defaults(run=_local)
+    local.add_argument("job", type=Path, help="a job file (TOML), or a training script (.py)")
+    local.add_argument(
+        "arguments", nargs=argparse.REMAINDER, action=_AfterFile, help="the script's arguments"
+    )
+    _add_local_flags(local)
+
+    demo = commands.add_parser("demo", **described(
+        "show training with five daemons, a crash and a new peer", "gossipd demo"
+    ))  # fmt: skip
+    demo.set_defaults(run=_demo)
+    demo.add_argument("--json", action="store_true", help="print the summary as one JSON object")
+    demo.add_argument(
+        "--rounds",
+        type=lambda text: _count(text, "rounds"),
+        default=300,
+        help="rounds of training (default 300)",
+    )
+    demo.add_argument("--seed", type=int, default=2, help="seed of the job (default 2)")
+
+
+def _add_local_flags(local: argparse.ArgumentParser) -> None:
     add = local.add_argument
-    add("job", type=Path, help="a job file (TOML)")
-    add("--peers", type=_count, help="number of daemons; default: one per part of the data")
+    add("--peers", type=_count, help="number of daemons; default: one per part of the data, or"
+        f" {SCRIPT_PEERS} for a script")  # fmt: skip
+    add_set_flag(local)
     add("--json", action="store_true", help="print one JSON object with the metrics of every round")
     add("--png", type=Path, help="write a picture of accuracy and loss over the rounds")
     add("--export", type=Path, metavar="DIR", help="write all models to this folder (safetensors)")
@@ -38,18 +68,23 @@ def add_commands(commands: Any) -> None:
         " example SignFlipping:scale=3 (gossipd manual robustness)")  # fmt: skip
     add("--liars", type=_count, default=1, help="number of malicious peers, with --lie (default 1)")
 
-    demo = commands.add_parser("demo", **described(
-        "show training with five daemons, a crash and a new peer", "gossipd demo"
-    ))  # fmt: skip
-    demo.set_defaults(run=_demo)
-    demo.add_argument("--json", action="store_true", help="print the summary as one JSON object")
-    demo.add_argument(
-        "--rounds",
-        type=lambda text: _count(text, "rounds"),
-        default=300,
-        help="rounds of training (default 300)",
-    )
-    demo.add_argument("--seed", type=int, default=2, help="seed of the job (default 2)")
+
+class _AfterFile(argparse.Action):
+    """What follows a script belongs to it. After a job file, the flags go on."""
+
+    def __call__(
+        self, parser: argparse.ArgumentParser, namespace: argparse.Namespace, words: Any, *_: object
+    ) -> None:
+        if _is_script(namespace.job):
+            namespace.arguments = words
+            return
+        flags = argparse.ArgumentParser(prog=f"{parser.prog} JOB")
+        _add_local_flags(flags)
+        flags.parse_args(words, namespace)
+
+
+def _is_script(file: Path) -> bool:
+    return file.suffix == ".py"
 
 
 def _count(text: str, what: str = "daemons") -> int:
@@ -59,10 +94,12 @@ def _count(text: str, what: str = "daemons") -> int:
 
 
 def _local(arguments: argparse.Namespace) -> int:
-    from cli.local.run import run_local
+    from cli.local.run import run_local, script_job
 
+    script = _script_of(arguments)
+    is_script = _is_script(arguments.job)
     return run_local(
-        job_of(arguments.job),
+        script_job(arguments.peers or SCRIPT_PEERS) if is_script else job_of(arguments.job),
         source=str(arguments.job),
         peers=arguments.peers,
         as_json=arguments.json,
@@ -72,8 +109,35 @@ def _local(arguments: argparse.Namespace) -> int:
         data_dir=arguments.data_dir,
         attack=arguments.lie,
         liars=arguments.liars,
-        script=arguments.train,
+        script=script,
     )
+
+
+def _script_of(arguments: argparse.Namespace) -> Script | None:
+    """Return the training script that the command line names, if any. Raises SchemaError."""
+    from cli.local.scripts import Script
+    from gossipd.system import shell
+    from learner.schema import Problem, SchemaError
+
+    def mistake(word: str, finding: str, hint: str) -> SchemaError:
+        return SchemaError([Problem("command line", word, finding, hint)])
+
+    file = arguments.job
+    if _is_script(file):
+        if arguments.train:
+            raise mistake("--train", f"{file} is the script already", "leave out one of them")
+        if not file.is_file():
+            raise mistake(str(file), "there is no such script", "check the path")
+        command = (sys.executable, str(file), *arguments.arguments)
+        return Script(command, arguments.set, is_shown=True)
+    if not arguments.train.strip():
+        if arguments.set:
+            raise mistake("--set", "is for a training script", "change the job file instead")
+        return None
+    try:
+        return Script(tuple(shell.split(arguments.train)), arguments.set)
+    except ValueError as error:
+        raise mistake("--train", str(error), "write --train 'python train.py'") from None
 
 
 def _demo(arguments: argparse.Namespace) -> int:

@@ -4,6 +4,7 @@ It uses the control API, like any script. Rules kept here:
 - one daemon per part of the data. All are connected before the job is submitted, so that they start
   together;
 - all code and files that the job names are allowed, because the job is the user's own file;
+- with a training script, it ends when the scripts have ended, and reports their last run;
 - the peers measure all results, except for the final consensus distance, which is computed here
   from the exported models.
 """
@@ -35,6 +36,10 @@ from cli.local.daemons import (
     wait_until,
 )
 from cli.local.report import draw, report
+from cli.local.scripts import RunningScript, Script, running_scripts
+from cli.peer.launcher.display import open_display
+from cli.peer.launcher.guard import open_guard
+from cli.peer.launcher.watching import watching
 from cli.tables import number, percent
 from gossipd.client import TIMED_OUT, USAGE, ControlError
 from gossipd.installing import install_command
@@ -43,12 +48,14 @@ from gossipd.system.files import remove_tree
 from gossipd.system.names import is_name, portable
 from learner.job.byzantine.attacks import parse_attack
 from learner.job.edges import peer_names
+from learner.job.reading import job_from_table
 from learner.job.settings import Job
 from learner.schema import Problem, SchemaError
 
 POLL_S = 0.3
 # Daemons to start at the same time. More would only compete for the CPU while they import PyTorch.
 STARTERS = 4
+SAVE_S = 30.0  # for a script of --train after its run, as under `gossipd start`
 MAX_HISTORY = 10_000  # rows per answer of metrics.get
 
 
@@ -61,7 +68,12 @@ class Plan:
     names: tuple[str, ...]
     attack: str = ""
     liars: int = 0
-    script: str = ""  # the command of a training script, for each peer
+    script: Script | None = None
+
+    @property
+    def parts(self) -> int:
+        """The number of parts of the data; 0 if each peer uses all."""
+        return self.job.partition.parts if self.job.partition.kind != "none" else 0
 
     def lies(self, index: int) -> bool:
         """Whether this peer is malicious."""
@@ -123,18 +135,20 @@ def run_local(
     data_dir: str = "",
     attack: str = "",
     liars: int = 1,
-    script: str = "",
+    script: Script | None = None,
 ) -> int:
     """Run a job and print the results. Returns the exit code (5: not finished within the limit).
 
-    `data_dir` is the folder with torchvision data sets (default: the current one); `script` the
-    command of the training script that each daemon starts, for a job that needs one. With an
+    `data_dir` is the folder with torchvision data sets (default: the current one); `script` is
+    what each peer runs, for a job that needs one. With an
     `attack`, the last `liars` peers are malicious. Raises SchemaError if the job does not fit the
     number of peers.
     """
     if job.trains_script and not script:
         hint = "write --train 'python train.py'"
         raise SchemaError([Problem("command line", "--train", "the job needs a script", hint)])
+    if not job.trains_script:
+        script = None
     chosen = plan(job, peers=peers, source=source, attack=attack, liars=liars if attack else 0)
     chosen = dataclasses.replace(chosen, script=script)
     interrupt_on_sigterm()
@@ -147,7 +161,8 @@ def run_local(
         if png:
             draw(summary, png)
     except (PeerFailed, ControlError, TimeoutError) as error:
-        print(f"gossipd local: {error} (logs are in {folder})", file=sys.stderr)
+        separator = "" if str(error).endswith("\n") else " "
+        print(f"gossipd local: {error}{separator}(logs are in {folder})", file=sys.stderr)
         return error.exit_code if isinstance(error, ControlError) else 1
     except KeyboardInterrupt:
         remove_tree(folder, ignore_errors=True)
@@ -155,9 +170,23 @@ def run_local(
         return 130
     remove_tree(folder, ignore_errors=True)
     if not summary["finished"]:
-        print(f"gossipd local: not finished within {limit_s:g} s", file=sys.stderr)
+        print(f"gossipd local: not finished within {limit_s:g} s; raise --limit", file=sys.stderr)
         return TIMED_OUT
     return 0
+
+
+def script_job(peers: int) -> Job:
+    """Return the job for a script without a job file. Raises SchemaError."""
+    return job_from_table(_script_table(peers), source="command line")
+
+
+def _script_table(peers: int) -> dict[str, Any]:
+    """It names no algorithm and no length, so the script decides them as with `gossipd run`."""
+    return {
+        "model": {"name": "script"},
+        "partition": {"parts": peers},
+        "training": {"min_peers": peers},
+    }
 
 
 def plan(job: Job, *, peers: int | None, source: str, attack: str = "", liars: int = 0) -> Plan:
@@ -212,9 +241,16 @@ def run(
         line.show(f"starting {len(plan.names)} daemons")
         peers = start(plan, folder, stack, data_dir=data_dir)
         stack.callback(end_together, peers)
-        watch(peers, plan.job, began + limit_s, line)
+        is_done = True
+        if plan.script is None:
+            watch(peers, plan.job, began + limit_s, line)
+        else:
+            line.clear()
+            is_done = run_scripts(plan, plan.script, peers, began + limit_s, quiet=quiet)
         distance = export_all(peers, export or folder)
-    return summarise(plan, peers, distance, time.monotonic() - began)
+    summary = summarise(plan, peers, distance, time.monotonic() - began)
+    summary["finished"] &= is_done
+    return summary
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,16 +277,12 @@ def start(plan: Plan, folder: Path, stack: ExitStack, *, data_dir: str) -> list[
     config.write_text(f'[learner]\nallow = {allowed}\ncode = "ask-unconfined"\n', "utf-8")
     shared = ["--config", str(config), "--profile", "local"]
     shared += ["--datasets", str(Path(data_dir).absolute())]
-    parts = plan.job.partition.parts if plan.job.partition.kind != "none" else 0
 
     def one(index: int, *flags: str) -> Peer:
-        part = ["--part", f"{index + 1}/{parts}"] if parts else []
+        part = ["--part", f"{index + 1}/{plan.parts}"] if plan.parts else []
         # Not the peer's name, because the path of a Unix socket must be short.
         home = folder / str(index)
-        script = ["--train", plan.script] if plan.script else []
-        daemon = local_peer(
-            plan.names[index], home, [*shared, *part, *script, *lie(plan, index), *flags]
-        )
+        daemon = local_peer(plan.names[index], home, [*shared, *part, *lie(plan, index), *flags])
         return Peer(stack.enter_context(daemon), plan.lies(index))
 
     first = one(0)
@@ -259,7 +291,9 @@ def start(plan: Plan, folder: Path, stack: ExitStack, *, data_dir: str) -> list[
         others = [pool.submit(one, index, *join) for index in range(1, len(plan.names))]
     peers = [first, *(future.result() for future in others)]
     wait_until(lambda: all_there(peers), 30 + len(peers), "all daemons know each other")
-    first.daemon.call("job.submit", job=json.loads(plan.job.to_json()))
+    has_no_file = plan.script is not None and plan.script.is_shown
+    table = _script_table(len(peers)) if has_no_file else json.loads(plan.job.to_json())
+    first.daemon.call("job.submit", job=table)
     if plan.job.brings_code or plan.job.model.base:
         for peer in peers[1:]:
             peer.daemon.approve()
@@ -292,6 +326,60 @@ def watch(peers: Sequence[Peer], job: Job, until: float, line: Line) -> None:
         if all(peer.finished for peer in peers) or time.monotonic() > until:
             return
         time.sleep(POLL_S)
+
+
+def run_scripts(
+    plan: Plan, script: Script, peers: Sequence[Peer], until: float, *, quiet: bool
+) -> bool:
+    """Run the scripts, and fetch the metrics of their last run. Returns False if the monotonic time
+    `until` came first. Raises PeerFailed, ControlError."""
+    daemons = [peer.daemon for peer in peers]
+    with ExitStack() as stack:
+        guard = stack.enter_context(open_guard())
+        if not quiet:
+            display = stack.enter_context(open_display("gossipd local"))
+            stack.enter_context(watching(daemons[0].target, display, None))
+        scripts = stack.enter_context(
+            running_scripts(script, daemons, guard, parts=plan.parts, quiet=quiet)
+        )
+        is_done = _await_scripts(scripts, peers, until, may_cut_short=not script.is_shown)
+    for peer in peers:
+        peer.refresh()
+    return is_done
+
+
+def _await_scripts(
+    scripts: Sequence[RunningScript], peers: Sequence[Peer], until: float, *, may_cut_short: bool
+) -> bool:
+    """Wait until the scripts have ended, and their run is finished. With `may_cut_short`, scripts
+    with a single run get only SAVE_S after it, because they may loop for ever."""
+    finished_at = math.inf
+    while time.monotonic() < until:
+        have_ended = [script.has_ended() for script in scripts]
+        trainings = [peer.daemon.ask("train.status") or {} for peer in peers]
+        for script, training, has_ended in zip(scripts, trainings, have_ended, strict=True):
+            if training.get("state") == "failed":
+                raise PeerFailed(f"{script.name}: {training['reason']}")
+            if has_ended and training.get("state") == "no script":
+                finding = f"the script of {script.name} has ended, but its peer waits for one"
+                hint = "it must call gossipd.attach for each run (gossipd manual scripts)"
+                raise PeerFailed(f"{finding}; {hint}")
+        if not all(map(is_finished, trainings)):
+            finished_at = math.inf
+        elif all(have_ended):
+            return True
+        elif may_cut_short:
+            finished_at = min(finished_at, time.monotonic())
+            if time.monotonic() - finished_at > SAVE_S and not _has_named_runs(peers[0]):
+                return True
+        time.sleep(POLL_S)
+    return False
+
+
+def _has_named_runs(peer: Peer) -> bool:
+    """Check whether the script has a config or names its runs, so that another may follow."""
+    job = peer.daemon.call("job.show")["job"]
+    return bool(job.get("experiment", {}).get("number"))
 
 
 def progress(peers: Sequence[Peer], job: Job) -> str:
@@ -336,7 +424,8 @@ def summarise(
     honest = [peer for peer in peers if not peer.lies]
     return {
         "job": plan.job.name,
-        "rounds": plan.job.training.rounds,
+        # A script may have planned another length.
+        "rounds": (plan.script and peers[0].now.get("rounds")) or plan.job.training.rounds,
         "finished": all(peer.finished for peer in peers),
         "attack": plan.attack,
         "mean_accuracy": mean(peer.last("accuracy_after") for peer in honest),

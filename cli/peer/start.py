@@ -55,6 +55,7 @@ def add_commands(commands: Any) -> None:
     ))  # fmt: skip
     start.set_defaults(run=_start)
     add_flags(start)
+    start.add_argument("--launched", action="store_true", help=argparse.SUPPRESS)  # by gossipd run
 
 
 def add_flags(parser: Any) -> None:
@@ -129,6 +130,16 @@ def add_flags(parser: Any) -> None:
 
 def _start(arguments: argparse.Namespace) -> int:
     start, job = _read_settings(arguments)
+    if not arguments.launched:
+        return _run_daemon(arguments, start, job)
+
+    from cli.peer.launcher.lifeline import as_daemon
+
+    with as_daemon(start.config.data_dir, Target(start.config.control_socket)):
+        return _run_daemon(arguments, start, job)
+
+
+def _run_daemon(arguments: argparse.Namespace, start: Start, job: Job | None) -> int:
     config = start.config
 
     gc.disable()  # what the imports create stays: no collection has to look at it, now or later

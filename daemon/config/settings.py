@@ -17,6 +17,7 @@ from gossipd.system import folders
 from gossipd.tasks.withholding import MIN_RECORDS
 from learner.schema import found, section, setting
 
+LAUNCHER_LOCK = "run.lock"  # in a data directory whose daemon `gossipd run` has started
 DEFAULT_PORT = 7400
 OCCASIONS = ("approve", "left out", "cut off", "worse", "certificate")
 
@@ -359,7 +360,7 @@ class Config:
 
     @property
     def background_log(self) -> Path:
-        """The log of a daemon that `gossipd open` has started."""
+        """The log of a daemon that `gossipd open`, `gossipd run` or a program has started."""
         return self.data_dir / "daemon.log"
 
     @property

@@ -38,9 +38,10 @@ from gossipd.system.private import is_private, make_private_folder, open_private
 
 log = logging.getLogger("gossipd")
 
-# The lock, logs, data sets that can be downloaded again, and features, which are as private as the
+# Locks, logs, data sets that can be downloaded again, and features, which are as private as the
 # records that they are computed from. They may be larger than all the rest.
-LEFT_OUT = ("lock", "*.log", "*.log.1", "datasets/*", "features/*", f"{DATABASE}*", "*.part")
+LOCKS = ("lock", "run.lock", "run.daemon.lock")
+LEFT_OUT = (*LOCKS, "*.log", "*.log.1", "datasets/*", "features/*", f"{DATABASE}*", "*.part")
 DATA = ("uploads/*", "transfers/*")  # the owner's records, and predictions for them
 # Of pretrained models. Whole ones are copied: checkpoints mean nothing without them.
 UNFINISHED = ("bases/*.partial/*", "bases/*.hub/*", "bases/.*")

@@ -144,6 +144,8 @@ def _options(parser: argparse.ArgumentParser) -> str:
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction | argparse._HelpAction):
             continue
+        if action.help == argparse.SUPPRESS:  # between gossipd's own processes
+            continue
         value = action.metavar or (
             "|".join(action.choices) if action.choices else action.dest.upper().replace("_", "-")
         )

@@ -97,6 +97,8 @@ def _commands(parser: argparse.ArgumentParser) -> Iterator[str]:
             for command in action.choices.values():
                 yield from _commands(command)
             continue
+        if action.help == argparse.SUPPRESS:  # between gossipd's own processes
+            continue
         names = [name for name in action.option_strings if name not in ("-h", "--help")]
         if not action.option_strings:
             position += 1

@@ -190,6 +190,34 @@ def is_alive(pid: int) -> bool:
     return True
 
 
+def kill(pid: int) -> None:
+    """End a process at once, unless it has ended or belongs to another user."""
+    with contextlib.suppress(OSError):
+        if sys.platform == "win32":
+            os.kill(pid, signal.SIGTERM)
+        else:
+            os.kill(pid, signal.SIGKILL)
+
+
+def with_variable(name: str, value: str) -> list[int]:
+    """List the ids of this user's processes that were started with this environment variable."""
+    pids = []
+    if sys.platform == "linux":
+        entry = os.fsencode(f"{name}={value}")
+        for pid in filter(str.isdecimal, os.listdir("/proc")):
+            with contextlib.suppress(OSError):  # it has ended, or is another user's
+                if entry in Path("/proc", pid, "environ").read_bytes().split(b"\0"):
+                    pids.append(int(pid))
+    else:
+        import psutil
+
+        for process in psutil.process_iter():
+            with contextlib.suppress(psutil.Error, OSError):
+                if process.environ().get(name) == value:
+                    pids.append(process.pid)
+    return pids
+
+
 def pause(process: subprocess.Popen[Any]) -> None:
     """Freeze a child until `resume`, unless it has ended. Do not pause it twice."""
     if sys.platform == "win32":

@@ -27,7 +27,10 @@ HASH = "[0-9a-f]{64}"
 UPLOAD = "uploads/[0-9a-f]{32}"
 MODELS = f"({JOB}/)?checkpoints/{RUN}"
 KEPT_COPY = r"state\.db\.(version-[0-9]+(\.part)?|chosen)"
-OF_DAEMON = r"daemon\.log|control\.sock|control(\.[0-9a-f]{8})?\.(script|new)|inherited\.toml"
+OF_DAEMON = (
+    r"daemon\.log|control\.sock|control(\.[0-9a-f]{8})?\.(script|new)|inherited\.toml"
+    r"|run(\.daemon)?\.lock"
+)
 SHARED_FOLDERS = (
     "uploads|transfers|features|approved_records|bases|jobs",
     JOB,

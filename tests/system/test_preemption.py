@@ -2,8 +2,11 @@
 
 import contextlib
 import os
+import re
 import signal
 import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
@@ -56,6 +59,13 @@ def status(name):
     return {"state": "absent", "round": 0, "reason": ""}
 
 
+def resumed_round(name):
+    with contextlib.suppress(gossipd.ControlError):
+        for event in gossipd.connect(name).call("events.list", prefix="train.resumed")["events"]:
+            return event["data"]["round"]
+    return 0
+
+
 def until(condition, what):
     wait_until(condition, LIMIT_S, what, poll_s=0.3)
 
@@ -74,6 +84,10 @@ def test_peers_that_are_preempted_at_once_continue_with_the_same_commands(launch
     b = launch(*joining)
     until(lambda: status("b")["round"] > 5, "both train")
     run = gossipd.connect("a").call("job.show")["run"]
+    b.kill()
+    b = launch(*joining)  # while its daemon may still save; the ticket is used up
+    goal = status("a")["round"] + 20
+    until(lambda: resumed_round("b") and status("b")["round"] > goal, "the killed peer goes on")
     reached = min(status(name)["round"] for name in "ab")
     signal_all(a, signal.SIGTERM)
     signal_all(b, signal.SIGUSR1)
@@ -85,8 +99,7 @@ def test_peers_that_are_preempted_at_once_continue_with_the_same_commands(launch
     until(lambda: status("b")["round"] > reached + 20, "both train again")
     for daemon in map(gossipd.connect, "ab"):
         assert daemon.call("job.show")["run"] == run
-        resumed = daemon.call("events.list", prefix="train.resumed")["events"]
-        assert resumed[0]["data"]["round"] >= reached
+    assert min(map(resumed_round, "ab")) >= reached
 
     (tmp_path / "b.ends").touch()
     until(lambda: "ended" in status("b")["reason"], "one script has ended")
@@ -116,8 +129,48 @@ def test_a_signal_during_the_start_leaves_no_daemon(launch, tmp_path):
     (tmp_path / "a").mkdir()
     with reading(tmp_path / "a"):  # the daemon waits for this lock
         launcher = launch("a", "--listen", "127.0.0.1:0")
-        until(lambda: descendants(launcher.pid), "the daemon starts")
-        daemon = descendants(launcher.pid)[0]
+        until(lambda: len(descendants(launcher.pid)) == 2, "the guard and the daemon start")
+        children = descendants(launcher.pid)
         launcher.send_signal(signal.SIGUSR1)
         assert launcher.wait(LIMIT_S) == 128 + signal.SIGUSR1
-        assert not os.path.exists(f"/proc/{daemon}")
+        assert not any(os.path.exists(f"/proc/{pid}") for pid in children)
+
+
+# In place of `gossipd run`: the launcher without a daemon, and a script that counts its signals.
+LAUNCHER = """#!{python}
+import pathlib, sys
+from cli.peer.launcher import foreground
+with foreground.open_launcher("test") as launcher:
+    foreground.run_command([sys.executable, "count.py"], pathlib.Path("socket"), {{}}, launcher)
+"""
+COUNTING = """
+import signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+print(flush=True)
+count = 0
+while signal.sigtimedwait([signal.SIGTERM], 1.5 if count else 60):
+    count += 1
+print(count)
+"""
+
+
+@pytest.mark.parametrize("reaches_all", [False, True])
+def test_the_manuals_batch_file_passes_sigterm_on_once(tmp_path, reaches_all):
+    root = Path(__file__).parents[2]
+    manual = (root / "docs/operations.md").read_text()
+    batch = re.search(r"```bash\n(#!/bin/bash\n#SBATCH.*?)```", manual, re.S)[1]
+    (tmp_path / "ticket").touch()
+    (tmp_path / "count.py").write_text(COUNTING)
+    (tmp_path / "gossipd").write_text(LAUNCHER.format(python=sys.executable))
+    (tmp_path / "gossipd").chmod(0o700)
+    variables = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "PYTHONPATH": str(root)}
+    with subprocess.Popen(
+        ["bash", "-c", batch], cwd=tmp_path, env=os.environ | variables, stdout=subprocess.PIPE
+    ) as shell:
+        shell.stdout.readline()
+        until(lambda: len(descendants(shell.pid)) == 4, "launcher, guard, script and witness run")
+        if reaches_all:
+            signal_all(shell, signal.SIGTERM)
+        else:
+            shell.terminate()
+        assert shell.stdout.read() == b"1\n"

@@ -289,6 +289,32 @@ def test_the_command_line_reads_the_job(asked, tmp_path):
     assert (settings["limit_s"], settings["data_dir"]) == (5.0, "sets")
 
 
+def test_a_script_needs_no_job_file_and_keeps_what_follows_it(asked, tmp_path):
+    script = tmp_path / "train.py"
+    script.touch()
+    words = ["--peers", "4", "--set", "lr=0.1", str(script), "--json", "--set", "x"]
+    assert gossipd.main(["local", *words]) == 0
+    ((read, settings),) = asked
+    assert read.trains_script
+    assert (read.training.min_peers, read.partition.parts) == (4, 4)
+    assert not settings["as_json"]
+    assert settings["script"].command[1:] == (str(script), "--json", "--set", "x")
+    assert settings["script"].values == {"lr": "0.1"}
+
+
+@pytest.mark.parametrize(
+    ("words", "finding"),
+    [
+        (["none.py"], "no such script"),
+        (["--train", "python a.py", "a.py"], "is the script already"),
+        (["job.toml", "--set", "lr=1"], "is for a training script"),
+    ],
+)
+def test_flags_that_do_not_fit_the_file_are_usage_errors(asked, capsys, words, finding):
+    assert gossipd.main(["local", *words]) == 2
+    assert finding in capsys.readouterr().err
+
+
 @pytest.mark.parametrize("count", ["0", "-1", "two"])
 def test_an_invalid_number_of_daemons_is_a_usage_error(asked, count, capsys):
     with pytest.raises(SystemExit) as caught:

@@ -9,15 +9,16 @@ import pytest
 
 from benchmarks.helpers.processes import descendants
 from cli.local.daemons import wait_until
-from cli.peer.foreground import noted_signals
+from cli.peer.launcher.foreground import noted_signals
 
 pytestmark = pytest.mark.posix("Windows has no SIGUSR1 and no SIGHUP")
 
 LAUNCHER = """
 import pathlib, sys
-from cli.peer import foreground
-with foreground.noted_signals() as signals:
-    sys.exit(foreground.run_command(sys.argv[2:], pathlib.Path(sys.argv[1]), signals, {}))
+from cli.peer.launcher import foreground
+with foreground.open_launcher("test") as launcher:
+    code = foreground.run_command(sys.argv[2:], pathlib.Path(sys.argv[1]), {}, launcher)
+sys.exit(code)
 """
 # It counts SIGUSR1 until SIGTERM comes.
 COUNTING = """
@@ -32,6 +33,13 @@ while signal.sigwait(numbers) == signal.SIGUSR1:
     print(flush=True)
 sys.exit(10 + count)
 """
+# As torchrun, it gives its worker a session of its own.
+WITH_WORKER = """
+import subprocess, time
+subprocess.Popen(["sleep", "60"], start_new_session=True)
+print(flush=True)
+time.sleep(60)
+"""
 
 
 def launch(folder, script):
@@ -45,7 +53,7 @@ def launch(folder, script):
 def test_a_signal_arrives_once(tmp_path, send):
     with launch(tmp_path, COUNTING) as launcher:
         launcher.stdout.readline()
-        wait_until(lambda: len(descendants(launcher.pid)) == 2, 60, "the witness runs")
+        wait_until(lambda: len(descendants(launcher.pid)) == 3, 60, "guard and witness run")
         getattr(os, send)(launcher.pid, signal.SIGUSR1)
         launcher.stdout.readline()
         wait_until(lambda: any(tmp_path.glob("*.preempted")), 60, "the marker is there")
@@ -53,6 +61,26 @@ def test_a_signal_arrives_once(tmp_path, send):
         assert launcher.wait(60) == 11
 
 
+@pytest.mark.long
+@pytest.mark.cold
+@pytest.mark.parametrize("send", ["kill", "killpg"])
+def test_a_killed_launcher_takes_all_processes_of_its_script_along(tmp_path, send):
+    with launch(tmp_path, WITH_WORKER) as launcher:
+        launcher.stdout.readline()
+        getattr(os, send)(launcher.pid, signal.SIGKILL)
+        launcher.communicate(timeout=30)  # until no process has the pipe
+        assert launcher.returncode == -signal.SIGKILL
+
+
+def test_a_signal_that_a_batch_file_repeats_counts_once():
+    numbers = [signal.SIGTERM, signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGINT]
+    with noted_signals() as signals:
+        for number in numbers:
+            signal.raise_signal(number)
+    assert signals == [signal.SIGTERM, signal.SIGINT, signal.SIGUSR1, signal.SIGINT]
+
+
+@pytest.mark.long
 def test_a_script_without_a_handler_dies_of_the_signal(tmp_path):
     with launch(tmp_path, "import time; print(flush=True); time.sleep(60)") as launcher:
         launcher.stdout.readline()

@@ -1,7 +1,7 @@
 """Run the script of `gossipd run` in the foreground, and handle the signals of a scheduler.
 
-Kubernetes signals only the launcher. Slurm and systemd may signal all processes of the job. Windows
-has no such signals.
+Kubernetes signals only the launcher, and Slurm with cgroups only the batch shell. Slurm without
+them and systemd signal all processes of the job. Windows has no such signals.
 
 Rules kept here:
 - a handler only notes its signal, so none interrupts the start or the stop of a process;
@@ -13,6 +13,7 @@ Rules kept here:
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import secrets
 import signal
@@ -21,60 +22,100 @@ import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 
+from cli.peer.launcher.display import Display, open_display
+from cli.peer.launcher.guard import Guard, open_guard
 from gossipd.cores import script_thread_variables
-from gossipd.script.config_values import FRESH, SET
 from gossipd.script.preemption import MARKER, SIGNAL_SPREAD_S
 from gossipd.system import processes
 
 POLL_S = SIGNAL_SPREAD_S / 10  # adds little to the delay of a signal
+# A batch file passes a signal on, and the scheduler may send it to all processes as well. Within
+# this time, the two count as one. A guess, with room for a busy machine.
+ECHO_S = 5.0
 # Its default, and SIGUSR1, which would kill torchrun and leave its workers running.
 TORCHRUN_SIGNALS = {"PET_SIGNALS_TO_HANDLE": "SIGTERM,SIGINT,SIGHUP,SIGQUIT,SIGUSR1"}
+
+
+@dataclass(frozen=True, slots=True)
+class Launcher:
+    """What a program needs to run a script in the foreground. `signals` has those that it got."""
+
+    signals: list[int]
+    display: Display
+    guard: Guard
+
+
+@contextmanager
+def open_launcher(program: str) -> Iterator[Launcher]:
+    """Take over the signals and the terminal for the command `program`, until the block ends."""
+    with (
+        noted_signals() as signals,
+        open_guard() as guard,
+        open_display(program) as display,
+    ):
+        yield Launcher(signals, display, guard)
 
 
 @contextmanager
 def noted_signals() -> Iterator[list[int]]:
     """Collect the signals that would end this program in a list."""
     signals: list[int] = []
+    noted_at: dict[int, float] = {}
+
+    def note(number: int, _frame: object) -> None:
+        now = time.monotonic()
+        if number == signal.SIGINT or now - noted_at.get(number, -math.inf) > ECHO_S:
+            noted_at[number] = now
+            signals.append(number)
+
     with contextlib.ExitStack() as stack:
         for number in (signal.SIGINT, *processes.scheduler_signals()):
-            previous = signal.signal(number, lambda received, _: signals.append(received))
-            stack.callback(signal.signal, number, previous)
+            stack.callback(signal.signal, number, signal.signal(number, note))
         yield signals
 
 
 def run_command(
-    command: Sequence[str], socket: Path, signals: list[int], flags: Mapping[str, str]
+    command: Sequence[str], socket: Path, flags: Mapping[str, str], launcher: Launcher
 ) -> int:
     """Run a script for the daemon at `socket`. Returns its exit code; 128 + n if signal n ended it.
 
-    `signals` is the list of `noted_signals`. A Ctrl-C for the script is taken out of it.
-    `flags` has the variables for --set and --fresh."""
+    `flags` has the variables for --set and --fresh. A Ctrl-C for the script is taken out of the
+    launcher's signals."""
+    signals = launcher.signals
+    display = launcher.display
+    guard = launcher.guard
     marker = _new_marker(socket)
     can_be_preempted = bool(processes.scheduler_signals())
     environment = {
         **(TORCHRUN_SIGNALS if can_be_preempted else {}),
-        **{name: value for name, value in os.environ.items() if name not in (SET, FRESH)},
+        **os.environ,
         **flags,
         **script_thread_variables(command),
         "GOSSIPD_SOCKET": str(socket),
         MARKER: str(marker),
     }
+    guard.add_variable(MARKER, str(marker))
     try:
         script = processes.start(command, env=environment)
     except OSError as error:
-        say(f"cannot start {command[0]}: {error.strerror}")
+        display.say(f"cannot start {command[0]}: {error.strerror}")
         return 127
+    guard.add_process(script.pid)
     if can_be_preempted:
-        _pass_signals_on(script, signals, marker)
+        _pass_signals_on(script, signals, marker, display)
     else:
         script.wait()
         signals.clear()  # only Ctrl-C
+    guard.dismiss()
     return processes.shell_exit_code(script.wait())
 
 
-def _pass_signals_on(script: subprocess.Popen[bytes], signals: list[int], marker: Path) -> None:
+def _pass_signals_on(
+    script: subprocess.Popen[bytes], signals: list[int], marker: Path, display: Display
+) -> None:
     """Send the script each signal that has not reached it, until it has ended."""
     handled = 0
     while script.poll() is None or handled < len(signals):
@@ -85,16 +126,11 @@ def _pass_signals_on(script: subprocess.Popen[bytes], signals: list[int], marker
                 signals.remove(signal.SIGINT)
             elif handled < len(signals):
                 has_got = _has_got(script, signals[handled], witness)
-                _mark(marker)  # no earlier, or the script would finish before its handler has run
+                # No earlier, or the script would finish before its handler has run.
+                _mark(marker, display)
                 if not has_got:
                     script.send_signal(signals[handled])
                 handled += 1
-
-
-def say(message: str) -> None:
-    """Print a line for the owner."""
-    with contextlib.suppress(OSError):  # after SIGHUP, the terminal is gone
-        print(f"gossipd run: {message}", file=sys.stderr, flush=True)
 
 
 def _new_marker(socket: Path) -> Path:
@@ -107,12 +143,12 @@ def _new_marker(socket: Path) -> Path:
     return socket.absolute().with_name(f"{secrets.token_hex(4)}.preempted")
 
 
-def _mark(marker: Path) -> None:
+def _mark(marker: Path, display: Display) -> None:
     try:
         marker.touch(0o600)
     except OSError as error:
         finding = f"cannot write {marker} ({error.strerror}), so the script may count as ended"
-        say(f"{finding}; look at gossipctl status when it is back")
+        display.say(f"{finding}; look at gossipctl status when it is back")
 
 
 @contextmanager

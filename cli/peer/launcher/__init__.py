@@ -1,0 +1,1 @@
+"""The parts of `gossipd run`, the launcher of a training script. `cli.peer.script` joins them."""

@@ -1,0 +1,113 @@
+"""What a launcher writes to the standard error output: lines that stay, and the progress.
+
+A terminal has the progress in its last row. Any other output gets a plain line now and then. All
+text is escaped here, since names and reasons come from other peers.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import sys
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+
+from gossipd.printable import printable, printable_lines, unescaped
+from gossipd.system.status_line import StatusLine, open_status_line
+
+BAR_WIDTH = 16
+# Without a terminal, a run gets a line for each tenth of its rounds, but no more often than
+# MIN_PAUSE_S. So does each kind of wait that has lasted as long, once in a tenth. A line after
+# MAX_PAUSE_S shows that a long run is alive.
+PARTS = 10
+MIN_PAUSE_S = 10.0
+MAX_PAUSE_S = 1800.0
+# A warning that repeats is shown again after this time, as in the daemon's log.
+REPEAT_S = 600.0
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """How far a run is. `share` is from 0 to 1, or None before its first round. `wait` says for
+    what the peer waits; '' while it trains."""
+
+    run: str = ""
+    share: float | None = None
+    figures: str = ""
+    wait: str = ""
+
+    def text(self, *, with_bar: bool) -> str:
+        """Return it in one line."""
+        words = [f"{self.run}:"] if self.run else []
+        if with_bar and self.share is not None:
+            filled = "#" * int(BAR_WIDTH * min(self.share, 1.0))
+            words.append(f"[{filled:.<{BAR_WIDTH}}]")
+        words.append(", ".join(part for part in (self.figures, self.wait) if part))
+        return " ".join(words)
+
+
+class Display:
+    """The output of the command `program`."""
+
+    def __init__(
+        self, program: str, line: StatusLine, clock: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._program = program
+        self._line = line
+        self._clock = clock
+        self._warned_at: dict[str, float] = {}
+        self._printed_at = clock()
+        self._stage = ("", 0)  # the run, and its tenth
+        self._printed_waits: set[str] = set()  # in this stage; '' stands for training
+        self._wait = ""
+        self._wait_began_at = clock()
+
+    @property
+    def has_bar(self) -> bool:
+        """Whether the progress goes to a terminal's last row now."""
+        return self._line.is_available()
+
+    def say(self, message: str) -> None:
+        """Print a line that stays."""
+        self._line.print_above(f"{self._program}: {printable_lines(message)}")
+
+    def warn(self, message: str) -> None:
+        """Print a warning, unless it was printed a short time ago."""
+        now = self._clock()
+        self._warned_at = {text: at for text, at in self._warned_at.items() if now - at < REPEAT_S}
+        if message not in self._warned_at:
+            self._warned_at[message] = now
+            self.say(f"warning: {message}")
+
+    def show(self, progress: Progress) -> None:
+        """Draw the bar, or print a line if one is due."""
+        if self.has_bar:
+            self._line.show(printable(progress.text(with_bar=True)))
+            return
+        now = self._clock()
+        wait = re.sub(r"\d+ (s|min)\b", "", progress.wait)  # a countdown is one wait
+        if wait != self._wait:
+            self._wait = wait
+            self._wait_began_at = now
+        if wait and now - self._wait_began_at < MIN_PAUSE_S:
+            return
+        stage = (progress.run, int(PARTS * (progress.share or 0)))
+        if stage != self._stage:
+            self._stage = stage
+            self._printed_waits.clear()
+        pause_s = MAX_PAUSE_S if wait in self._printed_waits else MIN_PAUSE_S
+        if now - self._printed_at >= pause_s:
+            self._printed_at = now
+            self._printed_waits.add(wait)
+            self.say(progress.text(with_bar=False))
+
+
+@contextlib.contextmanager
+def open_display(program: str) -> Iterator[Display]:
+    """Return the display, and remove its bar at the end of the block."""
+    with contextlib.ExitStack() as stack:
+        # An output that was closed at the program's start is None.
+        stream = unescaped(sys.stderr) or stack.enter_context(open(os.devnull, "w"))
+        yield Display(program, stack.enter_context(open_status_line(stream)))

@@ -1,0 +1,90 @@
+"""Clean up after a launcher that is killed: end its scripts, and give the terminal its row back.
+
+The guard is a small process in its own session, so it survives SIGKILL to the launcher's group. It
+reads a pipe from the launcher. A launcher that ends in order kills the guard first.
+
+It finds the scripts' processes by a variable that they inherit. Process groups would not do: a
+script shares the launcher's, for Ctrl-C, and each worker of torchrun has its own.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from typing import IO
+
+from gossipd.launch import module_command
+from gossipd.system import processes
+from gossipd.system.signals import ignore_scheduler_warning
+from gossipd.system.status_line import RELEASE, is_capable
+
+
+class Guard:
+    """The launcher's end of the pipe."""
+
+    def __init__(self, pipe: IO[bytes]) -> None:
+        self._pipe = pipe
+
+    def add_variable(self, name: str, value: str) -> None:
+        """Guard all processes that have this variable, also later ones."""
+        self._send({"variable": [name, value]})
+
+    def add_process(self, pid: int) -> None:
+        """Guard a process by its id too, because a program can overwrite its variables."""
+        self._send({"pid": pid})
+
+    def dismiss(self) -> None:
+        """Forget all processes: the scripts have ended, and what they have left may stay."""
+        self._send({"dismiss": True})
+
+    def _send(self, message: dict[str, object]) -> None:
+        with contextlib.suppress(OSError):  # a scheduler's signal has ended it during its start
+            self._pipe.write(f"{json.dumps(message)}\n".encode())
+
+
+@contextlib.contextmanager
+def open_guard() -> Iterator[Guard]:
+    """Start the guard, and end it with the block. Raises OSError."""
+    process = processes.start(
+        module_command("cli.peer.launcher.guard"),
+        processes.Kind.APART,
+        stdin=subprocess.PIPE,
+        stdout=sys.stderr if is_capable(sys.stderr) else subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        bufsize=0,
+    )
+    assert process.stdin is not None
+    with process:
+        yield Guard(process.stdin)
+        process.kill()  # not after an error, which may leave scripts behind
+
+
+def main() -> None:
+    """Wait for the launcher's end, and clean up."""
+    processes.leave_stopping_to_parent()
+    ignore_scheduler_warning()
+    pids = []
+    variables = []
+    for message in map(json.loads, sys.stdin):
+        if "pid" in message:
+            pids.append(message["pid"])
+        elif "variable" in message:
+            variables.append(message["variable"])
+        else:
+            pids.clear()
+            variables.clear()
+    for pid in pids:
+        processes.kill(pid)
+    with contextlib.suppress(OSError):  # the terminal is gone
+        os.write(sys.stdout.fileno(), RELEASE.encode())
+    for name, value in variables:
+        for pid in processes.with_variable(name, value):
+            processes.kill(pid)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,75 @@
+"""Tie the daemon of `gossipd run` to its launcher, with two locks in the data directory.
+
+The launcher holds one lock, and its daemon the other. The system frees a lock however its process
+ends. So the daemon saves and stops as soon as it gets the launcher's lock. And the next launcher
+can tell such an orphan, for whose end it waits, from a daemon that it can use.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+from daemon.config.settings import LAUNCHER_LOCK
+from gossipd.client import Target
+from gossipd.starting import ask_to_stop
+from gossipd.system import locks
+from gossipd.system.private import make_private_folder, open_private
+from gossipd.system.signals import stop_this_process
+
+DAEMON_LOCK = "run.daemon.lock"
+
+
+@contextlib.contextmanager
+def as_launcher(data_dir: Path) -> Iterator[None]:
+    """Be the launcher of this directory's next daemon. Raises BlockingIOError while there is
+    another launcher or its daemon, and OSError."""
+    make_private_folder(data_dir)
+    if _is_locked(data_dir / DAEMON_LOCK, shared=False):
+        raise BlockingIOError
+    with _locked(data_dir / LAUNCHER_LOCK, shared=False, wait=False):
+        yield
+
+
+@contextlib.contextmanager
+def as_daemon(data_dir: Path, target: Target) -> Iterator[None]:
+    """Stop the daemon in this process when its launcher has ended. Raises OSError."""
+
+    def stop_after_launcher() -> None:
+        with _locked(data_dir / LAUNCHER_LOCK, shared=True, wait=True):
+            pass
+        if not ask_to_stop(os.getpid(), target):
+            stop_this_process()
+
+    with _locked(data_dir / DAEMON_LOCK, shared=True, wait=True):
+        threading.Thread(target=stop_after_launcher, daemon=True).start()
+        yield
+
+
+def has_orphan(data_dir: Path) -> bool:
+    """Check whether the daemon of a killed launcher still runs. Raises OSError."""
+    has_daemon = _is_locked(data_dir / DAEMON_LOCK, shared=False)
+    return has_daemon and not _is_locked(data_dir / LAUNCHER_LOCK, shared=True)
+
+
+def _is_locked(path: Path, *, shared: bool) -> bool:
+    if not path.exists():
+        return False
+    try:
+        with _locked(path, shared=shared, wait=False):
+            return False
+    except BlockingIOError:
+        return True
+
+
+@contextlib.contextmanager
+def _locked(path: Path, *, shared: bool, wait: bool) -> Iterator[None]:
+    descriptor = open_private(path, os.O_RDWR | os.O_CREAT)
+    try:
+        with locks.locked(descriptor, shared=shared, wait=wait):
+            yield
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,202 @@
+"""Find or start the daemon for the script of `gossipd run`.
+
+Rules kept here:
+- a daemon that already runs with this data directory is used, and keeps running;
+- one that is about to end is waited for: it was told to stop, or its launcher was killed;
+- otherwise one is started. It ends with the launcher, and saves the model first;
+- its log goes to its file. Its warnings are shown, and so is the reason why it cannot start.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import json
+import os
+import subprocess
+import threading
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from cli.local.daemons import end_process
+from cli.peer.launcher import lifeline
+from cli.peer.launcher.daemon_warnings import LogReader
+from cli.peer.launcher.display import Display
+from cli.peer.start import FLAGS
+from daemon.config.remembered import recall
+from gossipd.client import REFUSED, TIMED_OUT, USAGE, ControlError, locate
+from gossipd.daemon import Daemon, connect
+from gossipd.launch import module_command
+from gossipd.starting import LOG_NAME, START_S, STOP_S, open_log, stop_daemon
+from gossipd.system import processes
+
+POLL_S = 0.1
+QUIET_S = 2.0  # a shorter wait needs no explanation
+# Flags for `gossipd start`.
+ONLY_AT_START = ("config", "name", "listen", "join")
+
+
+class Interrupted(Exception):
+    """A signal came before the script was started."""
+
+
+@dataclass(frozen=True, slots=True)
+class ScriptDaemon:
+    """A running daemon. `log` is None if it ran before the launcher."""
+
+    daemon: Daemon
+    log: LogReader | None = None
+
+    @property
+    def is_new(self) -> bool:
+        """Whether it ends with the launcher."""
+        return self.log is not None
+
+
+@contextlib.contextmanager
+def running_daemon(
+    arguments: argparse.Namespace, signals: list[int], display: Display
+) -> Iterator[ScriptDaemon]:
+    """Return the daemon with this data directory. A new one ends with the block.
+
+    Raises Interrupted, ControlError, and SchemaError for a wrong configuration."""
+    with contextlib.ExitStack() as stack:
+        daemon_or_folder = _await_turn(arguments, signals, display, stack)
+        if isinstance(daemon_or_folder, Path):
+            yield stack.enter_context(_new_daemon(arguments, daemon_or_folder, signals, display))
+            return
+        if given := [name for name in ONLY_AT_START if getattr(arguments, name)]:
+            hint = "use gossipctl join, or another --data-dir"
+            message = f"a daemon runs already, which cannot take --{given[0]} any more; {hint}"
+            raise ControlError(USAGE, message)
+        yield ScriptDaemon(daemon_or_folder)
+
+
+def _await_turn(
+    arguments: argparse.Namespace, signals: list[int], display: Display, stack: contextlib.ExitStack
+) -> Daemon | Path:
+    """Return a daemon that stays, or the data directory in which this launcher may start one."""
+    began = time.monotonic()
+    has_explained = False
+    while not signals:
+        try:
+            daemon = connect(arguments.data_dir)
+            info = daemon.call("node.info")
+        except ControlError:
+            info = None
+        data_dir = _data_dir_of(arguments) if info is None else Path(info["data_dir"])
+        try:
+            if info is None:
+                stack.enter_context(lifeline.as_launcher(data_dir))
+                return data_dir
+            if not (info.get("stopping") or lifeline.has_orphan(data_dir)):
+                return daemon
+        except BlockingIOError:
+            pass
+        except OSError as error:
+            raise _unusable(data_dir, error) from None
+        waited_s = time.monotonic() - began
+        finding = f"an earlier daemon or gossipd run still uses {data_dir}"
+        if waited_s > START_S:
+            raise ControlError(TIMED_OUT, f"{finding}; end it, or name another --data-dir")
+        if waited_s > QUIET_S and not has_explained:
+            display.say(f"{finding}; waiting for it")
+            has_explained = True
+        time.sleep(POLL_S)
+    raise Interrupted
+
+
+def _data_dir_of(arguments: argparse.Namespace) -> Path:
+    """Return the directory that a daemon with these flags will use. Raises SchemaError."""
+    values = {
+        FLAGS[name]: getattr(arguments, name) for name in ("data_dir", "name", "listen", "join")
+    }
+    flags = {key: value for key, value in values.items() if value is not None}
+    return recall(arguments.config, flags=flags, environ=os.environ).config.data_dir
+
+
+def _unusable(data_dir: Path, error: OSError) -> ControlError:
+    finding = f"the data directory {data_dir} cannot be used: {error.strerror or error}"
+    hint = "name a folder of your own with --data-dir, on a disk that has space and file locks"
+    return ControlError(REFUSED, f"{finding}; {hint}")
+
+
+@contextlib.contextmanager
+def _new_daemon(
+    arguments: argparse.Namespace, data_dir: Path, signals: list[int], display: Display
+) -> Iterator[ScriptDaemon]:
+    """Start a daemon, and end it with the block. Raises Interrupted, ControlError."""
+    flags = ["--json", "--launched", "--log-format=text"]
+    # A daemon that joins posts its job only if the network has none.
+    joins_with_job = ("job",) if arguments.join else ()
+    for name in ("data_dir", *ONLY_AT_START, *joins_with_job):
+        given = getattr(arguments, name)
+        for value in given if isinstance(given, list) else [given]:
+            flags += [] if value is None else [f"--{name.replace('_', '-')}={value}"]
+    try:
+        output = open_log(data_dir / LOG_NAME)
+    except OSError as error:
+        raise _unusable(data_dir, error) from None
+    with output:
+        log = LogReader(data_dir / LOG_NAME, output.tell())
+        process = processes.start(
+            [*module_command("cli.gossipd"), "start", *flags],
+            processes.Kind.APART,  # Ctrl-C is for the script; the daemon ends after it
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=output,
+        )
+    assert process.stdout is not None
+    try:
+        display.say(f"the daemon's log is {log.path}")
+        socket = _await_socket(process, log, signals, display)
+        daemon = Daemon(locate(socket_path=socket))
+        try:
+            yield ScriptDaemon(daemon, log)
+        finally:
+            _stop(process, daemon, log, display)
+    finally:
+        end_process(process)
+        process.stdout.close()
+
+
+def _await_socket(
+    process: subprocess.Popen[bytes], log: LogReader, signals: list[int], display: Display
+) -> str:
+    """Wait until a new daemon names its socket, and show its warnings meanwhile. Raises
+    Interrupted, and ControlError if it ends."""
+    output = process.stdout
+    assert output is not None
+    lines: list[bytes] = []
+    # A thread reads, because Windows cannot wait for a pipe with a timeout.
+    reader = threading.Thread(target=lambda: lines.append(output.readline()), daemon=True)
+    reader.start()
+    while reader.is_alive() and not signals:
+        reader.join(POLL_S)
+        for warning in log.new_warnings(with_events=False):
+            display.warn(warning)
+    if any(lines):
+        return str(json.loads(lines[0])["control"][0].removeprefix("unix:"))
+    if signals:
+        raise Interrupted
+    ending = processes.exit_reason(process.wait())
+    for warning in log.new_warnings(with_events=True):
+        display.warn(warning)
+    raise ControlError(REFUSED, log.failure or f"the daemon has not started ({ending})")
+
+
+def _stop(
+    process: subprocess.Popen[bytes], daemon: Daemon, log: LogReader, display: Display
+) -> None:
+    """Stop the daemon, and tell the owner what went wrong at its end."""
+    has_stopped = stop_daemon(process, daemon.target._replace(url="", job=""))
+    for warning in log.new_warnings(with_events=True):
+        display.warn(warning)
+    hint = "gossipctl model list shows its last checkpoint"
+    if not has_stopped:
+        display.say(f"the daemon has not stopped within {STOP_S:g} s, and is ended; {hint}")
+    elif process.returncode:
+        ending = processes.exit_reason(process.returncode)
+        display.warn(f"the daemon has failed ({ending}); see {log.path}, and {hint}")

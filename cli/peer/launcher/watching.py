@@ -1,0 +1,178 @@
+"""Follow a daemon while its script runs, and show its progress, its warnings and its partners.
+
+A thread asks the control API, so a slow daemon never delays a signal for the script.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections.abc import Iterator
+
+from cli.peer.launcher.daemon_warnings import LogReader, warning_of
+from cli.peer.launcher.display import Display, Progress
+from cli.peer.launcher.partners import Partners
+from cli.tables import number
+from gossipd.api.events import WARNINGS, Event
+from gossipd.api.training import TrainStatus
+from gossipd.client import UNREACHABLE, ControlError, Target
+from gossipd.daemon import Daemon
+
+BAR_POLL_S = 0.5
+LINES_POLL_S = 2.0
+BRIEF_WAIT_S = 2.0  # each round waits a little for its partners, which would make the bar flicker
+CALL_TIMEOUT_S = 5.0  # the launcher's end waits for a call
+MAX_EVENTS = 5000  # more than a daemon keeps of all frequent kinds
+DEPARTURES = ("member.dead", "member.left", "member.revoked")
+ABSENT_STATES = ("off", "idle", "stopped", "failed", "no script", "paused")
+RUN_BOUNDARIES = ("starting", "finished", "finished alone")  # states
+
+
+@contextlib.contextmanager
+def watching(target: Target, display: Display, log: LogReader | None) -> Iterator[None]:
+    """Show what the daemon does during the block. `log` is that of a daemon which the launcher has
+    started; of any other, earlier events are left out. Raises ControlError."""
+    watcher = Watcher(Daemon(target._replace(timeout_s=CALL_TIMEOUT_S)), display, log)
+    if log is None:
+        watcher.skip_events()
+    has_ended = threading.Event()
+
+    def watch() -> None:
+        watcher.update()
+        while not has_ended.wait(BAR_POLL_S if display.has_bar else LINES_POLL_S):
+            watcher.update()
+        watcher.update()
+
+    thread = threading.Thread(target=watch, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        has_ended.set()
+        thread.join()
+
+
+class Watcher:
+    """What is known of one daemon's training."""
+
+    def __init__(self, daemon: Daemon, display: Display, log: LogReader | None) -> None:
+        self._daemon = daemon
+        self._display = display
+        self._log = log
+        self._last_seq = 0
+        self._was_unreachable = False
+        self._round_began_at = time.monotonic()
+        self._run = ""  # its id
+        self._run_name = ""
+        self._partners = Partners()
+        self._departed: set[str] = set()
+        self._names: dict[str, str] = {}
+
+    def skip_events(self) -> None:
+        """Leave out the events up to now. Raises ControlError."""
+        self._last_seq = self._newest_seq()
+
+    def _newest_seq(self) -> int:
+        events = self._daemon.call("events.list", limit=1)["events"]
+        return events[-1]["seq"] if events else 0
+
+    def update(self) -> None:
+        """Show what has happened since the last call."""
+        try:
+            if self._was_unreachable and self._newest_seq() < self._last_seq:
+                self._last_seq = 0  # a restarted daemon counts anew
+            self._was_unreachable = False
+            answer = self._daemon.call("events.list", since=self._last_seq, limit=MAX_EVENTS)
+            self._show_log(with_events=False)
+            for event in answer["events"]:
+                self._last_seq = event["seq"]
+                self._on_event(event)
+            status = self._daemon.call("train.status")
+            self._show_departures(status)
+            is_slow = time.monotonic() - self._round_began_at > BRIEF_WAIT_S
+            self._display.show(progress_of(status, self._name_of_run(status), is_slow=is_slow))
+        except ControlError as error:
+            if error.exit_code == UNREACHABLE:
+                self._was_unreachable = True
+                self._show_log(with_events=True)
+            self._display.show(Progress(wait="the daemon does not answer"))
+
+    def _show_log(self, *, with_events: bool) -> None:
+        if self._log is not None:
+            for warning in self._log.new_warnings(with_events=with_events):
+                self._display.warn(warning)
+
+    def _on_event(self, event: Event) -> None:
+        kind = event["kind"]
+        data = event["data"]
+        if kind in WARNINGS:
+            name = self._name_of(data["peer"]) if "peer" in data else ""
+            self._display.warn(warning_of(kind, data, name))
+        elif kind in DEPARTURES:
+            self._departed.add(data["peer"])
+        elif kind == "member.returned":
+            self._departed.discard(data["peer"])
+        elif kind == "train.state" and data["state"] in RUN_BOUNDARIES:
+            self._partners = Partners()
+        elif kind == "train.round" and data.get("merged") is None:
+            self._round_began_at = time.monotonic()
+            if data["round"] <= self._partners.round:
+                self._partners = Partners()
+            for peer in self._partners.add_round(data):  # type: ignore[arg-type]
+                self._display.say(f"{self._name_of(peer)} takes part from round {data['round']}")
+
+    def _show_departures(self, status: TrainStatus) -> None:
+        is_under_way = status["state"] in ("training", "waiting")
+        if not is_under_way or status["round"] >= status["rounds"]:
+            return
+        neighbours = status["neighbour_states"]
+        absent = {peer for peer in neighbours if neighbours[peer]["state"] in ABSENT_STATES}
+        absent |= self._departed - set(neighbours)
+        is_waiting = status["state"] == "waiting"
+        for peer, last_round in self._partners.remove(absent, is_waiting=is_waiting).items():
+            self._display.say(f"{self._name_of(peer)} takes no part after round {last_round}")
+
+    def _name_of(self, peer: str) -> str:
+        if peer not in self._names:
+            members = self._daemon.call("overlay.members")
+            self._names = {member["peer"]: member["name"] for member in members}
+        return self._names.get(peer) or peer[:8]
+
+    def _name_of_run(self, status: TrainStatus) -> str:
+        """Return the name that the script has given its run, or else the job's."""
+        brief = status["job"]
+        if brief is None:
+            return ""
+        if brief["run"] != self._run:
+            job = self._daemon.call("job.show")["job"] or {}
+            self._run_name = job.get("experiment", {}).get("run") or brief["name"]
+            self._run = brief["run"]
+        return self._run_name
+
+
+def progress_of(status: TrainStatus, run: str, *, is_slow: bool) -> Progress:
+    """Pick from a daemon's status what a person who waits for the run wants to know. Partners that
+    a round waits for are named only if it `is_slow`."""
+    is_training = status["state"] == "training"
+    wait = _wait_of(status) if is_slow or not is_training else ""
+    if not status["rounds"] or not (status["round"] or is_training):
+        return Progress(run, wait=wait)
+    figures = [f"round {status['round']} of {status['rounds']}"]
+    if is_training and status.get("loss") is not None:
+        figures.append(f"loss {number(status['loss'])}")
+    if not wait and (partners := status.get("mixed")) is not None:
+        figures.append("1 partner" if partners == 1 else f"{partners} partners")
+    return Progress(run, status["round"] / status["rounds"], ", ".join(figures), wait)
+
+
+def _wait_of(status: TrainStatus) -> str:
+    state = status["state"]
+    if state == "training":
+        names = status["waiting"]["now"]
+        return f"waiting for {', '.join(names)}" if names else ""
+    if state == "no script":  # its reason says how to start one
+        return "waiting for the script to call gossipd.attach"
+    if state == "idle" and status["job"] is None:
+        return "waiting for the network's job"
+    return f"{state}: {status['reason']}" if status["reason"] else state
