@@ -55,6 +55,33 @@ def job_of(path: Path, bases_dir: Path | None = None) -> Job:
         raise SchemaError([Problem(str(path), "", f"cannot be read: {error}")]) from None
 
 
+def add_set_flag(command: argparse.ArgumentParser) -> None:
+    """Declare --set for a training script. Its result is a dictionary of texts."""
+    command.add_argument(
+        "--set",
+        action=_SetValue,
+        default={},
+        metavar="KEY=VALUE",
+        help="a value for the script's gossipd.config; repeatable",
+    )
+
+
+class _SetValue(argparse.Action):
+    def __call__(
+        self, parser: argparse.ArgumentParser, namespace: argparse.Namespace, text: Any, *_: object
+    ) -> None:
+        from gossipd.script.config_values import why_no_config  # --help should not wait for it
+
+        key, equals, value = text.partition("=")
+        if not equals:
+            raise argparse.ArgumentError(self, f"{text!r} has no value; write KEY=VALUE: lr=0.03")
+        if reason := why_no_config({key: value}):
+            raise argparse.ArgumentError(self, reason)
+        if key in namespace.set:
+            raise argparse.ArgumentError(self, f"{key} is given twice; a run has one value for it")
+        namespace.set = {**namespace.set, key: value}
+
+
 class ShowVersion(argparse.Action):
     """Print the program's name and version, and exit. Reads the version only now: this is slow."""
 

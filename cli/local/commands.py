@@ -7,8 +7,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from cli.arguments import described, job_of
-from cli.peer.run import add_set_flag
+from cli.arguments import add_set_flag, described, job_of
 
 if TYPE_CHECKING:
     from cli.local.scripts import Script

@@ -26,6 +26,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from cli.launcher.display import open_display
+from cli.launcher.guard import open_guard
+from cli.launcher.watching import watching
 from cli.local.daemons import (
     LocalPeer,
     PeerFailed,
@@ -37,9 +40,6 @@ from cli.local.daemons import (
 )
 from cli.local.report import draw, report
 from cli.local.scripts import RunningScript, Script, running_scripts
-from cli.peer.launcher.display import open_display
-from cli.peer.launcher.guard import open_guard
-from cli.peer.launcher.watching import watching
 from cli.tables import number, percent
 from gossipd.client import TIMED_OUT, USAGE, ControlError
 from gossipd.installing import install_command

@@ -16,8 +16,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from cli.launcher.guard import Guard
 from cli.local.daemons import STOP_S, LocalPeer, PeerFailed
-from cli.peer.launcher.guard import Guard
 from gossipd.script.config_values import FRESH, SET
 from gossipd.system import processes
 

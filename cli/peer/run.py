@@ -6,7 +6,7 @@ import argparse
 from pathlib import Path
 from typing import Any
 
-from cli.arguments import described, job_of
+from cli.arguments import add_set_flag, described, job_of
 from gossipd.system.folders import DATA_FOLDER_TEXT
 
 
@@ -34,33 +34,6 @@ def add_commands(commands: Any) -> None:
     add_set_flag(run)
     add("--fresh", action="store_true", help="repeat the experiment from new weights")
     add("script", nargs=argparse.REMAINDER, help="the script (or a command) and its arguments")
-
-
-def add_set_flag(command: argparse.ArgumentParser) -> None:
-    """Declare --set, which `gossipd local` has too. Its result is a dictionary of texts."""
-    command.add_argument(
-        "--set",
-        action=_SetValue,
-        default={},
-        metavar="KEY=VALUE",
-        help="a value for the script's gossipd.config; repeatable",
-    )
-
-
-class _SetValue(argparse.Action):
-    def __call__(
-        self, parser: argparse.ArgumentParser, namespace: argparse.Namespace, text: Any, *_: object
-    ) -> None:
-        from gossipd.script.config_values import why_no_config  # --help should not wait for it
-
-        key, equals, value = text.partition("=")
-        if not equals:
-            raise argparse.ArgumentError(self, f"{text!r} has no value; write KEY=VALUE: lr=0.03")
-        if reason := why_no_config({key: value}):
-            raise argparse.ArgumentError(self, reason)
-        if key in namespace.set:
-            raise argparse.ArgumentError(self, f"{key} is given twice; a run has one value for it")
-        namespace.set = {**namespace.set, key: value}
 
 
 def _run(arguments: argparse.Namespace) -> int:

@@ -21,10 +21,10 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from cli.peer.launcher.display import Display
-from cli.peer.launcher.foreground import Launcher, open_launcher, run_command
-from cli.peer.launcher.own_daemon import Interrupted, running_daemon
-from cli.peer.launcher.watching import watching
+from cli.launcher.display import Display
+from cli.launcher.foreground import Launcher, open_launcher, run_command
+from cli.launcher.watching import watching
+from cli.peer.script_daemon import Interrupted, running_daemon
 from cli.peer.script_job import submit_job
 from gossipd.client import ControlError, Target, connection_errors
 from gossipd.daemon import Daemon

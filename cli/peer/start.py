@@ -133,7 +133,7 @@ def _start(arguments: argparse.Namespace) -> int:
     if not arguments.launched:
         return _run_daemon(arguments, start, job)
 
-    from cli.peer.launcher.lifeline import as_daemon
+    from cli.launcher.lifeline import as_daemon
 
     with as_daemon(start.config.data_dir, Target(start.config.control_socket)):
         return _run_daemon(arguments, start, job)

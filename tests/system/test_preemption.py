@@ -139,7 +139,7 @@ def test_a_signal_during_the_start_leaves_no_daemon(launch, tmp_path):
 # In place of `gossipd run`: the launcher without a daemon, and a script that counts its signals.
 LAUNCHER = """#!{python}
 import pathlib, sys
-from cli.peer.launcher import foreground
+from cli.launcher import foreground
 with foreground.open_launcher("test") as launcher:
     foreground.run_command([sys.executable, "count.py"], pathlib.Path("socket"), {{}}, launcher)
 """

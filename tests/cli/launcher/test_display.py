@@ -6,10 +6,10 @@ import logging
 import pytest
 
 from cli import gossipd
+from cli.launcher.daemon_warnings import LogReader, warning_of
+from cli.launcher.display import Display, Progress
+from cli.launcher.partners import Partners
 from cli.logs import TextFormatter
-from cli.peer.launcher.daemon_warnings import LogReader, warning_of
-from cli.peer.launcher.display import Display, Progress
-from cli.peer.launcher.partners import Partners
 from daemon.events import EventLog
 from gossipd.api.events import WARNINGS
 from gossipd.system.status_line import StatusLine

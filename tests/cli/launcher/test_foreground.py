@@ -8,14 +8,14 @@ import sys
 import pytest
 
 from benchmarks.helpers.processes import descendants
+from cli.launcher.foreground import noted_signals
 from cli.local.daemons import wait_until
-from cli.peer.launcher.foreground import noted_signals
 
 pytestmark = pytest.mark.posix("Windows has no SIGUSR1 and no SIGHUP")
 
 LAUNCHER = """
 import pathlib, sys
-from cli.peer.launcher import foreground
+from cli.launcher import foreground
 with foreground.open_launcher("test") as launcher:
     code = foreground.run_command(sys.argv[2:], pathlib.Path(sys.argv[1]), {}, launcher)
 sys.exit(code)

@@ -28,7 +28,7 @@ def warning_of(kind: str, data: Mapping[str, Any], name: str = "") -> str:
     if kind in SELF_EXPLAINING and reason:
         return reason
     declared = WARNINGS[kind]
-    description = get_args(declared)[1] if get_args(declared) else declared.__doc__
+    description = str(get_args(declared)[1] if get_args(declared) else declared.__doc__)
     finding = description[0].lower() + description[1:].removesuffix(".")
     if subject := name or data.get("address") or data.get("from"):
         finding += f" ({subject})"

@@ -50,7 +50,7 @@ class Guard:
 def open_guard() -> Iterator[Guard]:
     """Start the guard, and end it with the block. Raises OSError."""
     process = processes.start(
-        module_command("cli.peer.launcher.guard"),
+        module_command("cli.launcher.guard"),
         processes.Kind.APART,
         stdin=subprocess.PIPE,
         stdout=sys.stderr if is_capable(sys.stderr) else subprocess.DEVNULL,

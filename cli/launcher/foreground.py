@@ -25,8 +25,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from cli.peer.launcher.display import Display, open_display
-from cli.peer.launcher.guard import Guard, open_guard
+from cli.launcher.display import Display, open_display
+from cli.launcher.guard import Guard, open_guard
 from gossipd.cores import script_thread_variables
 from gossipd.script.preemption import MARKER, SIGNAL_SPREAD_S
 from gossipd.system import processes

@@ -10,9 +10,9 @@ import threading
 import time
 from collections.abc import Iterator
 
-from cli.peer.launcher.daemon_warnings import LogReader, warning_of
-from cli.peer.launcher.display import Display, Progress
-from cli.peer.launcher.partners import Partners
+from cli.launcher.daemon_warnings import LogReader, warning_of
+from cli.launcher.display import Display, Progress
+from cli.launcher.partners import Partners
 from cli.tables import number
 from gossipd.api.events import WARNINGS, Event
 from gossipd.api.training import TrainStatus

@@ -20,10 +20,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from cli.launcher import lifeline
+from cli.launcher.daemon_warnings import LogReader
+from cli.launcher.display import Display
 from cli.local.daemons import end_process
-from cli.peer.launcher import lifeline
-from cli.peer.launcher.daemon_warnings import LogReader
-from cli.peer.launcher.display import Display
 from cli.peer.start import FLAGS
 from daemon.config.remembered import recall
 from gossipd.client import REFUSED, TIMED_OUT, USAGE, ControlError, locate
