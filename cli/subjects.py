@@ -54,7 +54,7 @@ GOSSIPCTL = (
     Subject(f"{STUDY}.sites", ("sites",), "results"),
     Subject(f"{STUDY}.verify", ("verify",), "results"),
     Subject("cli.control.training", ("train",), "training"),
-    Subject("cli.control.history", ("metrics",), "training"),
+    Subject("cli.control.metrics", ("metrics",), "training"),
     Subject("cli.control.jobs", ("data",), "training"),
     Subject("cli.control.members", ("topology",), "training"),
     Subject("cli.control.landscape", ("landscape",), "training"),

@@ -19,6 +19,7 @@ import trio
 from daemon.config.settings import Config
 from daemon.control.app import Service
 from daemon.control.auditing import Auditor
+from daemon.control.errors import refused
 from daemon.control.refusals import Refusals
 from daemon.control.transfers import Transfers
 from daemon.events import EventLog
@@ -26,9 +27,11 @@ from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.training.checkpoint_folders import SavedRun
 from daemon.job.training.extension import Extension
+from gossipd.api.runs import DescribedRun
 from gossipd.api.sites import SiteFigures, SitesTotal
-from gossipd.launch import has_study
+from gossipd.launch import NO_STUDY, has_study
 
 STUDY_APPLICATION = "gossipd_study.application:StudyApplication"
 STUDY_API = "gossipd_study.api"  # searched for @method, like daemon.api
@@ -81,6 +84,16 @@ class Application:
 
     async def check_approval(self, job: LocalJob, least_records: int) -> None:
         """Raise RpcError unless the owner can approve the job, and `least_records` if not 0."""
+
+    async def describe_runs(
+        self, job: LocalJob, trained: list[SavedRun], *, with_current: bool
+    ) -> list[DescribedRun]:
+        """Describe the `trained` runs, those with an answer, and perhaps the current one.
+
+        Raises RpcError."""
+        if with_current and job.posted is not None:
+            raise refused(NO_STUDY)
+        return []
 
     # The control API.
 

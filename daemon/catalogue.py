@@ -50,6 +50,7 @@ from daemon.job.training.launcher import StartLearner
 from daemon.job.training.places import Places
 from daemon.member_names import MemberNames
 from daemon.results.run_record import keep_record
+from daemon.results.script_runs import adopt_earlier_runs
 from daemon.storage.sent import SentLog
 from daemon.storage.store import Store
 from learner.job.settings import Job
@@ -207,6 +208,7 @@ class Catalogue:
             added.ended.set()
 
     async def _work(self, job: LocalJob) -> None:
+        await adopt_earlier_runs(job)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(job.work)
             nursery.start_soon(keep_record, job, self._application)

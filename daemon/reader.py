@@ -12,8 +12,9 @@ Rules kept here:
   whether its certificate is valid;
 - it works on a copy of the database, which it converts if an earlier version wrote it. Checkpoints
   are read where they are;
-- it offers the methods that declare so (`WithoutDaemon`): those that read, the exports, and the
-  withdrawals, for which a daemon would train first. Beyond that, it writes only the audit log.
+- it offers the methods that declare so (`WithoutDaemon`): those that read, the exports, the
+  deletion of checkpoints, and the withdrawals, for which a daemon would train first. Beyond that,
+  it writes only the audit log.
 """
 
 from __future__ import annotations
@@ -51,11 +52,13 @@ from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
 from daemon.job.life import State, Status
 from daemon.job.local_job import LocalJob
+from daemon.job.monitors.run_table import outcome_of
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.round.counter import RoundCounter
 from daemon.migration import KEPT, VERSION, DirectoryTooNew, open_store
 from daemon.node import Node
 from daemon.results.run_record import read_record
+from daemon.results.script_runs import adopt_earlier_runs
 from daemon.results.stored_runs import StoredRuns
 from daemon.storage.database import DATABASE
 from daemon.storage.members import MemberKeeper
@@ -79,6 +82,11 @@ NO_DAEMON = "no daemon runs"
 NO_ADDRESS = "ws://127.0.0.1:0"  # for the status, which needs one
 # A report has this as the reason why it lacks intervals and plots.
 NEEDS_DAEMON = "no daemon runs, and gossipctl compare was not run on the last model."
+DELETE = "model.delete"
+UNRECORDED = (
+    "nothing was deleted: an earlier release has written this directory, and keeps its runs'"
+    " settings only in their checkpoints. Start the daemon once, and try again"
+)
 ENDS = {"train.finished": State.FINISHED, "train.finished_alone": State.FINISHED_ALONE}
 # What makes a directory unreadable.
 FAILURES = (DirectoryTooNew, KeyUnusable, SchemaError, StoreFailed, OSError, sqlite3.Error)
@@ -98,8 +106,10 @@ class NoNetwork:
 class Reader:
     """The methods of a node that only reads. Implements `control.app.Service`."""
 
-    def __init__(self, node: Node, data_dir: Path) -> None:
+    def __init__(self, node: Node, data_dir: Path, unrecorded: set[str]) -> None:
+        """`unrecorded`: the ids of the jobs whose table of runs is only in the database's copy."""
         self.node = node
+        self._unrecorded = unrecorded
         self._auditor = Auditor(data_dir, is_strict=False)  # the disk may be read-only
 
     async def methods(self, job: str) -> Mapping[str, Method]:
@@ -114,11 +124,13 @@ class Reader:
                 return method
             case WithoutDaemon.EVALUATES | WithoutDaemon.EXPORTS:
                 return _without_download(method, job)
+            case WithoutDaemon.WRITES if method.name == DELETE and job.id in self._unrecorded:
+                return _refusing(method, UNRECORDED)
             # The oldest directories are read through a temporary one, where a change would be lost.
             case WithoutDaemon.WRITES if self.node.config.data_dir == self._auditor.data_dir:
                 return method
             case _:
-                return _refusing(method)
+                return _refusing(method, UNRECORDED if method.name == DELETE else NEEDS_DAEMON)
 
     async def events_of(self, job: str) -> EventLog:
         """The events of a job. Raises RpcError."""
@@ -140,10 +152,10 @@ class Reader:
             raise job_invalid(f"{found}; the jobs here: {', '.join(names) or 'none'}") from None
 
 
-def _refusing(method: Method) -> Method:
+def _refusing(method: Method, reason: str) -> Method:
     @functools.wraps(method.handler)
     async def handler(*_: object, **__: object) -> NoReturn:
-        raise RpcError(Code.NOT_TRAINING, NEEDS_DAEMON)
+        raise RpcError(Code.NOT_TRAINING, reason)
 
     return replace(method, handler=handler)
 
@@ -154,9 +166,8 @@ def _without_download(method: Method, job: LocalJob) -> Method:
     @functools.wraps(method.handler)
     async def handler(**given: Any) -> Any:
         config, run = job.config, given.get("run") or job.run
-        for saved in await StoredRuns(job).all():
-            if saved.run != run or saved.newest is None or (settings := saved.job) is None:
-                continue
+        saved = await StoredRuns(job).find(run)
+        if saved is not None and saved.newest is not None and (settings := saved.job) is not None:
             evaluates = method.without_daemon is WithoutDaemon.EVALUATES
             needs_data = evaluates or not read_meaning(saved.newest)
             downloads = DOWNLOAD in settings.local_names(own_data=bool(config.data.source))
@@ -181,9 +192,12 @@ async def open_reader(config: Config, folder: Path) -> AsyncIterator[Reader]:
         async with open_unwrapping_nursery() as nursery:
             found = _idle_node(config, store, credentials, nursery)
             await found.catalogue.restore()
+            unrecorded = set()
             for job in found.catalogue.jobs():
+                if await adopt_earlier_runs(job):
+                    unrecorded.add(job.id)
                 await _restore_progress(job)
-            yield Reader(found, data_dir)
+            yield Reader(found, data_dir, unrecorded)
             nursery.cancel_scope.cancel()
 
 
@@ -277,12 +291,12 @@ async def _restore_progress(job: LocalJob) -> None:
 async def _restore_position(job: LocalJob, rounds: int) -> None:
     progress = job.local.progress
     RoundCounter.restore(progress.position, round=0, trained=0, rounds=rounds)
-    for saved in await StoredRuns(job).all():
-        if saved.run == job.run and (metadata := saved.metadata) is not None:
-            RoundCounter.restore(
-                progress.position, round=metadata.round, trained=metadata.trained, rounds=rounds
-            )
-            Checkpoints.restore(progress, metadata.round)
+    saved = await StoredRuns(job).find(job.run)
+    if saved is not None and (metadata := saved.metadata) is not None:
+        RoundCounter.restore(
+            progress.position, round=metadata.round, trained=metadata.trained, rounds=rounds
+        )
+        Checkpoints.restore(progress, metadata.round)
 
 
 def _stored_state(job: LocalJob) -> State:
@@ -292,6 +306,9 @@ def _stored_state(job: LocalJob) -> State:
     if not job.posted.job.trains:
         return State.FINISHED if job.extension.is_complete else State.STOPPED
     position = job.local.progress.position
+    outcome = outcome_of(job.local.store, job.run)
+    if outcome is not None and outcome.round == position.round:
+        return State.FINISHED_ALONE if outcome.is_alone else State.FINISHED
     record = read_record(job.local.store, job.run)
     # A peer that has finished alone goes on when the others return.
     ends = [

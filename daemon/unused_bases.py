@@ -32,5 +32,7 @@ async def remove_unused_bases(catalogue: Catalogue) -> int:
 
 def _of_saved_runs(jobs: list[LocalJob]) -> set[str]:
     """Their models mean nothing without their bases."""
-    saved = (run.job for job in jobs for run in saved_runs(job.config.data_dir))
-    return {base.digest for job in saved if job is not None and (base := job.base) is not None}
+    saved = (run for job in jobs for run in saved_runs(job.config.data_dir))
+    # Checking a job takes long, and only one with a base has this key.
+    with_base = (run.job for run in saved if run.metadata and '"pinned"' in run.metadata.job)
+    return {job.base.digest for job in with_base if job is not None and job.base is not None}

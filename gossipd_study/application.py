@@ -19,11 +19,14 @@ from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.training.checkpoint_folders import SavedRun
 from daemon.node import Node
+from gossipd.api.runs import DescribedRun
 from gossipd.api.sites import SiteFigures, SitesTotal
 from gossipd_study.extension import StudyExtension
 from gossipd_study.page.steps.uploads import ID, Uploads
 from gossipd_study.site_figures import comparisons, sites
+from gossipd_study.totals.journal import TIMES_KEY
 from learner.job.data_sources import path_of, upload_with
 
 if TYPE_CHECKING:
@@ -83,6 +86,17 @@ class StudyApplication(Application):
         await check_matched(self.steps(job.id).state, job)
         if least_records and posted is not None:
             threshold.check_approval(job.local, posted, least_records)
+
+    async def describe_runs(
+        self, job: LocalJob, trained: list[SavedRun], *, with_current: bool
+    ) -> list[DescribedRun]:
+        store = job.local.store
+        answer_times = await store.in_thread(store.get, TIMES_KEY)
+        if not (with_current or trained or answer_times):
+            return []
+        from gossipd_study.api.runs import describe_runs
+
+        return await describe_runs(job, trained, with_current=with_current)
 
     # The control API.
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from cli.arguments import described
+from cli.control import run_names
 from cli.printable import printable_answer
 from cli.tables import number, pairs
 from cli.terminal import elapsed
@@ -57,10 +58,8 @@ class Commands:
 
 
 def takes_run(command: argparse.ArgumentParser) -> None:
-    """Add an optional RUN."""
-    command.add_argument(
-        "earlier", nargs="?", metavar="RUN", help="an earlier run, from 'gossipctl model list'"
-    )
+    """Add an optional RUN. The command needs `shows` or `finding_run`, which turn it into an id."""
+    command.add_argument("earlier", nargs="?", metavar="RUN", help=run_names.HELP)
 
 
 def chosen_run(arguments: Arguments) -> dict[str, str]:
@@ -97,7 +96,7 @@ def shows(method: str, view: View[Any], *parameters: str, doing: str = "waiting"
         given = {name: getattr(arguments, name) for name in parameters} | chosen_run(arguments)
         present(lambda: call(target, method, given), view, arguments, doing=doing)
 
-    return run
+    return run_names.finding_run(run)
 
 
 def present(

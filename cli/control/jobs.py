@@ -20,6 +20,7 @@ from cli.control.command import (
     shows,
     takes_run,
 )
+from cli.control.run_names import finding_run
 from cli.control.runs import add_run_actions
 from cli.control.withdrawal import add_withdrawal_actions
 from cli.job_files import job_in
@@ -40,7 +41,7 @@ def add_commands(commands: Commands) -> None:
     add_actions(group)
     show = group.add(
         "show", "show the current job, or that of an earlier run", _show,
-        "gossipctl job show", "gossipctl job show 3-0123456789abcdef",
+        "gossipctl job show", "gossipctl job show 3",
     )  # fmt: skip
     takes_run(show)
     approval = group.add(
@@ -71,7 +72,7 @@ def add_commands(commands: Commands) -> None:
     approval.add_argument("--full", action="store_true", help="show all details before asking")
     add_withdrawal_actions(group)
     code = group.add(
-        "code", "show the code that a job brings along", show_code,
+        "code", "show the code that a job brings along", finding_run(show_code),
         "gossipctl job code", "gossipctl job code > net.py",
     )  # fmt: skip
     takes_run(code)

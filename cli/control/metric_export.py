@@ -1,4 +1,4 @@
-"""The metrics of a run for other programs: CSV, TensorBoard and MLflow."""
+"""The metrics of runs for other programs: CSV, TensorBoard and MLflow."""
 
 from __future__ import annotations
 
@@ -6,23 +6,64 @@ import csv
 import math
 import posixpath
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO
 
+from cli.control.run_names import settings_of
 from gossipd.client import Target, call
 
 if TYPE_CHECKING:
     from gossipd.api.metrics import StoredRound
+    from gossipd.api.runs import DescribedRun
+    from gossipd.script.config_values import Config
 
 PAGE = 5000  # rounds in one answer
 BATCH = 1000  # metrics in one request to MLflow, its limit; and 100 parameters
 MAX_PARAMETERS, MAX_VALUE = 100, 6000
 MAX_NAME = 250
+MAX_FOLDER = 100  # characters of ASCII
 
 
 class MissingLibrary(Exception):
     """A library of the extra `export` is not installed."""
+
+
+@dataclass(slots=True)
+class History:
+    """A run and its rounds. `run` is its id, or '' for the current one. The `label` tells it apart
+    from the other chosen runs. It is not `described` if `gossipctl job runs` lacks it."""
+
+    run: str
+    label: str
+    described: DescribedRun | None
+    rounds: list[StoredRound] = field(default_factory=list)
+
+    @property
+    def number(self) -> int | str:
+        """Its number in the table of runs, or else its id."""
+        return (self.described.get("row") if self.described else None) or self.run
+
+    @property
+    def name(self) -> str:
+        """The name that its script has given it, or ''."""
+        return self.described.get("name", "") if self.described else ""
+
+    @property
+    def folder(self) -> str:
+        """The label as a file name. It begins with the number or id, so no other run has it."""
+        return re.sub(r"[^A-Za-z0-9.=+-]+", "_", self.label)[:MAX_FOLDER].rstrip("._")
+
+    @property
+    def parameters(self) -> Config:
+        """Its config, the job's settings that differ between runs, and its number and name."""
+        if self.described is None or "row" not in self.described:
+            return {}
+        parameters: Config = {"run.number": self.number, "run.name": self.name}
+        for key, value in settings_of(self.described).items():
+            parameters[key] = value if isinstance(value, int | float | str) else str(value)
+        return parameters
 
 
 def all_rounds(target: Target, since: int = 0, run: str = "") -> list[StoredRound]:
@@ -52,31 +93,46 @@ def figures(row: StoredRound) -> dict[str, float]:
     }
 
 
-def write_csv(rows: list[StoredRound], file: TextIO) -> None:
-    """One line a round: its number, its end as Unix time, and all figures that any round has."""
-    found = [figures(row) for row in rows]
-    names = list(dict.fromkeys(name for values in found for name in values))
-    writer = csv.writer(file, lineterminator="\n")
-    writer.writerow(["round", "at", *names])
-    for row, values in zip(rows, found, strict=True):
-        writer.writerow([row["round"], row["at"], *(values.get(name, "") for name in names)])
+def write_csv(histories: Sequence[History], file: TextIO, *, names_runs: bool = False) -> None:
+    """One line a round: perhaps its run's number, its own, its end as Unix time, and all figures
+    that any round has."""
+    lines: list[dict[str, Any]] = []
+    for history in histories:
+        run = {"run": history.number} if names_runs else {}
+        for row in history.rounds:
+            lines.append({**run, "round": row["round"], "at": row["at"], **figures(row)})
+    names = list(dict.fromkeys(name for line in lines for name in line))
+    writer = csv.DictWriter(file, names, lineterminator="\n")
+    writer.writeheader()
+    writer.writerows(lines)
 
 
-def to_tensorboard(rows: list[StoredRound], folder: Path) -> None:
-    """Write an event file. Raises MissingLibrary, OSError."""
+def to_tensorboard(history: History, folder: Path) -> None:
+    """Write event files, with the parameters as hparams. Raises MissingLibrary, OSError."""
     try:
+        from tensorboard.compat.proto.event_pb2 import Event
+        from tensorboard.plugins.hparams.summary_v2 import hparams_pb
         from tensorboard.summary import Writer
+        from tensorboard.summary.writer.event_file_writer import EventFileWriter
     except ImportError:
         raise MissingLibrary("tensorboard") from None
+    if parameters := history.parameters:
+        began_at = history.rounds[0]["at"]
+        summary = hparams_pb(parameters, trial_id=history.folder, start_time_secs=began_at)
+        events = EventFileWriter(str(folder))
+        events.add_event(Event(wall_time=began_at, summary=summary))
+        events.close()
     writer = Writer(str(folder))
-    for row, name, value in _samples(rows):
+    for row, name, value in _samples(history.rounds):
         writer.add_scalar(name, value, row["round"], wall_time=row["at"])
     writer.close()
 
 
-def to_mlflow(rows: list[StoredRound], experiment: str, name: str, job: dict[str, Any]) -> str:
-    """Write a run with the job's settings, to the server in $MLFLOW_TRACKING_URI; returns its id.
-    Raises MissingLibrary, and OSError for what MLflow refuses."""
+def to_mlflow(
+    history: History, experiment: str, *, name: str, peer: str, job: dict[str, Any]
+) -> str:
+    """Write a run with its parameters and the job's settings, to the server in
+    $MLFLOW_TRACKING_URI; returns its id. Raises MissingLibrary, and OSError for what it refuses."""
     try:
         from mlflow import MlflowClient
         from mlflow.entities import Metric, Param
@@ -85,7 +141,12 @@ def to_mlflow(rows: list[StoredRound], experiment: str, name: str, job: dict[str
         raise MissingLibrary("mlflow-skinny") from None
     from learner.schema import flat  # imported here: few commands need it
 
-    settings, samples = flat(job), list(_samples(rows))
+    settings = flat(job)
+    for key, value in history.parameters.items():
+        if "." not in key and key in settings:  # a config may have a seed too
+            settings[f"job.{key}"] = settings[key]
+        settings[key] = value
+    samples = list(_samples(history.rounds))
     keys, names = mlflow_names(settings), mlflow_names(name for _, name, _ in samples)
     parameters = [Param(keys[key], str(value)[:MAX_VALUE]) for key, value in settings.items()]
     metrics = [
@@ -96,7 +157,7 @@ def to_mlflow(rows: list[StoredRound], experiment: str, name: str, job: dict[str
         client = MlflowClient()
         known = client.get_experiment_by_name(experiment)
         where = known.experiment_id if known else client.create_experiment(experiment)
-        run = client.create_run(where, run_name=name).info.run_id
+        run = client.create_run(where, run_name=name, tags={"peer": peer}).info.run_id
         for start in range(0, len(parameters), MAX_PARAMETERS):
             client.log_batch(run, params=parameters[start : start + MAX_PARAMETERS])
         for start in range(0, len(metrics), BATCH):

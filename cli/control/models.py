@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
@@ -20,11 +19,20 @@ from cli.control.command import (
     takes_run,
 )
 from cli.control.model_folder import export_folder, is_folder
+from cli.control.run_names import (
+    HELP,
+    find_run,
+    finding_run,
+    fitting_runs,
+    is_id,
+    listed_runs,
+    run_id,
+)
 from cli.subjects import study_function
 from cli.tables import moment, size, table
 from cli.transfers import export_model, import_model, write_errors
 from cli.without_daemon import also_without_daemon
-from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
+from gossipd.client import MAX_TIMEOUT_S, REFUSED, USAGE, ControlError, Target, call
 from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES
 from gossipd.tasks import metrics
 from learner.metadata.checkpoint_metadata import PREFIX_BYTES, read_metadata
@@ -37,6 +45,15 @@ AS_FOLDER = (
     "this is a file with the script's own names. For from_pretrained, export a folder: end its name"
     " with /"
 )
+PICKLE_ENDINGS = (".pt", ".pth", ".bin", ".ckpt")
+NO_PICKLE = (
+    "this file is safetensors, whatever its name, so torch.load cannot read it. Load it with"
+)
+LOAD_SCRIPT_MODEL = (
+    "from safetensors.torch import load_file; model.load_state_dict(load_file({file!r}))"
+)
+FROZEN = "It lacks weights that the script has frozen; if there are any, add strict=False"
+LOAD_MODEL = "import gossipd; model = gossipd.load({file!r})"
 
 
 def add_commands(commands: Commands) -> None:
@@ -44,13 +61,13 @@ def add_commands(commands: Commands) -> None:
     group = commands.group("model", "export, import and evaluate models; delete checkpoints")
     evaluate = group.add(
         "evaluate", "evaluate the current model, or an earlier run's, on held-out data", _evaluate,
-        "gossipctl model evaluate", "gossipctl model evaluate 3-0123456789abcdef",
+        "gossipctl model evaluate", "gossipctl model evaluate 3",
     )  # fmt: skip
     takes_run(evaluate)
     export = group.add(
         "export", "write the current model, or an earlier run's, to a safetensors file", _export,
         "gossipctl model export model.safetensors", "gossipctl model export my-adapter/",
-        "gossipctl model export earlier.safetensors 3-0123456789abcdef",
+        "gossipctl model export earlier.safetensors 3",
     )  # fmt: skip
     export.add_argument(
         "file",
@@ -81,17 +98,22 @@ def add_commands(commands: Commands) -> None:
     )  # fmt: skip
     import_.add_argument(
         "file", metavar="FILE|RUN",
-        help="a safetensors file, or a run from 'model list'",
+        help=f"a safetensors file, or {HELP}",
     )  # fmt: skip
     group.add(
         "list", "list the runs with checkpoints at this peer",
         also_without_daemon(shows("model.list", runs)), "gossipctl model list",
     )  # fmt: skip
     delete = group.add(
-        "delete", "permanently delete the checkpoints of runs",
-        shows("model.delete", deleted, "runs"), "gossipctl model delete 3-0123456789abcdef",
+        "delete", "permanently delete the checkpoints of runs, and keep their metrics", _delete,
+        "gossipctl model delete 3 4", "gossipctl model delete --old",
     )  # fmt: skip
-    delete.add_argument("runs", nargs="+", metavar="RUN", help="a run from 'model list'")
+    delete.add_argument("runs", nargs="*", metavar="RUN", help=HELP)
+    delete.add_argument(
+        "--old",
+        action="store_true",
+        help="all runs but the current one, and the other runs of its experiment",
+    )
 
 
 def _evaluate(target: Target, arguments: Arguments) -> None:
@@ -124,6 +146,7 @@ def _export(target: Target, arguments: Arguments) -> None:
     (_write if arguments.own else also_without_daemon(_write))(target, arguments)
 
 
+@finding_run
 def _write(target: Target, arguments: Arguments) -> None:
     wanted = ({"best": True} if arguments.best else {}) | chosen_run(arguments)
     patient, file = _patient(target, arguments), Path(arguments.file)
@@ -148,8 +171,8 @@ def _write(target: Target, arguments: Arguments) -> None:
         present(lambda: export_own(target, file, arguments.own), plain, arguments, doing="training")
     else:
         present(ask, plain, arguments, doing="exporting")
-    if not arguments.json and _is_meant_for_a_library(file):
-        print(f"gossipctl: {AS_FOLDER}", file=sys.stderr)
+    if not arguments.json and (advice := _how_to_load(file)):
+        print(f"gossipctl: {advice}", file=sys.stderr)
     if not chosen_run(arguments):
         say_if_unfinished(target, arguments)
 
@@ -172,12 +195,20 @@ def _check_replaceable(file: Path) -> None:
         raise ControlError(REFUSED, message, {"kind": "bad_path"})
 
 
-def _is_meant_for_a_library(file: Path) -> bool:
-    """Whether a script's model was written to a file with the name of a folder, or of PEFT's."""
-    if file.is_file() and (not file.suffix or file.name == "adapter_model.safetensors"):
-        with suppress(OSError, ValueError, KeyError, TypeError):
-            return bool(json.loads(read_metadata(file)[EXPORTED])["model"]["name"] == "script")
-    return False
+def _how_to_load(file: Path) -> str:
+    """Advice on an exported file whose name promises another format; '' for any other."""
+    is_for_pickle = file.suffix.lower() in PICKLE_ENDINGS
+    is_for_library = not file.suffix or file.name == "adapter_model.safetensors"
+    if not (is_for_pickle or is_for_library) or not file.is_file():
+        return ""
+    is_of_script = False
+    with suppress(OSError, ValueError, KeyError, TypeError):
+        is_of_script = json.loads(read_metadata(file)[EXPORTED])["model"]["name"] == "script"
+    if is_for_library:
+        return AS_FOLDER if is_of_script else ""
+    if is_of_script:
+        return f"{NO_PICKLE}\n  {LOAD_SCRIPT_MODEL.format(file=str(file))}\n{FROZEN}"
+    return f"{NO_PICKLE}\n  {LOAD_MODEL.format(file=str(file))}"
 
 
 def _why_not_chosen(target: Target) -> str:
@@ -208,11 +239,12 @@ def _patient(target: Target, arguments: Arguments) -> Target:
 
 def _import(target: Target, arguments: Arguments) -> None:
     file = Path(arguments.file)
-    is_run = re.fullmatch(r"[0-9]+-[0-9a-f]{16}", arguments.file) and not file.exists()
+    word = arguments.file
+    may_be_run = file.name == word and not file.exists()
 
     def ask() -> Any:
-        if is_run:
-            return call(target, "model.import", {"path": arguments.file})
+        if may_be_run and (is_id(word) or fitting_runs(listed_runs(target), word)):
+            return call(target, "model.import", {"path": run_id(target, word)})
         return import_model(target, file)
 
     present(ask, plain, arguments, doing="importing")
@@ -222,7 +254,8 @@ def runs(answer: RunList) -> str:
     """`gossipctl model list`."""
     if not answer["runs"]:
         return "there are no checkpoints yet"
-    rows = [
+    head: tuple[str, ...] = ("RUN", "JOB", "ROUND", "SAVED", "SIZE", "")
+    rows: list[tuple[Any, ...]] = [
         (
             run["run"],
             run["name"] or None,
@@ -233,11 +266,65 @@ def runs(answer: RunList) -> str:
         )
         for run in answer["runs"]
     ]
-    shown = table(("RUN", "JOB", "ROUND", "SAVED", "SIZE", ""), rows)
-    total = f"{size(answer['size_bytes'])} in total"
-    return f"{shown}\n\n{total}\ndates, changes and answers: gossipctl job runs"
+    notes = [f"{size(answer['size_bytes'])} in total"]
+    if any("row" in run for run in answer["runs"]):
+        head = ("RUN", "NAME", "ID", *head[1:])
+        rows = [
+            (run.get("row"), run.get("run_name") or None, *row)
+            for run, row in zip(answer["runs"], rows, strict=True)
+        ]
+        notes.append("settings and metrics: gossipctl job runs")
+        notes.append("to free the disk and keep those: gossipctl model delete --old")
+    else:
+        notes.append("dates, changes and answers: gossipctl job runs")
+    return "\n".join([table(head, rows), "", *notes])
+
+
+def _delete(target: Target, arguments: Arguments) -> None:
+    if not arguments.runs and not arguments.old:
+        raise ControlError(USAGE, "name the runs whose checkpoints are deleted, or give --old")
+    also_without_daemon(_delete_checkpoints)(target, arguments)
+
+
+def _delete_checkpoints(target: Target, arguments: Arguments) -> None:
+    params: dict[str, Any] = {"runs": _saved_versions(target, arguments.runs)}
+    if arguments.old:  # daemons of earlier releases do not know it
+        params["old"] = True
+    present(lambda: call(target, "model.delete", params), deleted, arguments, doing="deleting")
+
+
+def _saved_versions(target: Target, words: list[str]) -> list[str]:
+    """The ids that the words mean. A number or a name means all versions of its run that have
+    checkpoints. Raises ControlError."""
+    if all(map(is_id, words)):
+        return words
+    listed = listed_runs(target)
+    saved = {run["run"] for run in call(target, "model.list")["runs"]}
+    ids = []
+    for word in words:
+        if is_id(word) or (run := find_run(listed, word)) is None:
+            ids.append(word)
+        else:
+            earlier = [version for version in run.get("versions", ()) if version in saved]
+            ids += earlier or [run["run"]]
+    return ids
 
 
 def deleted(answer: DeletedRuns) -> str:
     """`gossipctl model delete`."""
-    return f"deleted {', '.join(answer['deleted'])}: {size(answer['size_bytes'])} freed"
+    if not answer["deleted"]:
+        return "there are no old checkpoints, so nothing was deleted"
+    rows = answer.get("rows", {})  # older daemons lack it
+    names = [run for run in answer["deleted"] if run not in rows]
+    if numbers := sorted(set(rows.values())):
+        names.insert(0, f"the checkpoints of run{'s' if numbers[1:] else ''} {_ranges(numbers)}")
+    text = f"deleted {', '.join(names)}: {size(answer['size_bytes'])} freed"
+    return f"{text}\nsettings and metrics stay: gossipctl job runs" if numbers else text
+
+
+def _ranges(numbers: list[int]) -> str:
+    """Write sorted numbers as '1 to 4, 7'."""
+    firsts = [number for number in numbers if number - 1 not in numbers]
+    lasts = [number for number in numbers if number + 1 not in numbers]
+    spans = zip(firsts, lasts, strict=True)
+    return ", ".join(str(first) if first == last else f"{first} to {last}" for first, last in spans)

@@ -6,6 +6,7 @@ import time
 from typing import TYPE_CHECKING
 
 from cli.control.command import Arguments, Commands, present, shows
+from cli.control.run_table import run_table
 from cli.tables import pairs
 from cli.without_daemon import also_without_daemon
 from gossipd.client import Target, call
@@ -25,7 +26,7 @@ def add_run_actions(group: Commands) -> None:
     """Declare the commands of this module in the group `job`."""
     group.add(
         "runs",
-        "list the runs, each with its date, what has changed, and its answer",
+        "compare the runs: what differs between them, and their results",
         also_without_daemon(shows("job.runs", runs)),
         "gossipctl job runs",
     )
@@ -74,11 +75,16 @@ def _repeat(target: Target, arguments: Arguments) -> None:
 
 def runs(answer: DescribedRuns) -> str:
     """`gossipctl job runs`."""
-    return "\n\n".join(map(_run, answer["runs"])) or "there is no job yet"
+    of_scripts = [run for run in answer["runs"] if "row" in run]
+    others = [run for run in answer["runs"] if "row" not in run]
+    if not of_scripts:
+        return "\n\n".join(_run(run, run["number"]) for run in others) or "there is no job yet"
+    # The table has the numbers, so the runs of other jobs go by their ids.
+    return "\n\n".join([*(_run(run, run["run"]) for run in others), run_table(of_scripts[::-1])])
 
 
-def _run(run: DescribedRun) -> str:
-    title = f"Run {run['number']}"
+def _run(run: DescribedRun, name: int | str) -> str:
+    title = f"Run {name}"
     if run["at"]:
         title += ", " + time.strftime("%d %B %Y", time.localtime(run["at"])).lstrip("0")
     if not run["is_finished"]:

@@ -24,9 +24,11 @@ import trio
 from daemon.application import Application
 from daemon.events import Event
 from daemon.job.local_job import LocalJob
+from daemon.job.monitors.run_table import outcome_of
 from daemon.job.state.contribution import events_key
 from daemon.storage.job_store import JobStore
 from daemon.version import VERSION
+from gossipd.api.metrics import ModelFigures
 from gossipd.api.record import RecordedEvent, RunHistory
 from overlay.wire.messages import PROTOCOL_VERSION
 
@@ -44,6 +46,7 @@ TOLD = (
     "privacy.confirmed", "disk.full", "clock.wrong", "data.changed", "sum.failed",
     "circle.approved",
 )  # fmt: skip
+ENDS = ("train.finished", "train.finished_alone")
 # What else makes two events different: a warning of another kind is another one.
 TELLS_APART = ("peer", "kind", "cause", "state", "order")
 
@@ -69,13 +72,16 @@ async def keep_record(job: LocalJob, application: Application) -> None:
                 continue
             if progress.run != run:
                 run = progress.run
-                record = await job.local.store.in_thread(read_record, job.local.store, run)
+                # No await, so that no other run begins before the event is noted.
+                record = read_record(job.local.store, run)
             before, looked_at = json.dumps(record), now
             _note_myself(record, job)
             _note_members(record, job)
             sites, total = application.site_figures(job)
             record |= {"sites": sites, "total": total}
-            if event.kind in TOLD:
+            # The next run may have begun since its predecessor has reported its end.
+            is_of_earlier_run = event.kind in ENDS and not progress.is_ready
+            if event.kind in TOLD and not is_of_earlier_run:
                 _note_event(record, event, job)
             # A write that fails reports a full disk again, so the next other event writes this one.
             if (text := json.dumps(record)) != before and event.kind != "disk.full":
@@ -91,6 +97,8 @@ def read_record(store: JobStore, run: str) -> RunHistory:
 def read_history(store: JobStore, run: str) -> RunHistory:
     """Read the record of a run for the control API: without the marks that tell events apart."""
     record = read_record(store, run)
+    if (outcome := outcome_of(store, run)) is not None:
+        record["last"] = cast("ModelFigures", outcome.last) or None
     for event in _marked_events(record):
         del event["mark"]
     return record

@@ -6,6 +6,8 @@ torch, and the learner may be training another job, or there is none.
 
 from __future__ import annotations
 
+import os
+from collections.abc import Container
 from pathlib import Path
 from typing import Any, cast
 
@@ -13,11 +15,13 @@ import trio
 
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
+from daemon.job.monitors.run_table import job_key
+from daemon.job.posting.posted_job import is_run_name
 from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of, written_for
 from daemon.job.state.contribution import data_digest, read_tally
 from daemon.job.training import preparation
-from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir, saved_runs
+from daemon.job.training.checkpoint_folders import SavedRun, _saved_run, checkpoint_dir, saved_runs
 from gossipd.api.models import ExportedModel, ModelEvaluation
 from gossipd.messages import Message
 from gossipd.system import shell
@@ -33,11 +37,6 @@ from learner.schema import SchemaError
 COLUMNS_S = 5.0
 
 
-def job_key(run: str) -> str:
-    """Where the store has the job of an answered run that has no checkpoint to hold it."""
-    return f"record job {run}"
-
-
 class StoredRuns:
     """Those of one job."""
 
@@ -48,11 +47,29 @@ class StoredRuns:
         """The runs with checkpoints, the last saved first."""
         return await self._store.in_thread(saved_runs, self._job.config.data_dir)
 
+    async def all_but(self, runs: Container[str]) -> list[SavedRun]:
+        """The other runs with checkpoints, in any order. Those of `runs` are not opened."""
+
+        def read() -> list[SavedRun]:
+            folders = checkpoint_dir(self._job.config.data_dir, "").glob("*")
+            others = [path for path in folders if path.name not in runs]
+            return [_saved_run(path) for path in others if is_run_name(path.name)]
+
+        return await self._store.in_thread(read)
+
+    async def find(self, run: str) -> SavedRun | None:
+        """The run with this name; None if it has no checkpoints."""
+
+        def read() -> SavedRun | None:
+            folder = checkpoint_dir(self._job.config.data_dir, run)
+            return _saved_run(folder) if os.path.exists(folder) else None
+
+        return await self._store.in_thread(read) if is_run_name(run) else None
+
     async def named(self, run: str) -> SavedRun:
         """The run with this name. Raises RpcError (unknown_run)."""
-        for saved in await self.all():
-            if saved.run == run:
-                return saved
+        if (saved := await self.find(run)) is not None:
+            return saved
         message = f"no run {run[:64]!r} has checkpoints here; gossipctl model list shows them"
         raise RpcError(Code.UNKNOWN_RUN, message)
 

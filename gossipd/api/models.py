@@ -93,6 +93,8 @@ class ListedRun(TypedDict):
     saved_at: Annotated[float | None, "when that was saved, Unix time in seconds"]
     size_bytes: Annotated[int, "its size on disk"]
     in_force: Annotated[bool, "whether it is the current run"]
+    row: NotRequired[Annotated[int, "of a script's run: its `row` in job.runs"]]
+    run_name: NotRequired[Annotated[str, "of a script's run: its `name` in job.runs"]]
 
 
 class RunList(TypedDict):
@@ -107,3 +109,4 @@ class DeletedRuns(TypedDict):
 
     deleted: Annotated[list[str], "their names"]
     size_bytes: Annotated[int, "the space that is free now, with that of pretrained models"]
+    rows: Annotated[dict[str, int], "the `row` in job.runs of those that have one, by their names"]

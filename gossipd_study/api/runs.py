@@ -1,4 +1,4 @@
-"""The control API's method that lists a study's runs, each with its date, changes and answer.
+"""Describes a study's runs for the method `job.runs`, each with its date, changes and answer.
 
 It reads only what this site has stored, so it needs neither an approval nor another site. A version
 that was replaced before it had a model or an answer is not listed.
@@ -6,14 +6,12 @@ that was replaced before it had a model or an answer is not listed.
 
 from __future__ import annotations
 
-from daemon.control.declaring import Audit, method
 from daemon.control.errors import RpcError
 from daemon.job.local_job import LocalJob
 from daemon.job.training.checkpoint_folders import SavedRun
-from daemon.node import Node
-from daemon.results.run_record import read_record
-from daemon.results.stored_runs import StoredRuns, job_key
-from gossipd.api.runs import DescribedRun, DescribedRuns
+from daemon.results.run_record import ENDS, read_record
+from daemon.results.stored_runs import StoredRuns
+from gossipd.api.runs import DescribedRun
 from gossipd_study.answer.in_short import cautions, of_one_site, of_study, question
 from gossipd_study.api.earlier_runs import version_of
 from gossipd_study.changes import changes_in_words
@@ -24,20 +22,17 @@ from learner.schema import as_table
 
 SAME_PLAN = "The same plan, on the data that the sites have chosen for this run."
 NOT_COMPARED = "What has changed is not known, because one of the two plans is no longer stored."
-ENDS = ("train.finished", "train.finished_alone")
 
 
-@method(
-    "job.runs",
-    read_only=True,
-    audit=Audit(has_results=lambda reply: any(run["answer"] for run in reply["runs"])),
-)
-async def runs(node: Node, job: LocalJob, /) -> DescribedRuns:
-    """The job's runs at this site, each with its date, what has changed, and its answer."""
+async def describe_runs(
+    job: LocalJob, saved_runs: list[SavedRun], *, with_current: bool
+) -> list[DescribedRun]:
+    """See `Application.describe_runs`."""
     store = job.local.store
-    checkpoints = await StoredRuns(job).all()
-    trained = {saved.run: saved for saved in checkpoints if saved.metadata and saved.metadata.round}
-    names = {job.run, *trained, *await _answered(node, job)} - {""}
+    trained = {saved.run: saved for saved in saved_runs}
+    names = {*trained, *await store.in_thread(answer_times, store)}
+    if with_current and job.run:
+        names.add(job.run)
     described: list[DescribedRun] = []
     before = None
     for name in sorted(names, key=lambda name: (name == job.run, version_of(name), name)):
@@ -49,18 +44,7 @@ async def runs(node: Node, job: LocalJob, /) -> DescribedRuns:
             run["changes"] = [NOT_COMPARED]
         described.append(run)
         before = settings
-    return {"runs": described[::-1]}
-
-
-async def _answered(node: Node, job: LocalJob) -> set[str]:
-    """Return the runs with an answer. Those of 0.3.0 without a model are found by their name."""
-    names = set(await node.store.in_thread(answer_times, job.local.store))
-    for key in await node.store.in_thread(node.store.keys_like, job_key("%")):
-        name = key.removeprefix(job_key(""))
-        settings = None if name in names else await _settings(job, name)
-        if settings is not None and settings.name == job.name:
-            names.add(name)
-    return names
+    return described
 
 
 async def _settings(job: LocalJob, run: str) -> Job | None:

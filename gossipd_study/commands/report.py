@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from cli.control.command import OLDER, RESTART, Arguments, Commands, chosen_run, present, takes_run
+from cli.control.run_names import finding_run
 from cli.printable import printable, printable_answer
 from cli.tables import size
 from cli.whole_files import written
@@ -26,7 +27,7 @@ def add_commands(commands: Commands) -> None:
     """Declare the commands of this module."""
     command = commands.add(
         "report", "write a page on a run: its answer, tables, figures and methods", _report,
-        "gossipctl report", "gossipctl report 3-0123456789abcdef --markdown",
+        "gossipctl report", "gossipctl report 3 --markdown",
         "gossipctl report --markdown --output - | less",
     )  # fmt: skip
     takes_run(command)
@@ -37,6 +38,7 @@ def add_commands(commands: Commands) -> None:
 
 
 @also_without_daemon
+@finding_run
 def _report(target: Target, arguments: Arguments) -> None:
     # Imported here: other commands do not need them.
     from gossipd_study.report import markdown, page

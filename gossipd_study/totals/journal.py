@@ -12,6 +12,7 @@ from gossipd.system.files import remove_tree, write_whole
 from gossipd.system.private import make_private_folder
 
 log = logging.getLogger("gossipd.train")
+TIMES_KEY = "answer_times"  # in the store: see `study_run.answer_times`
 
 
 class Journal:

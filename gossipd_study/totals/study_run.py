@@ -20,13 +20,13 @@ import msgspec
 import trio
 
 from daemon.job.exchange.mixing_graph import topology_of
+from daemon.job.monitors.run_table import job_key
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.roster import Standing
 from daemon.job.training.extension import OpenTable, Stage, Verdict
-from daemon.results.stored_runs import job_key
 from daemon.storage.job_store import JobStore
 from daemon.storage.stale_state import are_totals_unknown
 from daemon.storage.store import StoreFailed
@@ -36,7 +36,7 @@ from gossipd_study.totals.approved_records import ApprovedRecords
 from gossipd_study.totals.exchange import WAYS, Totals
 from gossipd_study.totals.group import FixedGroup
 from gossipd_study.totals.integers import REPEAT, TotalFailed
-from gossipd_study.totals.journal import Journal
+from gossipd_study.totals.journal import TIMES_KEY, Journal
 from gossipd_study.totals.other_groups import LAST_GROUP
 from gossipd_study.totals.signatures import Proof, fingerprint_of
 from gossipd_study.totals.threshold import threshold_for_totals
@@ -47,7 +47,6 @@ from overlay.topology.mixing_graph import Choice
 
 TABLES_KEY = "table_sizes"  # in the store: the sites and the sizes of each Table 1 of the job
 MAX_TABLES = 256  # overflow rule: the oldest are forgotten
-TIMES_KEY = "answer_times"  # in the store: see `answer_times`
 AGAIN = Remedy(
     "to try again: gossipctl train stop, then gossipctl train start",
     page="to try again, stop gossipd and open it again",

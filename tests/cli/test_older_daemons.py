@@ -57,9 +57,10 @@ def test_an_older_daemon_writes_the_model_itself(ctl, daemon, data_dir, tmp_path
     file, answer = tmp_path / "m", daemon.answer
     daemon.results = {"model.export": {"path": str(file), "size_bytes": 3}}
     daemon.answer = lambda body: (file.write_text("new"), answer(body))[1]
-    code, shown, _ = ctl("--data-dir", data_dir, "model", "export", "--best", file, "3-ab")
+    run = "3-0123456789abcdef"
+    code, shown, _ = ctl("--data-dir", data_dir, "model", "export", "--best", file, run)
     assert (code, str(file) in shown) == (0, True)
-    assert daemon.calls == [("model.export", {"path": str(file), "best": True, "run": "3-ab"})]
+    assert daemon.calls == [("model.export", {"path": str(file), "best": True, "run": run})]
 
 
 @pytest.mark.parametrize("is_there", [False, True])

@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 import torch
 
-from cli.control.history import metrics
+from cli.control.metrics import metrics
 from daemon.job.posting.older_peers import unknown_to
 from daemon.job.state.topics import PACE
 from learner.data.dataset import load

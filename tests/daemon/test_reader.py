@@ -121,9 +121,8 @@ async def test_current_earlier_and_added_runs_are_read(peers, small_job, read, t
             assert (status["state"].split()[0], status["round"]) == ("finished", 6)
         with pytest.raises(RpcError, match=r"the jobs here: .*, second \("):
             await call("model.list", "third")
-        for method, parameters in ("model.delete", {"runs": [runs[0][1]]}), ("train.start", {}):
-            with pytest.raises(RpcError, match="no daemon runs"):
-                await call(method, **parameters)
+        with pytest.raises(RpcError, match="no daemon runs"):
+            await call("train.start")
 
 
 async def test_an_expired_site_of_an_earlier_release_is_read(read, tmp_path, monkeypatch):
@@ -223,7 +222,15 @@ def test_a_directory_of_a_later_version_is_refused(ctl):
 
 
 @pytest.mark.parametrize(
-    "line", ["status", "privacy", "job list", "model evaluate", "model export --alone file"]
+    "line",
+    [
+        "metrics --watch",
+        "status",
+        "privacy",
+        "job list",
+        "model evaluate",
+        "model export --alone file",
+    ],
 )
 @pytest.mark.study
 def test_other_commands_need_a_daemon(ctl, line):

@@ -22,24 +22,15 @@ from daemon.job.posting.posted_job import is_run_name
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.processes.reach import reach_of
 from daemon.job.record.sealing import seal
-from daemon.job.training.checkpoint_folders import (
-    SavedRun,
-    checkpoint_dir,
-    delete_runs,
-)
-from daemon.node import Node
+from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir
 from daemon.results.contributions import record_for_export
 from daemon.results.stored_runs import StoredRuns
-from daemon.unused_bases import remove_unused_bases
 from gossipd.api.models import (
-    DeletedRuns,
     ExportedFolder,
     ExportedModel,
     GatheredModels,
     ImportedModel,
-    ListedRun,
     ModelEvaluation,
-    RunList,
 )
 from gossipd.api.parameters import RunName, WantsBest
 from gossipd.messages import Message, Remedy
@@ -176,8 +167,8 @@ async def _without_learner(job: LocalJob, run: str) -> SavedRun | None:
         await _run(job)
     except NotTraining:
         if job.local.progress.state != "starting":
-            found = [saved for saved in await StoredRuns(job).all() if saved.run == job.run]
-            return next((saved for saved in found if saved.newest is not None), None)
+            saved = await StoredRuns(job).find(job.run)
+            return saved if saved is not None and saved.newest is not None else None
     return None
 
 
@@ -309,47 +300,6 @@ async def import_file(
         "accuracy": imported.accuracy,
         "test_loss": imported.test_loss,
     }
-
-
-@method("model.list", read_only=True)
-async def runs(job: LocalJob, /) -> RunList:
-    """The runs with checkpoints at this peer, newest first, and their size on disk."""
-    runs = await StoredRuns(job).all()
-    shown: list[ListedRun] = [
-        {
-            "run": saved.run,
-            "name": saved.job_name,
-            "round": saved.metadata.round if saved.metadata else None,
-            "saved_at": saved.saved_at or None,
-            "size_bytes": saved.size_bytes,
-            "in_force": saved.run == job.run,
-        }
-        for saved in runs
-    ]
-    return {"runs": shown, "size_bytes": sum(saved.size_bytes for saved in runs)}
-
-
-@method(
-    "model.delete",
-    errors=[Code.RUN_IN_FORCE, Code.UNKNOWN_RUN],
-    audit=Audit(shows=("runs",), is_always_possible=True),
-)
-async def delete(
-    node: Node, job: LocalJob, /, runs: Annotated[list[str], "their names, from model.list"]
-) -> DeletedRuns:
-    """Permanently delete the checkpoints of runs; if one of them is refused, delete none.
-    A pretrained model that nothing else needs is deleted with them."""
-    found = [await StoredRuns(job).named(run) for run in dict.fromkeys(runs)]
-    if job.run in runs:
-        message = f"{job.run} is the current run; submit another job first"
-        raise RpcError(Code.RUN_IN_FORCE, message)
-    try:
-        await job.local.store.in_thread(delete_runs, found)
-    except OSError as error:
-        message = f"some checkpoints were not deleted: {error.strerror or error}"
-        raise RpcError(Code.STORE_FAILED, message) from None
-    size = sum(saved.size_bytes for saved in found) + await remove_unused_bases(node.catalogue)
-    return {"deleted": [saved.run for saved in found], "size_bytes": size}
 
 
 async def _ask(job: LocalJob, command: Any, answer: Any) -> Any:

@@ -11,6 +11,7 @@ from daemon.job.local_job import LocalJob
 from daemon.job.training import preparation
 from daemon.node import Node
 from daemon.results.contributions import has_share
+from daemon.results.script_runs import rounds_of
 from daemon.results.stored_runs import StoredRuns
 from gossipd.api.metrics import StoredRound
 from gossipd.api.parameters import RunName
@@ -221,6 +222,6 @@ async def get(
         history = await job.local.store.in_thread(job.local.store.overview, run, count)
     elif run and bounded:
         history = await job.local.store.in_thread(
-            lambda: job.local.store.rounds(run, since=first, limit=bounded, before=end)
+            lambda: rounds_of(job.local.store, run, since=first, limit=bounded, before=end)
         )
     return {"current": progress_of(job), "history": cast("list[StoredRound]", history)}

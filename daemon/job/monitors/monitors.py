@@ -15,6 +15,7 @@ from daemon.job.monitors.constant_answer import NO_BETTER, ConstantAnswer
 from daemon.job.monitors.convergence import Convergence
 from daemon.job.monitors.decline import WORSE, Decline
 from daemon.job.monitors.early_end import Patience
+from daemon.job.monitors.final_figures import FinalFigures
 from daemon.job.monitors.monitor import Monitor, Verdict
 from daemon.job.monitors.pace import ALONE, LINE, WORK, Pace
 from daemon.job.state.local_peer import LocalPeer
@@ -56,7 +57,9 @@ class Monitors:
         drops = decode_drops(local.store.get(DROPS_KEY), local.progress.run)
         local.progress.health.drops = drops
         self._collapse = Collapse(job, drops, data_since=configured.data_since)
+        self.final_figures = FinalFigures(local, job)
         self._monitors: list[Monitor] = [
+            self.final_figures,
             self._collapse,
             self._constant,
             Decline(configured.test_samples),

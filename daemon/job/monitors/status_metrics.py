@@ -7,7 +7,9 @@ still (a pause, a wait, the end, an import), the metrics are those of exactly th
 
 from __future__ import annotations
 
+import math
 import time
+from collections.abc import Mapping
 from typing import cast
 
 from daemon.job.processes.learner_process import Learner, LearnerFailed
@@ -20,6 +22,7 @@ from learner.protocol.messages import Evaluate, Evaluated
 
 SMOOTHING = 0.05  # the newest round's share in the pace
 OF_HELD_OUT = ("accuracy_before", "accuracy_after", "test_loss", "reported")
+TRAIN_LOSS = "train_loss"  # among final metrics, where `loss` is that of the evaluation
 
 
 def add_round(progress: Progress, result: RoundResult) -> None:
@@ -87,6 +90,41 @@ def show_checkpoint(results: Results, saved: Figures | None) -> None:
     """A learner has ended or started, so the last model is that of a checkpoint. `saved` are its
     metrics, if they are known."""
     results.last = cast("ModelFigures | None", saved)
+
+
+def show_final(results: Results, last: Figures) -> None:
+    """The last model is the one with which the run has ended before, so it has the same figures."""
+    results.last = cast("ModelFigures", last) or None
+    if not last:
+        return
+    figures = dict(last["figures"])
+    results.metrics["accuracy_after"] = figures.pop("accuracy", None)
+    results.metrics["test_loss"] = figures.pop("loss", None)
+    results.metrics["reported"] = {**(results.metrics.get("reported") or {}), **figures}
+
+
+def newest_metrics(result: RoundResult) -> dict[str, float]:
+    """Return a round's losses and scores, by the names that a script gives them."""
+    measured = {"accuracy": result.accuracy_after, "loss": result.test_loss}
+    return _finite({TRAIN_LOSS: result.loss}) | _finite(result.reported or {}) | _finite(measured)
+
+
+def final_metrics(newest: Mapping[str, float], last: Figures) -> dict[str, float]:
+    """Complete the figures of the `last` model with the `newest_metrics` of its rounds."""
+    return {**newest, **_finite(last.get("figures", {}))}
+
+
+def has_evaluation(result: RoundResult) -> bool:
+    """Whether a round has figures on held-out records, as far as a stored one can tell."""
+    if result.evaluation is not None:
+        return bool(result.evaluation.last)
+    return result.accuracy_after is not None or result.test_loss is not None
+
+
+def _finite(metrics: Mapping[str, float | None]) -> dict[str, float]:
+    return {
+        name: value for name, value in metrics.items() if value is not None and math.isfinite(value)
+    }
 
 
 def forget_held_out(results: Results) -> None:

@@ -69,12 +69,16 @@ class Conclusion:
         job = self._job
         progress = self._local.progress
         evaluation = await evaluate_last(self._local, self._learner)
+        final_figures = self._monitors.final_figures
+        is_alone = self._monitors.is_alone or bool(self._counter.repeats)
+        final_figures.finish(evaluation, is_alone=is_alone)
         if is_new_model and evaluation is not None:
             await self._best.see_taken(evaluation)
         self._monitors.on_finished(evaluation.scores if evaluation else None)
         await self._checkpoints.save()
         final = await self._one_model.post()
         self._local.contribution.on_end(final.sha256)
+        final_figures.see_model(final.sha256)
         if job.trains_script:
             done = reason or f"{progress.position.round} of {job.training.rounds} rounds are done"
             if self._exchange.is_joint or self._local.ends_with_merge(job):

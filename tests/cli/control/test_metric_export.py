@@ -2,12 +2,14 @@
 
 import csv
 import io
+from dataclasses import replace
 
 import pytest
 
 from cli.control import metric_export
 from cli.control.metric_export import (
     MAX_NAME,
+    History,
     all_rounds,
     mlflow_names,
     to_mlflow,
@@ -19,11 +21,32 @@ ROWS = [
     {"round": 1, "at": 1e9, "loss": 0.5, "weights": {"a": 1}, "reported": None},
     {"round": 2, "at": 1e9 + 1, "loss": None, "accuracy_after": 0.9, "reported": {"f1": 0.8}},
 ]
+DESCRIBED = {
+    "row": 4,
+    "name": "../fold 0",
+    "config": {"lr": 0.03, "seed": 7},
+    "settings": {"training.rounds": 2},
+}
+FOLD = History("9-0123456789abcdef", "4: ../fold 0, lr=0.03", DESCRIBED, ROWS)
+
+
+def test_a_runs_name_cannot_leave_its_folder():
+    assert FOLD.folder == "4_.._fold_0_lr=0.03"
+
+
+def test_csv_of_several_runs_has_their_numbers():
+    file = io.StringIO()
+    write_csv([FOLD, History("1-a", "", None, ROWS[:1])], file, names_runs=True)
+    assert [line["run"] for line in csv.DictReader(io.StringIO(file.getvalue()))] == [
+        "4",
+        "4",
+        "1-a",
+    ]
 
 
 def test_csv_has_a_column_for_every_figure_of_any_round():
     file = io.StringIO()
-    write_csv(ROWS, file)
+    write_csv([History("", "", None, ROWS)], file)
     assert list(csv.DictReader(io.StringIO(file.getvalue()))) == [
         {"round": "1", "at": "1000000000.0", "loss": "0.5", "accuracy_after": "",
          "reported.f1": ""},
@@ -50,14 +73,20 @@ def test_all_rounds_are_fetched_page_by_page(monkeypatch):
 def test_tensorboard_reads_what_was_written(tmp_path):
     pytest.importorskip("tensorboard")
     from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
+    from tensorboard.plugins.hparams.metadata import parse_session_start_info_plugin_data
     from tensorboard.util.tensor_util import make_ndarray
 
-    to_tensorboard(ROWS, tmp_path)
+    to_tensorboard(FOLD, tmp_path)
     found = EventAccumulator(str(tmp_path))
     found.Reload()
     (event,) = found.Tensors("reported.f1")
     assert (event.step, event.wall_time) == (2, 1e9 + 1)
     assert make_ndarray(event.tensor_proto) == pytest.approx(0.8)
+    (content,) = found.PluginTagToContent("hparams").values()
+    hparams = parse_session_start_info_plugin_data(content).hparams
+    assert hparams["lr"].number_value == 0.03
+    assert hparams["run.name"].string_value == "../fold 0"
+    assert hparams["training.rounds"].number_value == 2
 
 
 def test_names_are_written_as_mlflow_accepts_them():
@@ -92,14 +121,25 @@ def test_mlflow_keeps_the_rounds_and_the_job(tmp_path, monkeypatch):
     monkeypatch.setenv("MLFLOW_TRACKING_URI", tmp_path.as_uri())
     monkeypatch.setenv("MLFLOW_ALLOW_FILE_STORE", "true")
     rows = [*ROWS, {"round": 3, "at": 1e9 + 2, "reported": {"IoU@0.5": 0.7, "IoU_0.5": 0.6}}]
-    run = to_mlflow(rows, "digits", "alice", {"name": "digits", "optimizer": {"lr": 0.1}})
+    job = {"name": "digits", "seed": 1, "optimizer": {"lr": 0.1}}
+    run = to_mlflow(replace(FOLD, rounds=rows), "digits", name="fold", peer="alice", job=job)
     client = mlflow.MlflowClient()
     for name, value in (("IoU_0.5-2", 0.7), ("IoU_0.5", 0.6)):
         (metric,) = client.get_metric_history(run, f"reported.{name}")
         assert (metric.value, metric.step) == (value, 3)
     (metric,) = client.get_metric_history(run, "accuracy_after")
     assert (metric.value, metric.step) == (0.9, 2)
-    assert client.get_run(run).data.params == {"name": "digits", "optimizer.lr": "0.1"}
+    assert client.get_run(run).info.run_name == "fold"
+    assert client.get_run(run).data.params == {
+        "name": "digits",
+        "job.seed": "1",
+        "optimizer.lr": "0.1",
+        "lr": "0.03",
+        "seed": "7",
+        "training.rounds": "2",
+        "run.name": "../fold 0",
+        "run.number": "4",
+    }
 
 
 @pytest.mark.long
@@ -107,4 +147,4 @@ def test_what_mlflow_refuses_is_an_error_that_the_command_reports(tmp_path, monk
     pytest.importorskip("mlflow")
     monkeypatch.setenv("MLFLOW_TRACKING_URI", "nonsense://x")
     with pytest.raises(OSError, match=r"MLflow: .*nonsense"):
-        to_mlflow(ROWS, "digits", "alice", {})
+        to_mlflow(FOLD, "digits", name="fold", peer="alice", job={})

@@ -3,7 +3,7 @@ import tomllib
 
 import pytest
 
-from cli.control import history, jobs, models, training
+from cli.control import history, jobs, metrics, models, training
 from cli.control.command import plain
 from cli.control.members import addresses, topology
 from cli.control.members import members as show_members
@@ -183,18 +183,18 @@ def test_topology_shows_the_period(topology_answer):
 
 
 def test_metrics_are_a_table_with_dashes():
-    text = history.metrics({"history": [ROW, ROW | {"round": 8, "accuracy_after": 0.95}]})
+    text = metrics.metrics({"history": [ROW, ROW | {"round": 8, "accuracy_after": 0.95}]})
     head, first, second = text.splitlines()
     assert head.split()[:3] == ["ROUND", "TIME", "LOSS"]
     assert first.split()[0] == "7"
     assert "–" in first
     assert "95.0 %" in second
     assert second.endswith("5.2 kB")
-    assert history.metrics({"history": []}) == "no rounds yet"
+    assert metrics.metrics({"history": []}) == "no rounds yet"
 
 
 def test_metrics_show_what_a_script_has_reported():
-    text = history.metrics(
+    text = metrics.metrics(
         {"history": [ROW, ROW | {"reported": {"perplexity": 3.14159, "lr": 0.1}}]}
     )
     head, first, second = text.splitlines()
@@ -359,7 +359,7 @@ def test_tables_fit_a_terminal_of_80_columns(members, status):
     connection = {"round_trip_s": 0.1234, "received_bytes_s": 125e6, "sent_bytes_s": 125e6}
     shown = [
         show_members([member | long for member in members]),
-        history.metrics({"history": [row]}),
+        metrics.metrics({"history": [row]}),
         show_status(status | {"connections": {"b" * 52: connection}}).rpartition("\n\n")[2],
     ]
     assert max(len(line) for text in shown for line in text.splitlines()) <= 80

@@ -3,7 +3,7 @@
 import json
 from pathlib import Path
 
-from cli.control.history import metrics
+from cli.control.metrics import metrics
 from cli.control.training import status
 from daemon.job.state.round_result import RoundResult
 

@@ -1,0 +1,121 @@
+"""Draws the rounds of several runs into one picture, with a panel for each metric.
+
+The picture needs matplotlib, from the extra `plot`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from cli.control.metric_export import History, figures
+from cli.control.run_table import main_metrics
+from cli.printable import printable
+from cli.whole_files import written
+from gossipd.client import USAGE, ControlError
+from gossipd.installing import install_command
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
+REPORTED = "reported."
+TITLES = {"loss": "training loss", "accuracy_after": "accuracy", "test_loss": "held-out loss"}
+COLOURS = 10  # in matplotlib's cycle
+DASHES = ("-", "--", ":", "-.")
+MAX_RUNS = COLOURS * len(DASHES)  # further lines would look like earlier ones
+PANELS_IN_ROW = 3
+PANEL_INCHES = (4.5, 3.2)
+LEGEND_LINE_INCHES = 0.22
+CHARACTER_INCHES = 0.085
+MAX_DOTS = 30  # a line with more points gets no markers
+
+
+def write_picture(histories: Sequence[History], path: Path, wanted: Sequence[str]) -> None:
+    """Write the picture; the file name's ending gives the format. Raises ControlError (usage)."""
+    figure = draw(histories, wanted)
+    try:
+        with written(path) as file:
+            figure.savefig(file, format=path.suffix[1:] or "png", dpi=120)
+    except (OSError, ValueError) as error:
+        raise ControlError(USAGE, f"cannot write {path}: {error}") from None
+
+
+def draw(histories: Sequence[History], wanted: Sequence[str] = ()) -> Figure:
+    """Draw the `wanted` metrics, or else losses and scores. Raises ControlError (usage)."""
+    try:
+        from matplotlib.figure import Figure
+        from matplotlib.ticker import MaxNLocator
+    except ImportError:
+        raise ControlError(USAGE, f"pictures need matplotlib: {install_command('plot')}") from None
+    if len(histories) > MAX_RUNS:
+        message = f"a picture tells at most {MAX_RUNS} runs apart; name fewer, or use --tensorboard"
+        raise ControlError(USAGE, message)
+
+    curves = [_curves(history) for history in histories]
+    names = _panels([name for curve in curves for name in curve], wanted)
+    labels = [_plain(history.label) for history in histories]
+    columns = min(len(names), PANELS_IN_ROW)
+    rows = math.ceil(len(names) / columns)
+    label_inches = 1 + CHARACTER_INCHES * max(map(len, labels))
+    width = max(columns * PANEL_INCHES[0], label_inches)
+    legend_columns = min(int(width // label_inches), len(labels))
+    legend_inches = LEGEND_LINE_INCHES * (1 + math.ceil(len(labels) / legend_columns))
+    figure = Figure(figsize=(width, rows * PANEL_INCHES[1] + legend_inches), layout="constrained")
+
+    for place, name in enumerate(names, start=1):
+        axes = figure.add_subplot(rows, columns, place)
+        axes.set_title(_plain(TITLES.get(name, name.removeprefix(REPORTED))))
+        axes.set_xlabel("round")
+        axes.xaxis.set_major_locator(MaxNLocator(nbins=6, integer=True))
+        axes.grid(alpha=0.3)
+        for number, curve in enumerate(curves):
+            points = curve.get(name, {})
+            axes.plot(
+                list(points),
+                list(points.values()),
+                color=f"C{number % COLOURS}",
+                linestyle=DASHES[number // COLOURS],
+                marker="." if len(points) <= MAX_DOTS else "",
+            )
+    lines = figure.axes[0].get_lines()
+    figure.legend(lines, labels, loc="outside lower center", ncols=legend_columns, frameon=False)
+    return figure
+
+
+def _curves(history: History) -> dict[str, dict[int, float]]:
+    """Each metric's values by round. Of a round that is stored twice, the later value counts."""
+    curves: dict[str, dict[int, float]] = {}
+    for row in sorted(history.rounds, key=lambda row: row["round"]):
+        for name, value in figures(row).items():
+            curves.setdefault(name, {})[row["round"]] = value
+    return curves
+
+
+def _panels(names: Sequence[str], wanted: Sequence[str]) -> list[str]:
+    """Choose among the metrics' `names`. A script's own metric goes before one of a round."""
+    names = list(dict.fromkeys(names))
+    short = [name.removeprefix(REPORTED) for name in names]
+    known = {name: name for name in names}
+    known |= {"train_loss": "loss"} if "loss" in names else {}
+    known |= {"accuracy": "accuracy_after"} if "accuracy_after" in names else {}
+    reported = [name.removeprefix(REPORTED) for name in names if name.startswith(REPORTED)]
+    known |= {name: REPORTED + name for name in reported}
+    if unknown := [name for name in wanted if name not in known]:
+        raise ControlError(USAGE, f"these runs have no {unknown[0]!r}, but: {', '.join(short)}")
+    if wanted:
+        return [known[name] for name in wanted]
+    usual = [name for name in TITLES if name in names]
+    if panels := usual + [REPORTED + name for name in main_metrics(reported)]:
+        return panels
+    raise ControlError(
+        USAGE,
+        "these runs have neither a loss nor a score; a script gives them with peer.step(loss=…),"
+        f" peer.report or evaluate. Choose with --metric among: {', '.join(short)}",
+    )
+
+
+def _plain(text: str) -> str:
+    """Escape control characters, and dollar signs, which matplotlib would read as mathematics."""
+    return printable(text).replace("$", r"\$")

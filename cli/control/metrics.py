@@ -1,0 +1,240 @@
+"""`gossipctl metrics`: the rounds of one run or of several, as tables, a picture or an export."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from cli.control import run_names
+from cli.control.command import Arguments, Commands, present, watchable
+from cli.control.training import reported
+from cli.printable import printable
+from cli.tables import clock, number, percent, size, table
+from cli.terminal import elapsed
+from cli.without_daemon import also_without_daemon
+from gossipd.client import USAGE, ControlError, Target, call
+from gossipd.installing import install_command
+from gossipd.system import shell
+from gossipd.tasks.metrics import METRICS
+
+if TYPE_CHECKING:
+    from cli.control.metric_export import History
+    from gossipd.api.metrics import StoredRound
+    from gossipd.api.runs import DescribedRun
+    from gossipd.api.training import MetricsHistory
+
+
+def add_commands(commands: Commands) -> None:
+    """Declare the commands of this module."""
+    command = commands.add(
+        "metrics", "show, draw or export the training metrics of runs", _metrics,
+        "gossipctl metrics --limit 5 --watch", "gossipctl metrics --csv > rounds.csv",
+        "gossipctl metrics 1 2 fold0 --plot curves.png",
+        "gossipctl metrics --all --tensorboard runs/alice",
+        "MLFLOW_TRACKING_URI=http://mlflow:5000 gossipctl metrics --mlflow digits",
+    )  # fmt: skip
+    command.add_argument(
+        "runs", nargs="*", metavar="RUN", help=f"{run_names.HELP}; default: the current run"
+    )
+    command.add_argument("--all", action="store_true", help="all runs of 'gossipctl job runs'")
+    command.add_argument("--since", type=int, default=0, help="first round to show")
+    command.add_argument(
+        "--limit", type=int, default=20, help="maximum number of rounds (default: 20)"
+    )
+    watchable(command)
+    exports = command.add_mutually_exclusive_group()
+    exports.add_argument(
+        "--plot",
+        type=Path,
+        metavar="FILE",
+        help="draw all rounds into a .png, .pdf or .svg (needs matplotlib)",
+    )
+    exports.add_argument("--csv", action="store_true", help="print all rounds as CSV")
+    exports.add_argument(
+        "--tensorboard", type=Path, metavar="DIR", help="write all rounds for TensorBoard"
+    )
+    exports.add_argument(
+        "--mlflow", metavar="EXPERIMENT", help="write all rounds to MLflow ($MLFLOW_TRACKING_URI)"
+    )
+    command.add_argument(
+        "--metric",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="with --plot: draw this metric; may be repeated (default: losses and scores)",
+    )
+
+
+def _metrics(target: Target, arguments: Arguments) -> None:
+    if arguments.all and arguments.runs:
+        raise ControlError(USAGE, "give either RUN or --all")
+    if arguments.metric and not arguments.plot:
+        raise ControlError(USAGE, "--metric chooses what --plot FILE draws; add that")
+    if arguments.plot or arguments.csv or arguments.tensorboard or arguments.mlflow:
+        also_without_daemon(_export)(target, arguments)
+    elif arguments.watch:  # it would keep a daemon from the directory, where nothing changes
+        _show(target, arguments)
+    else:
+        also_without_daemon(_show)(target, arguments)
+
+
+def _is_one_run(arguments: Arguments) -> bool:
+    return len(arguments.runs) <= 1 and not arguments.all
+
+
+def _run_parameter(run: str) -> dict[str, str]:
+    """Daemons of the first releases do not know it."""
+    return {"run": run} if run else {}
+
+
+def _chosen_runs(target: Target, arguments: Arguments) -> list[History]:
+    """The runs that the user means, without their rounds. Raises ControlError."""
+    from cli.control.metric_export import History  # imported here: one run's table needs none
+
+    listed = run_names.listed_runs(target)
+    chosen: dict[str, DescribedRun | None] = {}
+    if arguments.all:
+        chosen = {run["run"]: run for run in listed if run.get("row", True)}  # None: not begun
+    elif not arguments.runs:
+        chosen[""] = next((run for run in listed if run["is_current"]), None)
+    for word in arguments.runs:
+        run = run_names.find_run(listed, word)
+        chosen[word if run is None or run_names.is_id(word) else run["run"]] = run
+    described = {key: run for key, run in chosen.items() if run is not None}
+    labels = dict(zip(described, run_names.labels(list(described.values())), strict=True))
+    return [
+        History(key, labels.get(key, f"run {key}" if key else "the current run"), run)
+        for key, run in chosen.items()
+    ]
+
+
+# Tables.
+
+
+def _show(target: Target, arguments: Arguments) -> None:
+    params = {"since": arguments.since, "limit": arguments.limit}
+    if _is_one_run(arguments):
+        run = run_names.run_id(target, arguments.runs[0]) if arguments.runs else ""
+        params |= _run_parameter(run)
+        present(lambda: call(target, "metrics.get", params), metrics, arguments)
+        return
+    chosen = _chosen_runs(target, arguments)
+
+    def ask() -> dict[str, Any]:
+        runs = []
+        for history in chosen:
+            rounds = call(target, "metrics.get", params | {"run": history.run})["history"]
+            about: dict[str, Any] = dict(history.described or {})
+            runs.append(about | {"run": history.run, "label": history.label, "history": rounds})
+        return {"runs": runs}
+
+    present(ask, _several, arguments)
+
+
+def _several(answer: dict[str, Any]) -> str:
+    return "\n\n".join(f"{run['label']}\n{metrics(run)}" for run in answer["runs"]) or "no runs yet"
+
+
+def metrics(answer: MetricsHistory) -> str:
+    """`gossipctl metrics`: the last rounds."""
+    rows = [
+        (
+            row["round"],
+            clock(row["at"]),
+            number(row.get("loss")),
+            percent(row["accuracy_before"]),
+            percent(row["accuracy_after"]),
+            number(row["consensus_distance"], 3),
+            _mixed(row),
+            _seconds(row["round_s"]),
+            size(row["bytes_sent"]),
+            _reported(row),
+        )
+        for row in answer["history"]
+    ]
+    head = (
+        "ROUND", "TIME", "LOSS", "BEFORE", "AFTER", "DISTANCE", "MIXED", "TOOK", "SENT",
+        "REPORTED" if any(row[-1] for row in rows) else "",
+    )  # fmt: skip
+    steps = [row.get("steps") for row in answer["history"]]
+    if any(steps):  # rounds by the clock
+        cells = [(*row[:2], count, *row[2:]) for row, count in zip(rows, steps, strict=True)]
+        return table((*head[:2], "STEPS", *head[2:]), cells)
+    return table(head, rows) if rows else "no rounds yet"
+
+
+def _seconds(seconds: float | None) -> str | None:
+    return None if seconds is None else f"{seconds:.{2 if seconds < 100 else 0}f} s"
+
+
+def _reported(row: StoredRound) -> str:
+    """A script's figures and the main metrics: a line has no room for all."""
+    found = row.get("reported") or {}
+    if "log_loss" in found:
+        found = {name: v for name, v in found.items() if name == "auroc" or name not in METRICS}
+    return reported({"reported": found})
+
+
+def _mixed(row: StoredRound) -> str:
+    """The models that were averaged, of how many neighbours."""
+    mixed = row.get("mixed")  # missing in rounds that an older version stored
+    return f"{'?' if mixed is None else mixed} of {row.get('neighbours', '?')}"
+
+
+# Pictures and exports.
+
+
+def _export(target: Target, arguments: Arguments) -> None:
+    from cli.control import metric_export
+
+    with elapsed("writing"):
+        if arguments.csv and _is_one_run(arguments):  # it names no run, so it needs no list
+            run = run_names.run_id(target, arguments.runs[0]) if arguments.runs else ""
+            chosen = [metric_export.History(run, "", None)]
+        else:
+            chosen = _chosen_runs(target, arguments)
+        for history in chosen:
+            history.rounds = metric_export.all_rounds(target, arguments.since, history.run)
+    histories = [history for history in chosen if history.rounds]
+    if not histories:
+        print("gossipctl: no rounds yet", file=sys.stderr)
+        return
+    for history in chosen:
+        if not history.rounds:
+            print(
+                f"gossipctl: left out, without rounds: {printable(history.label)}", file=sys.stderr
+            )
+    try:
+        _write(target, arguments, histories)
+    except metric_export.MissingLibrary as missing:
+        raise ControlError(USAGE, f"needs {missing}: {install_command('export')}") from None
+    except BrokenPipeError:  # the reader of --csv has read enough
+        raise
+    except OSError as error:
+        raise ControlError(USAGE, f"cannot write the metrics: {error}") from None
+
+
+def _write(target: Target, arguments: Arguments, histories: list[History]) -> None:
+    from cli.control import metric_export, metric_plot
+
+    is_one = _is_one_run(arguments)
+    rounds = f"{sum(len(history.rounds) for history in histories)} rounds"
+    if len(histories) > 1:
+        rounds += f" of {len(histories)} runs"
+    if arguments.csv:
+        metric_export.write_csv(histories, sys.stdout, names_runs=not is_one)
+    elif arguments.plot:
+        metric_plot.write_picture(histories, arguments.plot, arguments.metric)
+        print(f"{rounds}: {arguments.plot}")
+    elif folder := arguments.tensorboard:
+        for history in histories:
+            metric_export.to_tensorboard(history, folder if is_one else folder / history.folder)
+        print(f"{rounds}; to see them: tensorboard --logdir {shell.quote(str(folder))}")
+    else:
+        peer = call(target, "node.status")["name"]
+        for history in histories:
+            job = call(target, "job.show", _run_parameter(history.run))["job"] or {}
+            name = history.name or (peer if is_one else f"{peer}, {history.label}")
+            run = metric_export.to_mlflow(history, arguments.mlflow, name=name, peer=peer, job=job)
+            print(f"{len(history.rounds)} rounds as run {run} of {arguments.mlflow!r}")

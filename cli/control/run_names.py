@@ -1,0 +1,122 @@
+"""Which run a user's word means, and what runs are called where several are shown.
+
+A word is a run's id, its number in `gossipctl job runs`, or its name. An id goes to the daemon as
+it is, so it needs no list, and works with the daemons of all releases.
+"""
+
+from __future__ import annotations
+
+import argparse
+import functools
+import re
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from gossipd.client import REFUSED, ControlError, Target, call
+
+if TYPE_CHECKING:
+    from gossipd.api.runs import DescribedRun
+
+Command = Callable[[Target, argparse.Namespace], None]
+
+HELP = "a run's number or name from 'gossipctl job runs', or its id"
+MAX_CHOICES = 12  # in an error
+
+
+def is_id(word: str) -> bool:
+    """Whether a word has the form of a run's id, such as 3-0123456789abcdef."""
+    return re.fullmatch(r"[0-9]+-[0-9a-f]{16}", word) is not None
+
+
+def listed_runs(target: Target) -> list[DescribedRun]:
+    """The runs of `gossipctl job runs`, the oldest first; none if the daemon cannot list them.
+    Raises ControlError."""
+    try:
+        return call(target, "job.runs")["runs"][::-1]
+    except ControlError as error:
+        kind = error.data.get("kind") if isinstance(error.data, dict) else None
+        if kind in ("method_not_found", "network_refused"):
+            return []
+        raise
+
+
+def fitting_runs(runs: Sequence[DescribedRun], word: str) -> list[DescribedRun]:
+    """The `runs` with this name or number. That is the row of a table, and else the version."""
+    has_table = any("row" in run for run in runs)
+    fitting = []
+    for run in runs:
+        number = run.get("row") if has_table else run["number"]
+        if word and word in (run.get("name"), str(number or "")):
+            fitting.append(run)
+    return fitting
+
+
+def find_run(runs: Sequence[DescribedRun], word: str) -> DescribedRun | None:
+    """The one of `runs` that a word means; None for an id that they lack. Raises ControlError for
+    another unknown word, and for one that fits several runs."""
+    if is_id(word):
+        return next((run for run in runs if word in run.get("versions", [run["run"]])), None)
+    fitting = fitting_runs(runs, word)
+    if len(fitting) == 1:
+        return fitting[0]
+    if not fitting:
+        message = f"no run has the number or name {word[:100]!r}; gossipctl job runs shows them"
+        raise ControlError(REFUSED, message, {"kind": "unknown_run"})
+    choices = [
+        f"{label} ({run['run']})" for run, label in zip(fitting, labels(fitting), strict=True)
+    ]
+    if len(choices) > MAX_CHOICES:
+        choices[:-MAX_CHOICES] = [f"{len(choices) - MAX_CHOICES} earlier ones: gossipctl job runs"]
+    first = f"{word!r} fits {len(fitting)} runs; give the number or the id of one:"
+    raise ControlError(REFUSED, "\n".join([first, *choices]), {"kind": "unknown_run"})
+
+
+def run_id(target: Target, word: str) -> str:
+    """The id of the run that a word means. Raises ControlError."""
+    run = None if is_id(word) else find_run(listed_runs(target), word)
+    return word if run is None else run["run"]
+
+
+def finding_run(command: Command) -> Command:
+    """A command whose RUN (`command.takes_run`) is an id by the time it runs."""
+
+    @functools.wraps(command)
+    def with_id(target: Target, arguments: argparse.Namespace) -> None:
+        if word := getattr(arguments, "earlier", None):
+            arguments.earlier = run_id(target, word)
+        command(target, arguments)
+
+    return with_id
+
+
+def differing_settings(runs: Sequence[DescribedRun]) -> dict[str, list[Any]]:
+    """The values of each config key and job setting in which the runs differ; None where a run has
+    none. Config keys come first. They have no dot, and all settings get one."""
+    tables = [settings_of(run) for run in runs]
+    keys = sorted({key for table in tables for key in table}, key=lambda key: ("." in key, key))
+    columns = {key: [table.get(key) for table in tables] for key in keys}
+    # By their texts, because 1 and True are equal to Python.
+    return {key: values for key, values in columns.items() if len(set(map(repr, values))) > 1}
+
+
+def settings_of(run: DescribedRun) -> dict[str, Any]:
+    """A run's config, and its job's settings that differ between the rows of the table."""
+    settings = run.get("settings", {})
+    dotted = {key if "." in key else f"job.{key}": value for key, value in settings.items()}
+    return {**run.get("config", {}), **dotted}
+
+
+def labels(runs: Sequence[DescribedRun]) -> list[str]:
+    """Tell runs apart in a few words each: '4: fold0, lr=0.03, repeat 2'."""
+    columns = differing_settings(runs)
+    texts = []
+    for place, run in enumerate(runs):
+        words = [run["name"]] if run.get("name") else []
+        for key, values in columns.items():
+            if values[place] is not None:
+                words.append(f"{key}={values[place]}")
+        if run.get("repeat", 1) > 1:
+            words.append(f"repeat {run['repeat']}")
+        number = run.get("row") or run["run"]
+        texts.append(f"{number}: {', '.join(words)}" if words else f"run {number}")
+    return texts

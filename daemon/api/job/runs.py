@@ -1,0 +1,139 @@
+"""The control API's methods that list a job's runs, and delete their checkpoints.
+
+They use only what this peer has stored, so they need neither an approval nor another peer. The core
+describes the runs of training scripts, and the study all others.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from daemon.control.declaring import Audit, WithoutDaemon, method
+from daemon.control.errors import Code, RpcError
+from daemon.job.local_job import LocalJob
+from daemon.job.training.checkpoint_folders import SavedRun, delete_runs
+from daemon.node import Node
+from daemon.results.script_runs import (
+    describe_runs,
+    has_table,
+    names_by_version,
+    versions_of_experiment,
+)
+from daemon.results.stored_runs import StoredRuns
+from daemon.unused_bases import remove_unused_bases
+from gossipd.api.models import DeletedRuns, ListedRun, RunList
+from gossipd.api.runs import DescribedRun, DescribedRuns
+
+
+def _has_results(reply: DescribedRuns) -> bool:
+    return any(run["answer"] or run.get("metrics") for run in reply["runs"])
+
+
+@method(
+    "job.runs",
+    read_only=True,
+    errors=[Code.NETWORK_REFUSED],
+    audit=Audit(has_results=_has_results),
+)
+async def list_runs(node: Node, job: LocalJob, /) -> DescribedRuns:
+    """The job's runs at this site, each with its date, what has changed, and its answer.
+
+    Those of training scripts also have a row's number, a name, a config and final metrics."""
+    await job.local.rounds.write()
+    of_scripts: list[DescribedRun] = []
+    if job.posted is not None and has_table(job):
+        of_scripts = await job.local.store.in_thread(describe_runs, job, job.posted)
+    described = {version for run in of_scripts for version in run["versions"]}
+    saved = await StoredRuns(job).all_but(described)
+    trained = [run for run in saved if run.metadata and run.metadata.round]
+    others = await node.application.describe_runs(job, trained, with_current=not of_scripts)
+    ordered = sorted([*others, *of_scripts], key=lambda run: (run["is_current"], run["number"]))
+    return {"runs": ordered[::-1]}
+
+
+@method("model.list", read_only=True)
+async def list_checkpoints(job: LocalJob, /) -> RunList:
+    """The runs with checkpoints at this peer, newest first, and their size on disk."""
+    runs = await StoredRuns(job).all()
+    names = await _names(job)
+    shown = []
+    for saved in runs:
+        listed: ListedRun = {
+            "run": saved.run,
+            "name": saved.job_name,
+            "round": saved.metadata.round if saved.metadata else None,
+            "saved_at": saved.saved_at or None,
+            "size_bytes": saved.size_bytes,
+            "in_force": saved.run == job.run,
+        }
+        if saved.run in names:
+            listed["row"], listed["run_name"] = names[saved.run]
+        shown.append(listed)
+    return {"runs": shown, "size_bytes": sum(saved.size_bytes for saved in runs)}
+
+
+@method(
+    "model.delete",
+    errors=[Code.RUN_IN_FORCE, Code.UNKNOWN_RUN],
+    audit=Audit(shows=("runs", "old"), is_always_possible=True),
+    without_daemon=WithoutDaemon.WRITES,
+)
+async def delete(
+    node: Node,
+    job: LocalJob,
+    /,
+    runs: Annotated[list[str] | None, "their names, from model.list"] = None,
+    old: Annotated[bool, "also all runs but the current one and those of its experiment"] = False,
+) -> DeletedRuns:
+    """Permanently delete the checkpoints of runs; if one of them is refused, delete none.
+    A pretrained model that nothing else needs is deleted with them. Metrics stay."""
+    if runs is None and not old:
+        raise RpcError(Code.INVALID_PARAMS, "give runs, or old")
+    chosen = {run: await StoredRuns(job).named(run) for run in runs or ()}
+    if old:
+        chosen |= {saved.run: saved for saved in await _old_runs(job)}
+    if job.run in chosen:
+        message = f"{job.run} is the current run; submit another job first"
+        raise RpcError(Code.RUN_IN_FORCE, message)
+    try:
+        size = await job.local.store.in_thread(_delete, list(chosen.values()))
+    except OSError as error:
+        message = f"some checkpoints were not deleted: {error.strerror or error}"
+        raise RpcError(Code.STORE_FAILED, message) from None
+    size += await remove_unused_bases(node.catalogue)
+    names = await _names(job)
+    rows = {run: names[run][0] for run in chosen if run in names}
+    return {"deleted": list(chosen), "size_bytes": size, "rows": rows}
+
+
+async def _names(job: LocalJob) -> dict[str, tuple[int, str]]:
+    """The numbers and names that job.runs shows, by version."""
+    store = job.local.store
+    return await store.in_thread(names_by_version, store) if has_table(job) else {}
+
+
+async def _old_runs(job: LocalJob) -> list[SavedRun]:
+    """Return the runs whose checkpoints neither the daemon nor its script will read again."""
+    store = job.local.store
+    posted = job.posted
+    runs = await StoredRuns(job).all()
+    if posted is None:
+        return runs
+    needed = {posted.run}
+    experiments = {posted.job.experiment.number}
+    readable = [saved for saved in runs if saved.newest is not None]
+    if readable and all(saved.run != posted.run for saved in readable):
+        # The current run may yet start from the last model, or wait for its script's experiment.
+        needed.add(readable[0].run)
+        experiments.add((readable[0].job or posted.job).experiment.number)
+    for number in experiments:
+        needed |= await store.in_thread(versions_of_experiment, store, number)
+    return [saved for saved in runs if saved.run not in needed]
+
+
+def _delete(runs: list[SavedRun]) -> int:
+    """Delete the runs' checkpoints, and return the bytes that were freed. Raises OSError."""
+    files = [path.lstat() for saved in runs for path in saved.folder.glob("*")]
+    delete_runs(runs)
+    # The copy for `gossipd downgrade` has further links to the files of an earlier release.
+    return sum(status.st_size for status in files if status.st_nlink == 1)

@@ -1,0 +1,277 @@
+"""Describes the runs of a job's training scripts, so that their owner can compare them.
+
+All of it comes from the table of runs (`daemon.job.monitors.run_table`). No checkpoint is opened
+and no job is checked, so that hundreds of runs take milliseconds.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+from collections import Counter
+from dataclasses import dataclass
+from typing import Any
+
+from daemon.job.local_job import LocalJob
+from daemon.job.monitors.pace import REMEMBERED_ROUNDS
+from daemon.job.monitors.run_table import (
+    TABLE,
+    Outcome,
+    Row,
+    encoded,
+    is_in_table,
+    job_key,
+    last_row_like,
+    outcome_key,
+    read_outcome,
+    read_rows,
+    row_of,
+)
+from daemon.job.monitors.status_metrics import final_metrics, has_evaluation, newest_metrics
+from daemon.job.posting.posted_job import PostedJob
+from daemon.job.state.round_result import RoundResult
+from daemon.job.training.checkpoint_folders import checkpoint_dir, saved_runs
+from daemon.results.run_record import ENDS, read_record
+from daemon.storage.job_store import JobStore
+from gossipd.api.runs import DescribedRun
+from learner.job.settings import Job
+from learner.metadata.checkpoint_metadata import checkpoint_files
+from learner.schema import as_table, flat
+
+QUESTION = "How well does a joint model predict the outcome?"
+SAME_SETTINGS = "The same settings."
+NOT_COMPARED = ("experiment.", "training.start")  # they say which run it is, and not how it trains
+CONFIG = "experiment.config."
+MAX_MERGES = 10_000  # one for each start of a finished run
+
+
+@dataclass(frozen=True, slots=True)
+class _Run:
+    """A row with all that is stored about it. `number` is None if it has not trained here yet."""
+
+    number: int | None
+    versions: list[str]
+    settings: dict[str, Any]  # all of its job, by dotted key
+    outcome: Outcome | None
+
+    @property
+    def config(self) -> dict[str, Any]:
+        keys = [key for key in self.settings if key.startswith(CONFIG)]
+        return {key.removeprefix(CONFIG): self.settings[key] for key in keys}
+
+
+def has_table(job: LocalJob) -> bool:
+    """Whether the current job is one whose runs are compared in a table."""
+    return job.posted is not None and is_in_table(job.posted.job)
+
+
+def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
+    """Describe all rows and the current run, which is `posted`; the oldest first. Blocks."""
+    runs = _read_runs(job.local.store, posted)
+    differing = _differing_keys([run for run in runs if run.number is not None])
+    experiments: dict[int, int] = {}  # their consecutive numbers
+    repeats = Counter[str]()
+    described: list[DescribedRun] = []
+    before: dict[str, Any] | None = None
+    for run in runs:
+        name = run.settings["experiment.run"]
+        config = run.config
+        settings = {key: run.settings.get(key) for key in differing}
+        if experiment := run.settings["experiment.number"]:
+            experiments.setdefault(experiment, len(experiments) + 1)
+        kind = json.dumps([name, config, settings], sort_keys=True)
+        repeats[kind] += 1
+        compared = {"run": name, **{f"config.{key}": config[key] for key in config}, **settings}
+        entry = _describe(job, run, is_current=posted.run in run.versions)
+        entry["changes"] = [] if before is None else _changes(before, compared)
+        entry["name"] = name
+        entry["config"] = config
+        entry["settings"] = settings
+        entry["experiment"] = experiments.get(experiment)
+        entry["repeat"] = repeats[kind]
+        described.append(entry)
+        before = compared
+    return described
+
+
+def names_by_version(store: JobStore) -> dict[str, tuple[int, str]]:
+    """Return the number and the name of each version's run. Blocks."""
+    names: dict[str, tuple[int, str]] = {}
+    for number, row in enumerate(read_rows(store), start=1):
+        name = _settings(store.get(job_key(row.versions[-1])))["experiment.run"]
+        names |= dict.fromkeys(row.versions, (number, name))
+    return names
+
+
+def versions_of_experiment(store: JobStore, number: int) -> set[str]:
+    """Return the versions that have trained the experiment with this `experiment.number`."""
+    versions: set[str] = set()
+    for row in read_rows(store) if number else ():
+        if _settings(store.get(job_key(row.versions[-1])))["experiment.number"] == number:
+            versions.update(row.versions)
+    return versions
+
+
+def rounds_of(
+    store: JobStore, run: str, *, since: int, limit: int, before: int
+) -> list[dict[str, Any]]:
+    """As `Store.rounds`, but with the rounds that a run has trained as earlier versions. Blocks."""
+    if (row := row_of(read_rows(store), run)) is None:
+        return store.rounds(run, since=since, limit=limit, before=before)
+    outcome = read_outcome(store, row)
+    history: list[dict[str, Any]] = []
+    for version in row.versions[row.versions.index(run) :: -1]:
+        end = min([before, *(stored["round"] for stored in history)])
+        late = _merges_after_end(store, version, outcome)
+        rounds = store.rounds(version, since=since, limit=limit + len(late), before=end)
+        history = [stored for stored in rounds if stored not in late] + history
+    return history[-limit:]
+
+
+def _merges_after_end(store: JobStore, run: str, outcome: Outcome | None) -> list[dict[str, Any]]:
+    """Peers that start a finished run again repeat its merge, perhaps with another evaluation."""
+    if outcome is None:
+        return []
+    rounds = store.rounds(run, since=outcome.round, limit=MAX_MERGES)
+    merges = [stored for stored in rounds if stored.get("merged") is not None]
+    return [stored for stored in merges if stored["at"] > outcome.at]
+
+
+def _read_runs(store: JobStore, posted: PostedJob) -> list[_Run]:
+    rows = read_rows(store)
+    runs = []
+    current = row_of(rows, posted.run)
+    begun = last_row_like(rows, posted.job)
+    if current is None and begun is not None and read_outcome(store, begun) is None:
+        current = begun  # which this version will go on with
+        current.versions.append(posted.run)
+    for number, row in enumerate(rows, start=1):
+        version = row.versions[-1]
+        text = posted.text if version == posted.run else store.get(job_key(version))
+        runs.append(_Run(number, row.versions, _settings(text), read_outcome(store, row)))
+    if current is None:
+        runs.append(_Run(None, [posted.run], _settings(posted.text), None))
+    return runs
+
+
+def _settings(job_text: str) -> dict[str, Any]:
+    """Return all settings of a stored job. Its text leaves out newer ones that have defaults."""
+    return _defaults() | flat(json.loads(job_text or "{}"))
+
+
+@functools.cache
+def _defaults() -> dict[str, Any]:
+    return flat(json.loads(json.dumps(as_table(Job()))))
+
+
+def _differing_keys(runs: list[_Run]) -> list[str]:
+    keys: set[str] = set()
+    for run in runs[1:]:
+        first = runs[0].settings
+        keys |= first.keys() - run.settings.keys()
+        keys |= {key for key, value in run.settings.items() if first.get(key) != value}
+    return sorted(key for key in keys if not key.startswith(NOT_COMPARED))
+
+
+def _changes(before: dict[str, Any], now: dict[str, Any]) -> list[str]:
+    changes = []
+    for key in now | before:
+        old = json.dumps(before.get(key), ensure_ascii=False)
+        new = json.dumps(now.get(key), ensure_ascii=False)
+        if old != new:
+            changes.append(f"{key}: {new}, and before {old}.")
+    return changes or [SAME_SETTINGS]
+
+
+def _describe(job: LocalJob, run: _Run, *, is_current: bool) -> DescribedRun:
+    """Describe what does not depend on the other runs."""
+    version = run.versions[-1]
+    outcome = run.outcome
+    left_out = run.settings["study.without"]
+    folder = checkpoint_dir(job.config.data_dir, version)
+    entry: DescribedRun = {
+        "run": version,
+        "number": int(version.partition("-")[0]),
+        "at": None,
+        "is_current": is_current,
+        "is_finished": outcome is not None,
+        "question": QUESTION,
+        "sites": [site for site in run.settings["study.sites"] if site not in left_out],
+        "changes": [],
+        "answer": [],
+        "warnings": [],
+        "has_model": bool(checkpoint_files(folder)),
+        "row": run.number,
+        "versions": run.versions,
+        "state": job.local.progress.state.value if is_current else "replaced",
+        "round": 0,
+        "metrics": {},
+        "records": 0,
+    }
+    if outcome is None:
+        for trained in run.versions:
+            for stored in job.local.store.rounds(trained, since=0, limit=1):
+                entry["at"] = stored["at"]
+                entry["round"] = stored["round"]
+        return entry
+    entry["at"] = outcome.at
+    entry["state"] = "finished alone" if outcome.is_alone else "finished"
+    entry["round"] = outcome.round
+    entry["metrics"] = outcome.metrics
+    entry["records"] = outcome.last.get("records", 0)
+    if outcome.last:
+        entry["answer"] = [f"{outcome.last['text']}."]
+    if outcome.is_of_earlier_model:
+        entry["warnings"] = ["The script's evaluate has not seen the final model of this run."]
+    return entry
+
+
+# Runs of releases that kept no table.
+
+
+async def adopt_earlier_runs(job: LocalJob) -> bool:
+    """Make the table from the checkpoints and records, unless there is one. Call it before the job
+    trains. Returns whether any run was entered."""
+    if values := await job.local.store.in_thread(_first_table, job):
+        job.local.remember(values)
+    return bool(values.keys() - {TABLE})
+
+
+def _first_table(job: LocalJob) -> dict[str, str]:
+    store = job.local.store
+    if store.get(TABLE) or not (runs := saved_runs(job.config.data_dir)):
+        return {}
+    values = {}
+    rows = []
+    for saved in sorted(runs, key=lambda saved: int(saved.run.partition("-")[0])):
+        if saved.metadata is None or not saved.metadata.round:
+            continue
+        if (settings := saved.job) is None or not is_in_table(settings):
+            continue
+        rows.append(Row([saved.run], ""))
+        values[job_key(saved.run)] = saved.metadata.job
+        if outcome := _earlier_outcome(store, saved.run, saved.metadata.round):
+            values[outcome_key(saved.run)] = encoded(outcome)
+    return values | {TABLE: encoded(rows)}
+
+
+def _earlier_outcome(store: JobStore, run: str, last_round: int) -> Outcome | None:
+    record = read_record(store, run)
+    ends = [event for event in record["events"] if event["kind"] in ENDS]
+    if not ends:
+        return None
+    newest: dict[str, float] = {}
+    was_evaluated = False
+    for stored in store.rounds(run, since=0, limit=REMEMBERED_ROUNDS):
+        result = RoundResult.from_json(stored)
+        newest |= newest_metrics(result)
+        was_evaluated |= has_evaluation(result)
+    last = dict(record.get("last") or {})
+    return Outcome(
+        at=ends[0]["at"],
+        round=last_round,
+        is_alone=all(event["kind"] == "train.finished_alone" for event in ends),
+        metrics=final_metrics(newest, last),
+        last=last,
+        is_of_earlier_model=was_evaluated and not last,
+    )

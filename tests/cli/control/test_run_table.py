@@ -1,0 +1,102 @@
+"""How gossipctl names, compares and draws the runs of training scripts."""
+
+import pytest
+
+from cli.control import metric_plot, models, runs
+from cli.control.metric_export import History
+from cli.control.run_names import find_run, labels
+from gossipd.client import ControlError
+
+
+def described(row, name="", *, config=None, **more):
+    run = f"{2 * (row or 50)}-0123456789abcdef"
+    return {
+        "run": run, "number": 2 * (row or 50), "at": None, "is_current": False, "is_finished": True,
+        "warnings": [], "row": row, "name": name, "config": config or {}, "settings": {},
+        "experiment": None, "repeat": 1, "versions": [run], "state": "finished", "round": 6,
+        "metrics": {}, "records": 0, **more,
+    }  # fmt: skip
+
+
+RUNS = [
+    described(1, "a", config={"lr": 0.1, "seed": 1}, experiment=1, metrics={"train_loss": 2.0}),
+    described(2, "b", config={"lr": 0.1, "seed": 1}, experiment=1, warnings=["not seen"]),
+    described(3, "a", config={"lr": 0.3, "seed": 1}, experiment=2, metrics={"dice": 0.51234}),
+    described(4, "a", config={"lr": 0.3, "seed": 1}, experiment=3, repeat=2),
+    described(5, "1", config={"lr": 0.3, "seed": 1}, is_finished=False, state="replaced"),
+    described(None, "next", is_finished=False, state="no script"),
+]
+
+
+def test_the_table_has_what_differs_and_the_final_metrics():
+    assert runs.runs({"runs": RUNS[::-1]}).splitlines() == [
+        "RUN  EXPERIMENT  NAME   lr  REPEAT  STATE              TIME    dice  train_loss",
+        "  1           1  a     0.1       1  finished              –       –           2",
+        "  2           1  b     0.1       1  finished*             –       –           –",
+        "  3           2  a     0.3       1  finished              –  0.5123           –",
+        "  4           3  a     0.3       2  finished              –       –           –",
+        "  5           –  1     0.3       1  replaced, round 6     –       –           –",
+        "",
+        "* the script's evaluate has not seen this run's final model",
+        "curves: gossipctl metrics RUN RUN --plot FILE.png",
+        "model:  gossipctl model export FILE RUN",
+        "",
+        "the current run 'next' has not trained here yet (no script)",
+    ]
+
+
+@pytest.mark.parametrize(("word", "place"), [("3", 2), ("b", 1), ("next", 5), (RUNS[3]["run"], 3)])
+def test_a_number_a_name_or_an_id_means_a_run(word, place):
+    assert find_run(RUNS, word) is RUNS[place]
+
+
+@pytest.mark.parametrize("word", ["6", "100", "0", "None", "", "../x"])
+def test_another_word_is_refused(word):
+    with pytest.raises(ControlError, match="gossipctl job runs shows them"):
+        find_run(RUNS, word)
+
+
+def test_a_word_that_fits_several_runs_is_refused_with_them():
+    with pytest.raises(ControlError) as refused:
+        find_run(RUNS, "a")
+    assert str(refused.value).splitlines()[1:] == [
+        "1: a, lr=0.1 (2-0123456789abcdef)",
+        "3: a, lr=0.3 (6-0123456789abcdef)",
+        "4: a, lr=0.3, repeat 2 (8-0123456789abcdef)",
+    ]
+    with pytest.raises(ControlError, match="'1' fits 2 runs"):
+        find_run(RUNS, "1")
+
+
+def test_a_studys_run_has_the_number_of_its_list():
+    study = [{"run": "3-0123456789abcdef", "number": 3}]
+    assert find_run(study, "3") is study[0]
+
+
+def test_a_config_key_is_not_taken_for_the_jobs_setting_of_that_name():
+    pair = [
+        described(n, config={"seed": value}, settings={"seed": n})
+        for n, value in ((1, 1), (2, True))
+    ]
+    assert labels(pair) == ["1: seed=1, job.seed=1", "2: seed=True, job.seed=2"]
+
+
+def test_deleted_runs_are_named_by_their_numbers():
+    rows = {"a": 1, "b": 2, "c": 2, "d": 3, "e": 7}
+    text = models.deleted({"deleted": [*rows, "f"], "rows": rows, "size_bytes": 2000})
+    assert text.startswith("deleted the checkpoints of runs 1 to 3, 7, f: 2.0 kB freed")
+
+
+@pytest.mark.long
+def test_runs_are_drawn_with_their_labels_as_plain_text(tmp_path):
+    pytest.importorskip("matplotlib")
+    rounds = [{"round": n, "at": 0, "loss": 1 / n, "reported": {"$dice_$": n}} for n in (1, 2)]
+    histories = [History("", "1: $\\x$\x1b", None, rounds), History("", "2: b", None, rounds[:1])]
+    figure = metric_plot.draw(histories)
+    assert [axes.get_title() for axes in figure.axes] == ["training loss", r"\$dice_\$"]
+    assert [list(line.get_ydata()) for line in figure.axes[0].lines] == [[1, 0.5], [1]]
+    assert [text.get_text() for text in figure.legends[0].texts] == [r"1: \$\x\$\x1b", "2: b"]
+    metric_plot.write_picture(histories, tmp_path / "curves.png", ["$dice_$"])
+    assert (tmp_path / "curves.png").read_bytes().startswith(b"\x89PNG")
+    with pytest.raises(ControlError, match="no 'iou', but: loss"):
+        metric_plot.draw(histories, ["iou"])
