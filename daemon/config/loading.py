@@ -125,10 +125,11 @@ def read_environ(environ: Mapping[str, str], problems: list[Problem]) -> dict[st
         "GOSSIPD_LISTEN": "GOSSIPD_OVERLAY_LISTEN",
         "GOSSIPD_SOCKET": "GOSSIPD_CONTROL_SOCKET",
     }
-    # For gossipctl and for load_config itself.
+    # For gossipctl, for training scripts, which may start programs, and for load_config itself.
     others = {
         "GOSSIPD_CONFIG", "GOSSIPD_URL", "GOSSIPD_TOKEN_FILE", "GOSSIPD_CA_FILE", "GOSSIPD_TIMEOUT",
         "GOSSIPD_JOB", "GOSSIPD_ALONE", "GOSSIPD_FIGURES", "GOSSIPD_SUPERVISED", "GOSSIPD_BASES",
+        "GOSSIPD_SET", "GOSSIPD_FRESH", "GOSSIPD_CONFIG_OF_PARENT", "GOSSIPD_PREEMPTION_FILE",
     }  # fmt: skip
     table: dict[str, Any] = {}
     for name, text in environ.items():
