@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 REPORTED = "reported."
 TITLES = {"loss": "training loss", "accuracy_after": "accuracy", "test_loss": "held-out loss"}
+OF_TABLE = {"train_loss": "loss", "loss": "test_loss", "accuracy": "accuracy_after"}
 COLOURS = 10  # in matplotlib's cycle
 DASHES = ("-", "--", ":", "-.")
 MAX_RUNS = COLOURS * len(DASHES)  # further lines would look like earlier ones
@@ -94,12 +95,11 @@ def _curves(history: History) -> dict[str, dict[int, float]]:
 
 
 def _panels(names: Sequence[str], wanted: Sequence[str]) -> list[str]:
-    """Choose among the metrics' `names`. A script's own metric goes before one of a round."""
+    """Choose among the metrics' `names`, which are wanted as in the table of runs or in CSV."""
     names = list(dict.fromkeys(names))
     short = [name.removeprefix(REPORTED) for name in names]
     known = {name: name for name in names}
-    known |= {"train_loss": "loss"} if "loss" in names else {}
-    known |= {"accuracy": "accuracy_after"} if "accuracy_after" in names else {}
+    known |= {final: name for final, name in OF_TABLE.items() if name in names}
     reported = [name.removeprefix(REPORTED) for name in names if name.startswith(REPORTED)]
     known |= {name: REPORTED + name for name in reported}
     if unknown := [name for name in wanted if name not in known]:

@@ -6,7 +6,6 @@ torch, and the learner may be training another job, or there is none.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Container
 from pathlib import Path
 from typing import Any, cast
@@ -21,7 +20,7 @@ from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of, written_for
 from daemon.job.state.contribution import data_digest, read_tally
 from daemon.job.training import preparation
-from daemon.job.training.checkpoint_folders import SavedRun, _saved_run, checkpoint_dir, saved_runs
+from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir, saved_runs
 from gossipd.api.models import ExportedModel, ModelEvaluation
 from gossipd.messages import Message
 from gossipd.system import shell
@@ -48,23 +47,22 @@ class StoredRuns:
         return await self._store.in_thread(saved_runs, self._job.config.data_dir)
 
     async def all_but(self, runs: Container[str]) -> list[SavedRun]:
-        """The other runs with checkpoints, in any order. Those of `runs` are not opened."""
+        """As `all`, without these `runs`, whose checkpoints are not opened."""
 
         def read() -> list[SavedRun]:
-            folders = checkpoint_dir(self._job.config.data_dir, "").glob("*")
-            others = [path for path in folders if path.name not in runs]
-            return [_saved_run(path) for path in others if is_run_name(path.name)]
+            data_dir = self._job.config.data_dir
+            names = [path.name for path in checkpoint_dir(data_dir, "").glob("*")]
+            others = [name for name in names if name not in runs and is_run_name(name)]
+            return saved_runs(data_dir, others)
 
         return await self._store.in_thread(read)
 
     async def find(self, run: str) -> SavedRun | None:
         """The run with this name; None if it has no checkpoints."""
-
-        def read() -> SavedRun | None:
-            folder = checkpoint_dir(self._job.config.data_dir, run)
-            return _saved_run(folder) if os.path.exists(folder) else None
-
-        return await self._store.in_thread(read) if is_run_name(run) else None
+        if not is_run_name(run):
+            return None
+        runs = await self._store.in_thread(saved_runs, self._job.config.data_dir, [run])
+        return runs[0] if runs else None
 
     async def named(self, run: str) -> SavedRun:
         """The run with this name. Raises RpcError (unknown_run)."""

@@ -8,7 +8,8 @@ Rules kept here:
   are too few, none is chosen (`choice`);
 - a run keeps the way in which its best model was first chosen, so that scores compare. That of an
   earlier release is marked as chosen on the records that report it;
-- when the data have changed, the choice begins anew. The earlier file is set aside, not deleted.
+- when the data have changed, the choice begins anew. The earlier file is set aside, not deleted;
+- a script's finished run keeps its best model, also if the script then evaluates in another way.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from typing import Any, cast
 import trio
 
 from daemon.job.monitors.choice import Choice
+from daemon.job.monitors.run_table import outcome_of
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
@@ -83,6 +85,9 @@ class BestModel:
             return
         best_score = None if progress.results.best is None else progress.results.best["score"]
         if best_score is not None and score <= best_score:
+            return
+        outcome = outcome_of(self._local.store, progress.run)
+        if outcome is not None and outcome.model_sha256:
             return
         began = trio.current_time()
         part = self._path.with_suffix(".part")
