@@ -161,6 +161,10 @@ def _script(call: Recorder, peer: LocalPeer, folder: Path) -> None:
         script.step()
     folder.mkdir()
     call(peer, "model.export_folder", folder=str(folder))
+    call(peer, "script.config", values={"lr": 0.03})
+    call(peer, "script.find_run", name="fold0", config={"lr": 0.03})
+    call(peer, "script.fetch_model", name="fold0", max_bytes=4096)
+    call(peer, "script.expect", seconds=0)
 
 
 def _second_job(call: Recorder, peer: LocalPeer) -> None:

@@ -132,6 +132,7 @@ FORMS = [
         "pairs mean # worst #…sent # server mean #",
         (write_mnist,),
     ),
+    Form("many_runs --runs 2 --peers 1", "median # s…daemon, MB # # #"),
     Form("overlay --only crash --peers 10 --seeds 1", "median, s #…false deaths #"),
     Form(
         "round_memory --peers 2 --parameters 1e6 --runs 1 --rounds 2", "shared #…median: # models"

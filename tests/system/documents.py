@@ -4,7 +4,7 @@ Rules kept here:
 - commands run as they are written, but for a few `EXAMPLES` and words in capitals, for which the
   reader looks up what they stand for;
 - `gossipd start` and `gossipd run` run on until the document ends, each on a machine of its own
-  (a data directory);
+  (a data directory). Beside a daemon that runs, `gossipd run` ends before the next step;
 - `gossipctl` asks the network that was founded last, unless it says whom.
 """
 
@@ -192,6 +192,8 @@ class Reader:
         step = _WORDS.sub(lambda word: self._look_up(word[1]), step)
         if step.startswith("gossipd relay"):
             return self._start_relay(step)
+        if step.startswith("gossipd run") and self._directory_of(step) in self.daemons:
+            return self._run(self._command(step))
         if step.startswith(("gossipd start", "gossipd run")):
             self._start(step)
             if step.startswith("gossipd run") and "--join" in step:  # now both can finish
@@ -239,9 +241,12 @@ class Reader:
         assert done.returncode == 0, f"{command}\n{done.stdout}\n{done.stderr}"
         return done.stdout.strip()
 
-    def _start(self, step: str) -> None:
+    def _directory_of(self, step: str) -> Path:
         named = re.search(r"--data-dir (\S+)", step)
-        directory = self.folder / (named[1] if named else f"machine{len(self.daemons)}")
+        return self.folder / (named[1] if named else f"machine{len(self.daemons)}")
+
+    def _start(self, step: str) -> None:
+        directory = self._directory_of(step)
         process = self._open(step, directory)
         self._stack.callback(end_process, process)
         self.daemons[directory] = process
