@@ -119,11 +119,11 @@ def test_three_experiments_of_three_folds_survive_a_killed_partner_and_founder(
 def pair(tmp_path_factory):
     """Two daemons, of which bob's owner wants to be asked. `script` starts one beside either."""
     folder = tmp_path_factory.mktemp("p")
-    (folder / "bob").mkdir()
-    (folder / "bob" / "gossipd.toml").write_text('[learner]\napprove = "always"\n')
+    (folder / "bob.toml").write_text('[learner]\napprove = "always"\n')
     with ExitStack() as stack:
         alice = stack.enter_context(local_peer("alice", folder / "alice"))
-        bob = stack.enter_context(local_peer("bob", folder / "bob", ["--join", alice.ticket]))
+        flags = ["--config", str(folder / "bob.toml"), "--join", alice.ticket]
+        bob = stack.enter_context(local_peer("bob", folder / "bob", flags))
 
         def script(peer, *, code=None, lr=None, **variables):
             program = [FOLDS, peer.name] if code is None else ["-c", code]
@@ -234,7 +234,9 @@ def test_a_run_waits_for_a_member_of_the_run_before_for_the_stated_time(pair):
     approve(bob, "lr=0.5")
     assert (founder.wait(LIMIT_S), partner.wait(LIMIT_S)) == (0, 0)
     bob.call("job.approve", run=bob.call("job.show")["run"], later=True)
-    alice.call("job.submit", job={"model": {"name": "script"}, "training": {"start_wait_s": 3}})
+    alice.call(
+        "job.submit", job={"model": {"name": "script"}, "training": {"start_wait_s": 3}}, fresh=True
+    )
     assert script(alice).wait(LIMIT_S) == 0
     waits = [
         event["data"]["reason"]
@@ -245,4 +247,4 @@ def test_a_run_waits_for_a_member_of_the_run_before_for_the_stated_time(pair):
     says(folder, "alice", "alice in 7, bob in none")
     before, *folds = lines_of(folder, "alice")[-4:]
     assert folds[0]["began_at"] - before["ended_at"] > 3
-    assert [fold["steps"] for fold in folds] == [50, 60, 70]  # another job: another experiment
+    assert [fold["steps"] for fold in folds] == [50, 60, 70]  # the job was submitted as fresh

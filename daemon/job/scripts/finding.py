@@ -200,8 +200,11 @@ class RunFinder:
     async def _lead(self, request: Request) -> Answer:
         posted = self._board.posted
         template = self._template()
+        after = request.fresh_after or 0
+        if posted is not None and _asks_for_fresh_start(posted.job):
+            after = posted.version
         number = request.experiment or self._experiments.led_before(
-            request.config, template, after=request.fresh_after or 0
+            request.config, template, after=after
         )
         if not number:
             number = 1 if posted is None else posted.version + 1
@@ -289,6 +292,11 @@ class RunFinder:
             if state.run == posted.run and state.life.takes_part and peer in local.overlay.links
         }
         return neighbours | self._final_models.training() | self._final_models.merging()
+
+
+def _asks_for_fresh_start(job: Job) -> bool:
+    """Whether an owner has submitted `job` with --fresh, and no experiment has begun since."""
+    return job.training.start == "fresh" and not job.experiment.number
 
 
 def template_of(stored: Job | None, posted: PostedJob | None, chosen_keys: tuple[str, ...]) -> Job:
