@@ -114,9 +114,9 @@ def test_an_older_member_joins_a_founder_that_has_scaffold(network, has_begun):
 def test_the_unchanged_file_of_a_stored_run_goes_on_with_it(network):
     outcome, _ = outcome_of(network.run(BEFORE, *network.write_job(3)))
     assert outcome["weight"] == 6
-    outcome, errors = outcome_of(network.run(TODAY, *network.write_job(3)))
+    outcome, _ = outcome_of(network.run(TODAY, *network.write_job(3)))
     assert (outcome["weight"], outcome["rounds"]) == (6, [])
-    assert "job.submitted" not in errors
+    assert "job.submitted" not in (network.folder / "ann" / "daemon.log").read_text()
     outcome, errors = outcome_of(network.run(TODAY, *network.write_job(5)))
     assert (outcome["weight"], outcome["rounds"]) == (10, [4, 4, 5, 5])
     assert "this job uses dpsgd, not scaffold: it continues an earlier run" in errors
