@@ -120,3 +120,15 @@ def test_the_flags_reach_the_script_and_inherited_ones_do_not(folder):
         command = [*RUN, "--data-dir", "a", *flags, sys.executable, "-c", script]
         output = subprocess.check_output(command, env=inherited, text=True, timeout=LIMIT_S)
         assert output.strip() == expected
+
+
+def test_after_a_signal_the_last_line_says_to_leave_out_fresh(folder):
+    script = "import os, time; os.kill(os.getppid(), 15); time.sleep(60)"
+    command = [*RUN, "--data-dir", "a", "--fresh", sys.executable, "-c", script]
+    variables = os.environ | {"GOSSIPD_OVERLAY_INSECURE": "true"}
+    done = subprocess.run(
+        command, env=variables, capture_output=True, text=True, timeout=LIMIT_S, check=False
+    )
+    assert done.returncode == 128 + signal.SIGTERM
+    assert "gossipd run: warning: links are PLAIN" in done.stderr
+    assert done.stderr.endswith("to continue, run the same command without --fresh\n")
