@@ -240,7 +240,8 @@ def _patient(target: Target, arguments: Arguments) -> Target:
 def _import(target: Target, arguments: Arguments) -> None:
     file = Path(arguments.file)
     word = arguments.file
-    may_be_run = file.name == word and not file.exists()
+    is_file_name = file.name != word or file.suffix in (".safetensors", *PICKLE_ENDINGS)
+    may_be_run = not is_file_name and not file.exists()
 
     def ask() -> Any:
         if may_be_run and (is_id(word) or fitting_runs(listed_runs(target), word)):

@@ -4,15 +4,34 @@ import dataclasses
 import sqlite3
 import sys
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 import torch
 
 from daemon.control.errors import RpcError
 from daemon.job.monitors.run_table import TABLE
+from gossipd.script.runs import Location, RunRequest
+from gossipd.system.channels import wait_readable
 from learner.job.reading import job_from_table
+from learner.protocol.messages import TellScript
 from tests.daemon.test_reader import ended, read  # noqa: F401 (a fixture)
-from tests.gossipd.conftest import Script
+from tests.gossipd.conftest import LIMIT_S, Script
+
+
+JOBS = {}  # by the folder of their peer
+
+
+@pytest.fixture(autouse=True)
+def current_run(monkeypatch):
+    """Peers in memory have no control socket, at which a script could ask for its run."""
+
+    def locate(request, hello):
+        return Location(run=JOBS[Path(request.socket).parent].run)
+
+    monkeypatch.setattr(RunRequest, "locate", locate)
+    yield
+    JOBS.clear()
 
 
 def script_job(number=0, run="", rounds=3, min_peers=1, start="continue", **config):
@@ -28,12 +47,21 @@ def script_job(number=0, run="", rounds=3, min_peers=1, start="continue", **conf
 def script_of(peer, scale=1.0, **options):
     """Its weight falls from 100 by 1 in each step. `dice` is that weight, times `scale`."""
     model = {"w": torch.full((4,), 100.0)}
+    JOBS[peer.config.data_dir] = peer.job
     return Script(
         peer.config.data_dir,
         model,
         evaluate=lambda: {"dice": scale * float(model["w"][0])},
         **{"after": lambda peer, _: peer.report(speed=7.0), **options},
     )
+
+
+def accept_script(learner):
+    """Wait for a script, as a learner's process does between two commands."""
+    while not learner.answer(TellScript(""), bytearray())[0].is_attached:
+        sources = learner.idle_sources
+        for source in wait_readable(list(sources), LIMIT_S):
+            sources[source]()
 
 
 async def train(peer, job, **options):
@@ -56,7 +84,9 @@ def columns(runs, *keys):
 @pytest.mark.long
 async def test_rows_are_consecutive_and_outlive_their_checkpoints(peers, read, monkeypatch):  # noqa: F811
     async with peers() as start:
-        a = await start("a", job=script_job())  # it never trains
+        a = await start("a")
+        await a.job.stop(True)
+        await a.job.submit(script_job())  # it never trains
         await train(a, script_job(2, "fold0", lr=0.1))
         await train(a, script_job(3, "fold0", lr=0.1))
         await train(a, script_job(4, "fold0", rounds=4, lr=0.3))
@@ -92,11 +122,13 @@ async def test_rows_are_consecutive_and_outlive_their_checkpoints(peers, read, m
 async def test_a_run_that_goes_on_as_a_later_version_is_one_row(peers):
     job = script_job(1, "fold0", rounds=6, lr=0.1)
     async with peers() as start:
-        a = await start("a", job=job)
-        script = script_of(a, steps=7)
-        await a.until(lambda: a.progress.position.round == 3 and a.progress.state == "no script")
-        script.ended()
+        a = await start("a")
+        a.work_s = 1.0
+        script = script_of(a)
+        await a.job.submit(job)
+        await a.until(lambda: a.progress.position.round == 3)
         await train(a, script_job(2, "other"))
+        script.ended()
         assert columns(await runs_of(a), "state", "round", "metrics")[0] == ("replaced", 3, {})
         await train(a, job)
         other, resumed = await runs_of(a)
@@ -137,6 +169,7 @@ async def test_a_finished_runs_figures_never_change(peers, has_script):
             await peer.job.stop(True)
         scripts = [script_of(peer, scale=2.0) for peer in pair if has_script]
         for peer in pair:
+            peer.on_configured = accept_script if has_script else None
             await peer.job.stop(False)
         for peer in pair:
             await peer.until_state("finished")
