@@ -94,7 +94,7 @@ class StudyApplication(Application):
         answer_times = await store.in_thread(store.get, TIMES_KEY)
         if not (with_current or trained or answer_times):
             return []
-        from gossipd_study.api.runs import describe_runs
+        from gossipd_study.described_runs import describe_runs
 
         return await describe_runs(job, trained, with_current=with_current)
 

@@ -45,13 +45,24 @@ CONFIG = "experiment.config."
 MAX_MERGES = 10_000  # one for each start of a finished run
 
 
+class _Settings(dict[str, Any]):
+    """A stored job by dotted keys. To save memory, it holds only what differs from the defaults."""
+
+    def __init__(self, job_text: str) -> None:
+        settings = flat(json.loads(job_text or "{}"))
+        super().__init__({key: value for key, value in settings.items() if value != self[key]})
+
+    def __missing__(self, key: str) -> Any:
+        return _defaults().get(key)
+
+
 @dataclass(frozen=True, slots=True)
 class _Run:
     """A row with all that is stored about it. `number` is None if it has not trained here yet."""
 
     number: int | None
     versions: list[str]
-    settings: dict[str, Any]  # all of its job, by dotted key
+    settings: _Settings
     outcome: Outcome | None
 
     @property
@@ -76,7 +87,7 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
     for run in runs:
         name = run.settings["experiment.run"]
         config = run.config
-        settings = {key: run.settings.get(key) for key in differing}
+        settings = {key: run.settings[key] for key in differing}
         if experiment := run.settings["experiment.number"]:
             experiments.setdefault(experiment, len(experiments) + 1)
         kind = json.dumps([name, config, settings], sort_keys=True)
@@ -98,7 +109,7 @@ def names_by_version(store: JobStore) -> dict[str, tuple[int, str]]:
     """Return the number and the name of each version's run. Blocks."""
     names: dict[str, tuple[int, str]] = {}
     for number, row in enumerate(read_rows(store), start=1):
-        name = _settings(store.get(job_key(row.versions[-1])))["experiment.run"]
+        name = _Settings(store.get(job_key(row.versions[-1])))["experiment.run"]
         names |= dict.fromkeys(row.versions, (number, name))
     return names
 
@@ -107,7 +118,7 @@ def versions_of_experiment(store: JobStore, number: int) -> set[str]:
     """Return the versions that have trained the experiment with this `experiment.number`."""
     versions: set[str] = set()
     for row in read_rows(store) if number else ():
-        if _settings(store.get(job_key(row.versions[-1])))["experiment.number"] == number:
+        if _Settings(store.get(job_key(row.versions[-1])))["experiment.number"] == number:
             versions.update(row.versions)
     return versions
 
@@ -148,15 +159,10 @@ def _read_runs(store: JobStore, posted: PostedJob) -> list[_Run]:
     for number, row in enumerate(rows, start=1):
         version = row.versions[-1]
         text = posted.text if version == posted.run else store.get(job_key(version))
-        runs.append(_Run(number, row.versions, _settings(text), read_outcome(store, row)))
+        runs.append(_Run(number, row.versions, _Settings(text), read_outcome(store, row)))
     if current is None:
-        runs.append(_Run(None, [posted.run], _settings(posted.text), None))
+        runs.append(_Run(None, [posted.run], _Settings(posted.text), None))
     return runs
-
-
-def _settings(job_text: str) -> dict[str, Any]:
-    """Return all settings of a stored job. Its text leaves out newer ones that have defaults."""
-    return _defaults() | flat(json.loads(job_text or "{}"))
 
 
 @functools.cache
@@ -165,12 +171,8 @@ def _defaults() -> dict[str, Any]:
 
 
 def _differing_keys(runs: list[_Run]) -> list[str]:
-    keys: set[str] = set()
-    for run in runs[1:]:
-        first = runs[0].settings
-        keys |= first.keys() - run.settings.keys()
-        keys |= {key for key, value in run.settings.items() if first.get(key) != value}
-    return sorted(key for key in keys if not key.startswith(NOT_COMPARED))
+    keys = {key for run in runs for key in run.settings if not key.startswith(NOT_COMPARED)}
+    return sorted(key for key in keys if len({repr(run.settings[key]) for run in runs}) > 1)
 
 
 def _changes(before: dict[str, Any], now: dict[str, Any]) -> list[str]:

@@ -6,9 +6,9 @@ from typing import Any
 
 from daemon.control.errors import RpcError
 from daemon.job.local_job import LocalJob
-from daemon.job.posting.posted_job import is_run_name
 from daemon.results.stored_runs import StoredRuns
 from gossipd.api.record import EarlierRun
+from gossipd_study.described_runs import version_of
 from gossipd_study.totals.study_run import stored_answer
 from learner.schema import as_table, flat
 
@@ -49,8 +49,3 @@ async def _settings(job: LocalJob, run: str) -> dict[str, Any]:
         return flat(as_table(await StoredRuns(job).job(run)))
     except RpcError:
         return {}
-
-
-def version_of(run: str) -> int:
-    """Return the version in a run's name; 0 for another text."""
-    return int(run.partition("-")[0]) if is_run_name(run) else 0

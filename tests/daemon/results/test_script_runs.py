@@ -91,7 +91,9 @@ async def test_rows_are_consecutive_and_outlive_their_checkpoints(peers, read, m
         await train(a, script_job(3, "fold0", lr=0.1))
         await train(a, script_job(4, "fold0", rounds=4, lr=0.3))
         await train(a, script_job(4, "fold1", rounds=4, lr=0.3))
-        monkeypatch.setitem(sys.modules, "gossipd_study.api.runs", None)  # it cannot be imported
+        monkeypatch.setitem(
+            sys.modules, "gossipd_study.described_runs", None
+        )  # it cannot be imported
         runs = await runs_of(a)
         assert columns(runs, "row", "number", "experiment", "name", "repeat", "config") == [
             (1, 2, 1, "fold0", 1, {"lr": 0.1}),

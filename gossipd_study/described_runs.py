@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from daemon.control.errors import RpcError
 from daemon.job.local_job import LocalJob
+from daemon.job.posting.posted_job import is_run_name
 from daemon.job.training.checkpoint_folders import SavedRun
 from daemon.results.run_record import ENDS, read_record
 from daemon.results.stored_runs import StoredRuns
 from gossipd.api.runs import DescribedRun
 from gossipd_study.answer.in_short import cautions, of_one_site, of_study, question
-from gossipd_study.api.earlier_runs import version_of
 from gossipd_study.changes import changes_in_words
 from gossipd_study.totals.study_run import answer_times, stored_answer
 from learner.job.settings import Job
@@ -93,3 +93,8 @@ def _describe(
         "warnings": [str(warning.for_page()) for warning in cautions(answer)],
         "has_model": saved is not None,
     }
+
+
+def version_of(run: str) -> int:
+    """Return the version in a run's name; 0 for another text."""
+    return int(run.partition("-")[0]) if is_run_name(run) else 0
