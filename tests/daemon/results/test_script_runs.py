@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import torch
 
+from cli import gossipctl
 from daemon.control.errors import RpcError
 from daemon.job.monitors.run_table import TABLE
 from gossipd.script.runs import Location, RunRequest
@@ -17,7 +18,6 @@ from learner.job.reading import job_from_table
 from learner.protocol.messages import TellScript
 from tests.daemon.test_reader import ended, read  # noqa: F401 (a fixture)
 from tests.gossipd.conftest import LIMIT_S, Script
-
 
 JOBS = {}  # by the folder of their peer
 
@@ -241,3 +241,31 @@ async def test_an_earlier_run_of_a_built_in_model_stays_in_the_list(peers, small
         first, second = await runs_of(a)
         assert first == built_in | {"is_current": False}
         assert ("row" in first, second["row"]) == (False, 1)
+
+
+@pytest.mark.long
+async def test_the_commands_take_numbers_and_names_without_a_daemon(
+    peers, tmp_path, monkeypatch, capsys
+):
+    def ctl(*words):
+        assert gossipctl.main(["--data-dir", str(folder), *words]) == 0
+        return capsys.readouterr()
+
+    async with peers() as start:
+        a = await start("a")
+        await train(a, script_job(1, "first", lr=0.1))
+        await train(a, script_job(2, "second", rounds=2, lr=0.3))
+        folder = ended(a)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setattr("signal.signal", lambda *_: None)
+
+    advice = ctl("model", "export", "final.pt", "first").err
+    model = torch.nn.ParameterDict({"w": torch.zeros(4)})
+    exec(next(line for line in advice.splitlines() if "import" in line).strip(), {"model": model})
+    assert model["w"].tolist() == [94.0] * 4
+
+    assert ctl("model", "delete", "1").out.startswith("deleted the checkpoints of run 1: ")
+    assert len(list(folder.glob("checkpoints/*"))) == 1
+    lines = ctl("metrics", "1", "second", "--csv").out.splitlines()
+    assert [line.split(",")[0] for line in lines] == ["run", "1", "1", "1", "2", "2"]
