@@ -315,7 +315,7 @@ def deleted(answer: DeletedRuns) -> str:
     """`gossipctl model delete`."""
     if not answer["deleted"]:
         return "there are no old checkpoints, so nothing was deleted"
-    rows = answer.get("rows", {})  # older daemons lack it
+    rows = answer.get("rows", {})
     names = [run for run in answer["deleted"] if run not in rows]
     if numbers := sorted(set(rows.values())):
         names.insert(0, f"the checkpoints of run{'s' if numbers[1:] else ''} {_ranges(numbers)}")

@@ -109,4 +109,4 @@ class DeletedRuns(TypedDict):
 
     deleted: Annotated[list[str], "their names"]
     size_bytes: Annotated[int, "the space that is free now, with that of pretrained models"]
-    rows: Annotated[dict[str, int], "the `row` in job.runs of those that have one, by their names"]
+    rows: NotRequired[Annotated[dict[str, int], "of scripts' runs: their `row` in job.runs"]]

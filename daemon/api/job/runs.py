@@ -102,8 +102,10 @@ async def delete(
         raise RpcError(Code.STORE_FAILED, message) from None
     size += await remove_unused_bases(node.catalogue)
     names = await _names(job)
-    rows = {run: names[run][0] for run in chosen if run in names}
-    return {"deleted": list(chosen), "size_bytes": size, "rows": rows}
+    answer: DeletedRuns = {"deleted": list(chosen), "size_bytes": size}
+    if rows := {run: names[run][0] for run in chosen if run in names}:
+        answer["rows"] = rows
+    return answer
 
 
 async def _names(job: LocalJob) -> dict[str, tuple[int, str]]:
