@@ -240,7 +240,8 @@ def _patient(target: Target, arguments: Arguments) -> Target:
 def _import(target: Target, arguments: Arguments) -> None:
     file = Path(arguments.file)
     word = arguments.file
-    may_be_run = file.name == word and not file.exists()
+    is_file_name = file.name != word or file.suffix in (".safetensors", *PICKLE_ENDINGS)
+    may_be_run = not is_file_name and not file.exists()
 
     def ask() -> Any:
         if may_be_run and (is_id(word) or fitting_runs(listed_runs(target), word)):
@@ -314,7 +315,7 @@ def deleted(answer: DeletedRuns) -> str:
     """`gossipctl model delete`."""
     if not answer["deleted"]:
         return "there are no old checkpoints, so nothing was deleted"
-    rows = answer.get("rows", {})  # older daemons lack it
+    rows = answer.get("rows", {})
     names = [run for run in answer["deleted"] if run not in rows]
     if numbers := sorted(set(rows.values())):
         names.insert(0, f"the checkpoints of run{'s' if numbers[1:] else ''} {_ranges(numbers)}")
