@@ -148,9 +148,9 @@ def attach(
         in_trainer=in_trainer,
     )
     check_first_model(
-        peer,
         trained.modules[0] if trained.modules else model,
         request,
+        is_finished=peer.finished,
         optimizer=script.optimizer_settings,
     )
     if not peer.finished:

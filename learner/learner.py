@@ -79,10 +79,12 @@ class Learner:
         if self._is_working and not isinstance(command, messages.LOOKS):
             raise LearnerError("job", f"{name} came in the middle of a round")
         if isinstance(command, messages.Configure):
-            self._drop_session()
+            if self._session is not None and self._session.trains_script:
+                self._drop_session()
             self._session = Session(command, self._pause, self.pool)
             rows = messages.ReadRows(command.job, command.source, command.own)
             self._training = Training(rows, self._session)
+            self._study = None
             return self._session.configured()
         if isinstance(command, StudyCommand):
             if self._study is None:
@@ -96,14 +98,12 @@ class Learner:
             return COMMANDS[type(command)](self._session, command, payload)
 
     def _drop_session(self) -> None:
-        """Free the socket and the memory of the run before, if this learner has had one."""
-        had_session = self._session is not None
+        """Free the scripts' socket and the model's memory, which the next run needs."""
         self.close()
         self._session = None
         self._training = None
         self._study = None
-        if had_session:
-            gc.collect()  # a session's parts refer to each other
+        gc.collect()  # a session's parts refer to each other
 
     def _pause(self, working: messages.Working) -> None:
         if self.pause is None:

@@ -109,5 +109,7 @@ def open_display(program: str) -> Iterator[Display]:
     """Return the display, and remove its bar at the end of the block."""
     with contextlib.ExitStack() as stack:
         # An output that was closed at the program's start is None.
-        stream = unescaped(sys.stderr) or stack.enter_context(open(os.devnull, "w"))
+        stream = unescaped(sys.stderr) or stack.enter_context(
+            open(os.devnull, "w", encoding="utf-8")
+        )
         yield Display(program, stack.enter_context(open_status_line(stream)))

@@ -11,6 +11,7 @@ the owner's commands, and serves the blobs that neighbours request.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -48,7 +49,7 @@ from daemon.job.scripts.missed_runs import MissedRuns
 from daemon.job.state.gate import ANY_JOB, AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training import features
-from daemon.job.training.checkpoint_folders import saved_runs, why_not_continued
+from daemon.job.training.checkpoint_folders import checkpoint_dir, saved_runs, why_not_continued
 from daemon.job.training.defaults import Choice, Defaults
 from daemon.job.training.extension import Extension
 from daemon.job.training.places import Places
@@ -158,9 +159,15 @@ class LocalJob:
             has_script=self._supervisor.has_script,
             is_stopped=lambda: self._supervisor.is_stopped,
         )
-        self.missed_runs = MissedRuns(local, self.board, self.experiments, config.data_dir)
+        self.missed_runs = MissedRuns(
+            local, self.board, self.experiments, partial(checkpoint_dir, config.data_dir)
+        )
         self.expected_script = ExpectedScript(
-            local, self.notices, self.board, starts_script=bool(config.learner.script)
+            local,
+            self.notices,
+            self.board,
+            first or local,
+            starts_script=bool(config.learner.script),
         )
         self.dispatcher = Dispatcher(
             local, self.spreader, self.notices, self.orders, self._supervisor

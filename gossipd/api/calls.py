@@ -20,6 +20,7 @@ from gossipd.api import (
     record,
     relays,
     runs,
+    scripts,
     sites,
     steps,
     study,
@@ -338,6 +339,22 @@ class CallFunction(Protocol[Target]):
     def __call__(
         self, target: Target, method: Literal["rpc.discover"], params: Params = None
     ) -> node.OpenRpcDocument: ...
+    @overload
+    def __call__(
+        self, target: Target, method: Literal["script.config"], params: Params = None
+    ) -> scripts.FoundConfig: ...
+    @overload
+    def __call__(
+        self, target: Target, method: Literal["script.expect"], params: Params = None
+    ) -> scripts.ExpectedScript: ...
+    @overload
+    def __call__(
+        self, target: Target, method: Literal["script.fetch_model"], params: Params = None
+    ) -> scripts.FetchedModel: ...
+    @overload
+    def __call__(
+        self, target: Target, method: Literal["script.find_run"], params: Params = None
+    ) -> scripts.FoundRun: ...
     @overload
     def __call__(
         self, target: Target, method: Literal["steps.add"], params: Params = None
@@ -683,6 +700,18 @@ class CallMethod(Protocol):
     def __call__(self, method: Literal["relay.remove"], **params: Any) -> relays.RemovedRelay: ...
     @overload
     def __call__(self, method: Literal["rpc.discover"], **params: Any) -> node.OpenRpcDocument: ...
+    @overload
+    def __call__(self, method: Literal["script.config"], **params: Any) -> scripts.FoundConfig: ...
+    @overload
+    def __call__(
+        self, method: Literal["script.expect"], **params: Any
+    ) -> scripts.ExpectedScript: ...
+    @overload
+    def __call__(
+        self, method: Literal["script.fetch_model"], **params: Any
+    ) -> scripts.FetchedModel: ...
+    @overload
+    def __call__(self, method: Literal["script.find_run"], **params: Any) -> scripts.FoundRun: ...
     @overload
     def __call__(self, method: Literal["steps.add"], **params: Any) -> home.PlannedStudy: ...
     @overload

@@ -5,15 +5,11 @@ from __future__ import annotations
 import threading
 import weakref
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
 
 from gossipd.script.preemption import is_preempted
 from gossipd.script.protocol import Refused
 from gossipd.script.runs import RunRequest
 from gossipd.script.terminal import say
-
-if TYPE_CHECKING:
-    from gossipd.peer import Peer
 
 NO_STEP = (
     "no step was taken: {run} had ended already, so this script has its OLD model{differences}. To"
@@ -42,17 +38,17 @@ _attached = _Attached()
 
 
 def check_first_model(
-    peer: Peer, model: object, request: RunRequest, *, optimizer: Mapping[str, str]
+    model: object, request: RunRequest, *, is_finished: bool, optimizer: Mapping[str, str]
 ) -> None:
-    """Say if a new `peer` has an old model, or goes on with other `optimizer` settings than its
-    run has. Raises Refused for a second `model` of a finished run."""
+    """Say if a script has just got an old model, or goes on with other `optimizer` settings than
+    its run has. Raises Refused for a second `model` of a run that `is_finished`."""
     assert request.welcome is not None
     key = (request.socket, request.welcome.run)
     is_second_model = key in _attached.runs and _attached.last_model() is not model
     _attached.runs.add(key)
     _attached.last_model = _reference_to(model)
     differences = _differences(request.welcome.optimizer, optimizer)
-    if not peer.finished:
+    if not is_finished:
         if differences:
             say(GOES_ON.format(run=request, differences=differences))
     elif not is_preempted():

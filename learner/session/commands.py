@@ -148,6 +148,11 @@ class Session:
         return self._model.round
 
     @property
+    def trains_script(self) -> bool:
+        """Whether a training script takes the steps."""
+        return self._job.trains_script
+
+    @property
     def _layout(self) -> Layout:
         return self._model.layout
 

@@ -46,6 +46,8 @@ class ModelFiles:
         text that each checkpoint carries; `least_records` the limit for figures in files."""
         self._least_records = least_records
         self._model, self._folder, self._posted_job = model, folder, posted_job
+        # The figures in a script's checkpoint, by that model's round and checksum.
+        self._restored_figures: dict[tuple[int, float], Any] = {}
 
     def export(self, path: str, chosen_on: str = "") -> messages.Exported:
         """Write the model for `gossipd.load`, with its figures on the held-out samples: as the last
@@ -126,6 +128,8 @@ class ModelFiles:
                     ),
                 )
             self._restore(found)
+            if self._model.job.trains_script and (figures := found.meaning.get("figures")):
+                self._restored_figures = {(self._model.round, self._model.checksum): figures}
             return ""
         for folder, layout, whole in earlier:
             if layout != digest or (found := self._newest(Path(folder))) is None:
@@ -196,12 +200,17 @@ class ModelFiles:
         if model.job.data.task.has_events and not model.job.trains_script:
             module = model.trainer.module()
             meaning |= baseline_of(module, model.job, model.data, self._least_records)
+        figures = for_file(seen, shown, self._least_records)
+        if (
+            self._restored_figures and not chosen_on
+        ):  # a later script may evaluate otherwise, or not
+            figures = self._restored_figures.get((model.round, model.checksum), figures)
         return meaning | origin(
             model.job,
             run=self._folder.name,
             round=model.round,
             trained=model.trained,
-            figures=for_file(seen, shown, self._least_records),
+            figures=figures,
             which=BEST if chosen_on else LAST,
             chosen_on=shown.get("chosen_on", chosen_on),
         )

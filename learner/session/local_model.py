@@ -65,13 +65,13 @@ class LocalModel:
             self._scores = seen.scores
             seen = with_dead_units(seen, self.trainer.module, self.data.x_train)
         if not self._is_script_ahead:
-            self._evaluation, self._evaluated_checksum = seen, self._checksum
+            self._evaluation, self._evaluated_checksum = seen, self.checksum
         return seen
 
     @property
     def evaluation(self) -> Evaluation | None:
         """The last evaluation; None if the weights have changed since."""
-        is_current = self._evaluation is not None and self._evaluated_checksum == self._checksum
+        is_current = self._evaluation is not None and self._evaluated_checksum == self.checksum
         return self._evaluation if is_current else None
 
     def evaluate_if_changed(self) -> Evaluation | None:
@@ -129,7 +129,8 @@ class LocalModel:
         return on_error(self.algorithm.savepoint(mixes=mixes))
 
     @property
-    def _checksum(self) -> float:
+    def checksum(self) -> float:
+        """A number that changes with the weights."""
         return exact_sum(self.trainer.x[0])
 
 

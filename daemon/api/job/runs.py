@@ -82,14 +82,12 @@ async def delete(
     node: Node,
     job: LocalJob,
     /,
-    runs: Annotated[list[str] | None, "their names, from model.list"] = None,
+    runs: Annotated[list[str], "their names, from model.list"],
     old: Annotated[bool, "also all runs but the current one and those of its experiment"] = False,
 ) -> DeletedRuns:
     """Permanently delete the checkpoints of runs; if one of them is refused, delete none.
     A pretrained model that nothing else needs is deleted with them. Metrics stay."""
-    if runs is None and not old:
-        raise RpcError(Code.INVALID_PARAMS, "give runs, or old")
-    chosen = {run: await StoredRuns(job).named(run) for run in runs or ()}
+    chosen = {run: await StoredRuns(job).named(run) for run in runs}
     if old:
         chosen |= {saved.run: saved for saved in await _old_runs(job)}
     if job.run in chosen:

@@ -26,8 +26,16 @@ class ExpectedScript:
     """Publishes this peer's notice on the topic SCRIPT."""
 
     def __init__(
-        self, local: LocalPeer, notices: Notices, board: JobBoard, *, starts_script: bool
+        self,
+        local: LocalPeer,
+        notices: Notices,
+        board: JobBoard,
+        first: LocalPeer,
+        *,
+        starts_script: bool,
     ) -> None:
+        """`first`: this peer in the network's first job."""
+        self._first_job = first
         self._local = local
         self._notices = notices
         self._board = board
@@ -59,10 +67,15 @@ class ExpectedScript:
         local = self._local
         while True:
             self._follow_run()
-            # Neighbours take a notice for a forgery unless this peer's certificate is valid.
-            if local.overlay.signer.knows(local.overlay.members.me):
-                self._notices.publish(SCRIPT, self._text())
+            text = self._text()
+            if not self._notices.is_published(SCRIPT, text) and self._can_sign():
+                self._notices.publish(SCRIPT, text)
             await local.news()
+
+    def _can_sign(self) -> bool:
+        """With a wrong clock, this peer's certificate is not valid, and neighbours would take its
+        notice for a forgery."""
+        return self._local.overlay.signer.knows(self._first_job.overlay.members.me)
 
     def _text(self) -> str | None:
         if self._notices.is_large_network:

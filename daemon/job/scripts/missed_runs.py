@@ -13,6 +13,7 @@ Rules kept here:
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -24,7 +25,6 @@ from daemon.job.posting.board import JobBoard
 from daemon.job.posting.posted_job import PostedJob, digest_of
 from daemon.job.scripts.experiments import Experiments
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.training.checkpoint_folders import checkpoint_dir
 from learner.job.reading import job_from_json
 from learner.job.sections.experiment import EXPERIMENTS_SINCE
 from learner.job.settings import Experiment, Job
@@ -50,12 +50,17 @@ class MissedRuns:
     """Gives and fetches the final models of the current experiment."""
 
     def __init__(
-        self, local: LocalPeer, board: JobBoard, experiments: Experiments, data_dir: Path
+        self,
+        local: LocalPeer,
+        board: JobBoard,
+        experiments: Experiments,
+        path_of: Callable[[str], Path],
     ) -> None:
+        """`path_of` returns where the checkpoints of the run with an id are."""
         self._local = local
         self._board = board
         self._experiments = experiments
-        self._data_dir = data_dir
+        self._stored_at = path_of
 
     async def provide(self, want: Want) -> tuple[str, Blob]:
         """Return the id of the run's version, and its model. Raises FetchFailed."""
@@ -66,7 +71,7 @@ class MissedRuns:
         version = self._experiments.finished_version(wanted)
         if not version:
             raise FetchFailed("this run has not ended here")
-        folder = checkpoint_dir(self._data_dir, version)
+        folder = self._stored_at(version)
         try:
             metadata, weights = await trio.to_thread.run_sync(read_final_weights, folder)
         except (OSError, NoCheckpoint):
@@ -129,7 +134,7 @@ class MissedRuns:
                 other.unlink()
 
     def _path_of(self, wanted: Experiment) -> Path:
-        return checkpoint_dir(self._data_dir, f"{RECEIVED}{wanted.number}-{digest_of(str(wanted))}")
+        return self._stored_at(f"{RECEIVED}{wanted.number}-{digest_of(str(wanted))}")
 
 
 def _may_share(text: str, posted: PostedJob) -> bool:

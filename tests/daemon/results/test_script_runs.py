@@ -107,10 +107,10 @@ async def test_rows_are_consecutive_and_outlive_their_checkpoints(peers, read, m
         listed = (await a.call("model.list"))["runs"]
         assert sorted(columns(listed, "row", "run_name")) == columns(runs, "row", "name")
 
-        deleted = await a.call("model.delete", old=True)
+        deleted = await a.call("model.delete", runs=[], old=True)
         assert deleted["rows"] == {run["run"]: run["row"] for run in runs[:2]}
         assert deleted["size_bytes"] == sum(run["size_bytes"] for run in listed if run["row"] < 3)
-        assert (await a.call("model.delete", old=True))["deleted"] == []
+        assert (await a.call("model.delete", runs=[], old=True))["deleted"] == []
         folder = ended(a)
     async with read(folder) as call:
         kept = [run | {"has_model": run["row"] > 2} for run in runs]
@@ -203,7 +203,7 @@ async def test_the_model_that_the_current_run_will_continue_is_not_old(peers):
         await train(a, script_job())
         await a.job.stop(True)
         await a.job.submit(script_job(rounds=9))
-        assert (await a.call("model.delete", old=True))["deleted"] == []
+        assert (await a.call("model.delete", runs=[], old=True))["deleted"] == []
         assert columns(await runs_of(a), "row", "is_current") == [(1, False), (None, True)]
 
 
@@ -222,11 +222,11 @@ async def test_the_runs_of_a_release_without_a_table_get_rows(peers, read):  # n
     async with read(folder) as call:
         assert columns((await call("job.runs"))["runs"][::-1], *keys) == columns(runs, *keys)
         with pytest.raises(RpcError, match="Start the daemon once"):
-            await call("model.delete", old=True)
+            await call("model.delete", runs=[], old=True)
     async with peers() as start:
         a = await start("a", peer_id=a.id)
         await a.until(lambda: a.store.get(TABLE))
-        assert (await a.call("model.delete", old=True))["rows"] == {runs[0]["run"]: 1}
+        assert (await a.call("model.delete", runs=[], old=True))["rows"] == {runs[0]["run"]: 1}
         assert columns(await runs_of(a), *keys) == columns(runs, *keys)
 
 

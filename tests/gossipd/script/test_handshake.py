@@ -30,6 +30,9 @@ HELLO = {
     "by_clock": True,
     "uncorrected": "",
     "nesterov": False,
+    "run": "2-0123456789abcdef",
+    "run_finished": False,
+    "optimizer": {"lr": "0.1"},
 }
 WELCOME = {
     "pid": 8,
@@ -45,6 +48,8 @@ WELCOME = {
     "guards": True,
     "corrects": False,
     "joint": False,
+    "run": "2-0123456789abcdef",
+    "optimizer": {"lr": "0.1"},
 }
 
 

@@ -220,6 +220,7 @@ COMPARED_ONLY = {
     "statistics.references", "statistics.compare", "statistics.exposure", "statistics.entry",
 }  # fmt: skip
 READ_BY_OWNERS = {"model.code"}  # who approve its text
+TO_SCRIPTS = {"experiment.config", "experiment.run"}  # if the owner's script declares them
 PINNED = {"model.base", "model.pinned"}  # `Base.read` allows no path, address or code
 
 
@@ -234,6 +235,7 @@ def test_the_use_of_every_free_text_field_is_known():
         and (field.metadata.get("also") or not field.metadata.get("choices"))
     }
     free -= {f"study.{key}" for key in ("title", "purpose", "contact", "sites", "without")}  # shown
+    free -= TO_SCRIPTS
     assert free == ASKED_ABOUT | TO_FACTORIES | TO_FOLDERS | COMPARED_ONLY | READ_BY_OWNERS | PINNED
 
 
