@@ -30,14 +30,14 @@ def submit_job(daemon: Daemon, job: Job | None, file: Path | None) -> None:
         job = default_script_job()
     if shown["job"] is not None and file is not None:
         current = job_from_table(shown["job"], source="the network's job", is_posted=True)
-        if shown.get("template") == as_submitted(job):
+        template = shown.get("template")
+        if template == as_submitted(job):
             return
-        chosen_keys = shown.get("chosen_keys", [])  # a daemon of 0.4.0 chooses nothing
-        planned = _as_planned(job, current, read_table(file), chosen_keys)
-        if _is_current(planned, current, chosen_keys):
-            return
-        if not current.experiment.number:  # the runs of an experiment are planned one by one
-            job = planned
+        if not (template and current.experiment.number):  # else each run is planned from the file
+            chosen_keys = shown.get("chosen_keys", [])  # a daemon of 0.4.0 chooses nothing
+            job = _as_planned(job, current, read_table(file), chosen_keys)
+            if _is_current(job, current, chosen_keys):
+                return
     daemon.call("job.submit", job=as_submitted(job))
 
 

@@ -158,6 +158,7 @@ class LocalJob:
             template=self.template,
             has_script=self._supervisor.has_script,
             is_stopped=lambda: self._supervisor.is_stopped,
+            why_interrupted=self._supervisor.why_interrupted,
         )
         self.missed_runs = MissedRuns(
             local, self.board, self.experiments, partial(checkpoint_dir, config.data_dir)
@@ -409,6 +410,8 @@ class LocalJob:
         if want.stream in self.extension.streams:
             return await self.extension.provide(peer, want)
         if want.stream.partition(" ")[0] == EARLIER:
+            if self.obstacle:
+                raise FetchFailed("the job does not run here")
             version, blob = await self.missed_runs.provide(want)
             self.local.record_blob(peer, version, EARLIER, blob)
             return blob
@@ -440,7 +443,8 @@ class LocalJob:
             )
             if posted.job.experiment.number:
                 allowed_messages += AllowedMessages(streams=(EARLIER,))
-            self.experiments.on_posted(posted)
+            self.experiments.on_posted(posted, leads=self.run_finder.leads(is_founder=False))
+            self.missed_runs.on_posted(posted)
             local.gate.begin_run(posted.run, allowed_messages + self.extension.begin_run())
             choice = topology_of(posted.job.gossip, may_call=not posted.refused)
             local.overlay.set_topology(choice)

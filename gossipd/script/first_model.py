@@ -19,10 +19,18 @@ GOES_ON = (
     "{run} goes on from its stored model{differences}. To train anew, the founder starts the script"
     " with gossipd run --fresh"
 )
+MISSED = "no step was taken: the others have trained {run} without this peer's records"
 SECOND_MODEL = (
     "{run} has ended, and this process has attached another model to it before. This one would take"
-    " no step, and get the same weights. To train several models, give each a run of its own:"
-    ' gossipd.attach(model, optimizer, run=f"fold{{fold}}")'
+    " no step, and get the same weights"
+)
+SAME_RUN = (
+    "WARNING: this process has attached another model to {run} before. This one has got ITS"
+    " weights, and goes on from there"
+)
+RUN_FOR_EACH = (
+    "To train several models, such as folds, give each a run of its own:"
+    ' gossipd.attach(model, optimizer, run=f"fold{fold}")'
 )
 
 
@@ -49,12 +57,15 @@ def check_first_model(
     _attached.last_model = _reference_to(model)
     differences = _differences(request.welcome.optimizer, optimizer)
     if not is_finished:
+        if is_second_model:
+            say(f"{SAME_RUN.format(run=request)}. {RUN_FOR_EACH}")
         if differences:
             say(GOES_ON.format(run=request, differences=differences))
     elif not is_preempted():
         if is_second_model:
-            raise Refused(SECOND_MODEL.format(run=request))
-        say(NO_STEP.format(run=request, differences=differences))
+            raise Refused(f"{SECOND_MODEL.format(run=request)}. {RUN_FOR_EACH}")
+        template = MISSED if request.welcome.is_from_neighbour else NO_STEP
+        say(template.format(run=request, differences=differences))
 
 
 def _reference_to(model: object) -> Callable[[], object]:

@@ -87,6 +87,8 @@ class Welcome:
     has_secure_aggregation: bool = False
     run: str = ""
     """The id of the run."""
+    is_from_neighbour: bool = False
+    """Whether the run has ended without this peer, so that its model is a neighbour's."""
     optimizer: dict[str, str] = field(default_factory=dict)
     """As in the hello with which this peer has begun the run."""
 
@@ -164,6 +166,7 @@ _WELCOME_KEYS: _Keys = {
     "joint": ("has_secure_aggregation", bool),
     "run": ("run", str),
     "optimizer": ("optimizer", _to_texts),
+    "missed": ("is_from_neighbour", bool),
     "ends": ("continues_after_end", bool),
     "grows": ("accepts_new_layers", bool),
     "folders": ("accepts_folder", bool),

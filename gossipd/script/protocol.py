@@ -89,6 +89,10 @@ class Refused(Exception):
     """The network cannot train this script's model; the message says why and what to do."""
 
 
+class RunRefused(Refused):
+    """A script may not go on with its named run, whose model so stays incomplete."""
+
+
 class ChannelClosed(Exception):
     """The other process has closed the connection or ended."""
 

@@ -26,7 +26,7 @@ from gossipd.script.config import (
 from gossipd.script.config_values import run_in_words, why_no_text
 from gossipd.script.handshake import Hello, Welcome
 from gossipd.script.plan import Planner
-from gossipd.script.protocol import NotRunning, Refused
+from gossipd.script.protocol import NotRunning, Refused, RunRefused
 from gossipd.script.ranks import Ranks
 from gossipd.script.segments import BYTES_PER_VALUE
 from gossipd.script.tensors import dimension
@@ -111,7 +111,7 @@ class RunRequest:
                 return self._after_error(error)
             answer = {"action": "attach"}  # the script tries the learner, and then finds out why
         if answer["action"] == "refuse":
-            raise Refused(answer["reason"])
+            raise (Refused if self._is_plain else RunRefused)(answer["reason"])
         if answer["action"] == "wait":
             self._fetch_if_missed(answer, hello)
             return Location(answer["reason"])

@@ -29,7 +29,7 @@ from gossipd.script.optimizers import Optimizers
 from gossipd.script.preemption import is_preempted
 from gossipd.script.private_steps import PrivateTraining
 from gossipd.script.process_peers import AttachedPeer, forget
-from gossipd.script.protocol import Message, Refused
+from gossipd.script.protocol import Message, Refused, RunRefused
 from gossipd.script.ranks import Ranks
 from gossipd.script.step_counter import StepCounter
 from gossipd.script.tensors import Ranges
@@ -435,6 +435,9 @@ class Turns:
                 self.losses = Losses()
                 self._awaits_turn = False
                 self.steps.start_clock(self._peer.round_s)
+        except RunRefused:  # after the loop, the script would save its model as the run's
+            self.close()
+            raise
         except Refused as error:  # another job, which this script does not fit
             self._peer.finished = True
             self._peer.reason = str(error)

@@ -48,6 +48,7 @@ OWN_FOLDERS = (
 )
 OWN_FILES = (
     OF_DAEMON,
+    rf"({JOB}/)?checkpoints/received-{RUN}",
     r"uploads/steps(-[0-9a-f]{16})?\.json",
     r"approved_records/[0-9]+-[0-9a-f]*-[0-9a-f]+\.npz",
     r"approved_records/([0-9a-f]{16})?\.part",

@@ -17,6 +17,7 @@ from gossipd.script.protocol import JsonChannel
 from learner.aggregation.mean import finite_rows
 from learner.errors import LearnerError
 from learner.job.settings import Job
+from learner.metadata.final_weights import RECEIVED
 from learner.model.fragments import Ranges
 from learner.script import folder
 from learner.script.finished_runs import load_finished_run
@@ -118,7 +119,13 @@ class AttachedScript:
         """Send a script the model of a finished run. Raises LearnerError or ChannelClosed."""
         model, reason = load_finished_run(self._job, self._run.parent, hello)
         welcome = self._welcome(hello, hello.run, model, needs_weights=False)
-        welcome = replace(welcome, has_guard=False, corrects_gradients=False, accepts_folder=False)
+        welcome = replace(
+            welcome,
+            is_from_neighbour=hello.run.startswith(RECEIVED),
+            has_guard=False,
+            corrects_gradients=False,
+            accepts_folder=False,
+        )
         try:
             channel.send("welcome", segments=model.memory.descriptors[:1], **welcome.to_message())
             channel.send("finish", model=0, replace=True, changed=[], reason=reason)

@@ -5,6 +5,7 @@ The daemon has told the script which version of the job that is (`daemon.job.scr
 
 from __future__ import annotations
 
+import contextlib
 import re
 from pathlib import Path
 
@@ -19,6 +20,10 @@ from learner.script.run_model import RunModel
 from learner.script.shared_model import layout_of, stored_layout
 
 MISSED = "this run has ended without this peer, and a neighbour has given its model"
+NOT_USABLE = (
+    "this run has ended without this peer, and a neighbour's model of it does not fit this"
+    " script's, or is not finite. Use the same script as the founder"
+)
 DELETED = (
     "the run has ended, and its model is no longer stored here. To train it anew, its founder"
     " starts the script with gossipd run --fresh"
@@ -55,9 +60,12 @@ def _load_received(job: Job, path: Path, hello: Hello) -> RunModel:
     except (OSError, ValueError) as error:
         raise LearnerError("script", f"the run's model cannot be read: {error}") from None
     layout = layout_of(hello, buffers=job.model.buffers == "average")
-    values = torch.frombuffer(bytearray(weights), dtype=torch.uint8)
-    if digest != layout.digest or len(values) != torch.float32.itemsize * layout.dimension:
-        raise LearnerError("layout", "its model is not that of this run. Start the run's script")
-    model = RunModel(job, layout)
-    model.memory.x.copy_(values.view(torch.float32))
-    return model
+    if digest == layout.digest and len(weights) == torch.float32.itemsize * layout.dimension:
+        values = torch.frombuffer(bytearray(weights), dtype=torch.float32)
+        if values.isfinite().all():
+            model = RunModel(job, layout)
+            model.memory.x.copy_(values)
+            return model
+    with contextlib.suppress(OSError):
+        path.unlink()  # so that the next script asks the neighbours again
+    raise LearnerError("layout", NOT_USABLE)

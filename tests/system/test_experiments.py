@@ -227,6 +227,23 @@ def test_no_script_replaces_a_run_that_is_trained_or_stopped(pair):
     assert alice.call("job.show")["run"] == run
 
 
+def test_a_partner_gets_no_unapproved_values_and_saves_no_model_of_a_replaced_run(pair):
+    folder, alice, bob, script = pair
+    code = WAITS_IN_RUN.replace("gossipd.config(lr={lr})", "print(gossipd.config(lr={lr}))")
+    partner = script(bob, code=code.format(lr=0))
+    founder = script(alice, code=code.format(lr=1))
+    says(folder, "bob", "gossipctl job approve")
+    assert "'lr'" not in (folder / "bob.log").read_text()
+    approve(bob, "lr=1")
+    says(folder, "bob", "attached to a")
+    founder.kill()
+    founder.wait()
+    script(alice, code=code.format(lr=2))
+    assert partner.wait(LIMIT_S) == 1
+    says(folder, "bob", "alice has begun the run 'a' (lr=2)")
+    assert "attached to b" not in (folder / "bob.log").read_text()
+
+
 def test_a_run_waits_for_a_member_of_the_run_before_for_the_stated_time(pair):
     folder, alice, bob, script = pair
     partner = script(bob)
@@ -247,4 +264,5 @@ def test_a_run_waits_for_a_member_of_the_run_before_for_the_stated_time(pair):
     says(folder, "alice", "alice in 7, bob in none")
     before, *folds = lines_of(folder, "alice")[-4:]
     assert folds[0]["began_at"] - before["ended_at"] > 3
+    assert len(waits) == 1
     assert [fold["steps"] for fold in folds] == [50, 60, 70]  # the job was submitted as fresh

@@ -26,6 +26,7 @@ Rules kept here:
 - a later version of the job that needs no new approval gets the members of the last approval;
 - a job that only has dpsgd in place of scaffold keeps the members of the run before, also at its
   author: a member that joins can cause that change, and must not count because of it;
+- so does a run that this peer's script submits: its owner is not shown who has joined meanwhile;
 - a member that changes its key stays approved under its new id, and a revoked one does not. A
   member that is offline stays approved, because it may return;
 - a member whose release has no secure aggregation is never approved;
@@ -139,7 +140,7 @@ class ApprovalKeeper:
     def entries_for_submission(self, posted: PostedJob) -> dict[str, str]:
         """Return the entries to write to the store when the owner submits a job."""
         job = posted.job
-        if not job.privacy.secure_aggregation or self._replaced_run(job):
+        if not job.privacy.secure_aggregation or self._replaced_run(job, is_own=True):
             return {}
         members = self._approvable_members(job)
         needed = len(job.study.expected) or job.peers_needed
@@ -147,10 +148,13 @@ class ApprovalKeeper:
         stays_open = len(members) < needed and not requires_consent
         return self._member_entries(posted, None if stays_open else members)
 
-    def _replaced_run(self, job: Job) -> str:
-        """Return the run before if `job` only has dpsgd in place of its scaffold; otherwise ''."""
+    def _replaced_run(self, job: Job, *, is_own: bool) -> str:
+        """Return the run before if `job` keeps its members; otherwise ''."""
         before = self._loaded
-        return before.run if before is not None and is_fallback(job, before.job) else ""
+        if before is None:
+            return ""
+        is_by_script = is_own and job.experiment.number and before.job.privacy.secure_aggregation
+        return before.run if is_by_script or is_fallback(job, before.job) else ""
 
     def entries_for_approval(
         self, posted: PostedJob, members: Collection[str] | None
@@ -191,7 +195,7 @@ class ApprovalKeeper:
         inherited = None
         is_later_version = posted.run != board.approval.run
         if posted.job.privacy.secure_aggregation:
-            if replaced := self._replaced_run(posted.job):
+            if replaced := self._replaced_run(posted.job, is_own=posted.run == board.own_run):
                 inherited = approvals.stored(replaced)
             elif is_later_version and board.is_approved(posted):
                 inherited = approvals.stored(LAST_APPROVAL)

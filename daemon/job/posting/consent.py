@@ -79,13 +79,12 @@ class Approval:
 
 
 def _is_other_run(job: Job, approved: Job) -> bool:
-    """Whether `job` is a run of a script with the approved config. Its length may be another one,
-    because folds differ in size."""
+    """Whether `job` is a run of a script with the approved config. It may have up to twice the
+    rounds, because folds differ in size."""
     if not (job.experiment.number and approved.experiment.number) or job.privacy.active:
         return False
-    training = replace(
-        approved.training, rounds=job.training.rounds, local_steps=job.training.local_steps
-    )
+    rounds = min(job.training.rounds, 2 * approved.training.rounds)
+    training = replace(approved.training, rounds=rounds)
     like_approved = replace(
         approved,
         training=training,

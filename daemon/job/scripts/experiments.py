@@ -53,24 +53,32 @@ class Experiments:
 
     def on_submitted(self, posted: PostedJob, job: Job) -> None:
         """This peer has submitted a version: its owner as `job`, or its script from the template
-        `job`. A copy of a script's run, as from `job.repeat`, changes only the template's sites."""
+        `job`. A copy of a script's run, as from `job.repeat`, changes only the template's sites.
+        All runs keep the smallest group that the version has got."""
         template = self.template() if job.experiment.number else None
         if template is None:
             template = replace(job, experiment=Experiment())
         else:
             template = replace(template, study=job.study)
+        training = replace(template.training, min_peers=posted.job.training.min_peers)
+        template = replace(template, training=training)
         text = json.dumps(as_submitted(template)) if job.trains_script else ""
-        if text != self._local.store.get(TEMPLATE_KEY):
-            self._local.remember({TEMPLATE_KEY: text})
+        self._store_template(text)
         known = self._known.get(posted.job.experiment.number)
         if known is not None and known.template_digest != (digest := template_digest(template)):
             known.template_digest = digest
             self._save()
 
+    def _store_template(self, text: str) -> None:
+        if text != self._local.store.get(TEMPLATE_KEY):
+            self._local.remember({TEMPLATE_KEY: text})
+
     # The runs.
 
-    def on_posted(self, posted: PostedJob) -> None:
-        """Enter a version of the job."""
+    def on_posted(self, posted: PostedJob, *, leads: bool) -> None:
+        """Enter a version of the job. That of another member outdates this peer's template."""
+        if not leads:
+            self._store_template("")
         experiment = posted.job.experiment
         if not experiment.number or posted.run in self.versions(experiment):
             return
@@ -102,6 +110,11 @@ class Experiments:
         """Return the id of the version with which a run has ended here; '' if it has not."""
         versions = self.versions(experiment)
         return versions[-1] if versions and self.is_finished(versions[-1]) else ""
+
+    def has_finished_run(self, number: int) -> bool:
+        """Whether any run of an experiment has ended here."""
+        versions = self._known[number].versions.values()
+        return any(self.is_finished(of_run[-1]) for of_run in versions)
 
     def is_finished(self, version: str) -> bool:
         """Whether the version with this id has ended here, with a final model."""

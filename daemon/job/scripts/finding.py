@@ -11,7 +11,9 @@ unless that is a run of an experiment, or the script was started with --fresh.
 Rules kept here:
 - a script stays in the experiment of its first run. If the leader begins another, it is refused;
 - a new run never replaces one that another script trains here, or that the others are ending;
-- the next run of an experiment does not end a pause or a stop, as other submissions do.
+- the next run of an experiment does not end a pause or a stop, as other submissions do. Nor does a
+  script go on to it after its daemon has interrupted the run before;
+- a script gets no values that its owner has yet to approve.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ from gossipd.script.config_values import Config, are_equal, config_in_words, run
 from learner.job.reading import default_script_job
 from learner.job.settings import Experiment, Job
 
+MAX_ENDING_S = 120.0  # a guess at how much longer than this peer others evaluate and save a model
 NO_JOB = "the network has no job yet; it begins when the founder starts a script"
 BUILT_IN = (
     "the network's job trains a built-in model. To train scripts, its founder submits a job with"
@@ -45,7 +48,7 @@ REPLACED = (
     "{leader} has begun {run}, which is not of this script's experiment. Start the script again:"
     " gossipd.config then has the values of that run"
 )
-STOPPED = "training was stopped {}. When it may go on, start the script again"
+INTERRUPTED = "{}. When training may go on, start the script again"
 
 
 class Action(enum.StrEnum):
@@ -99,9 +102,11 @@ class RunFinder:
         template: Callable[[], Job],
         has_script: Callable[[], Awaitable[bool]],
         is_stopped: Callable[[], bool],
+        why_interrupted: Callable[[], str],
     ) -> None:
         """`template` returns the job from which the leader makes a run. `has_script` asks the
-        learner whether a script is attached. `is_stopped`: by this peer's owner."""
+        learner whether a script is attached. `is_stopped`: by this peer's owner. `why_interrupted`
+        says why the daemon has told a script of the current run to finish, if it has."""
         self._local = local
         self._board = board
         self._experiments = experiments
@@ -109,6 +114,7 @@ class RunFinder:
         self._template = template
         self._has_script = has_script
         self._is_stopped = is_stopped
+        self._why_interrupted = why_interrupted
         self._ending_since = ("", 0.0)  # a version, and the Trio time since which the next waits
 
     def leads(self, *, is_founder: bool) -> bool:
@@ -141,11 +147,22 @@ class RunFinder:
             candidates += [(number, known.config) for number, known in stored]
         for number, config in candidates:
             is_wanted = all(config.get(key) == value for key, value in values.items())
-            if is_wanted and not self._is_before_fresh(number, fresh_after):
-                answer = Answer(Action.ATTACH, experiment=number, is_past=self._is_past(number))
-                return answer, config
+            if not is_wanted or self._is_before_fresh(number, fresh_after):
+                continue
+            if reason := self._why_not_given(number, posted):
+                return Answer(Action.WAIT, reason), {}
+            return Answer(Action.ATTACH, experiment=number, is_past=self._is_past(number)), config
         wanted = f"an experiment with {config_in_words(values)}" if values else "an experiment"
         return Answer(Action.WAIT, f"{self._leader} has not begun {wanted} yet"), {}
+
+    def _why_not_given(self, number: int, posted: PostedJob) -> str:
+        """Say why a script may not have an experiment's values yet; '' if it may."""
+        if number != posted.job.experiment.number:
+            has_trained = self._experiments.has_finished_run(number)
+            return "" if has_trained else f"{self._leader} has gone on to another experiment"
+        if reason := self._board.unapproved:
+            return f"{reason}; look at it and approve it with: gossipctl job approve"
+        return str(posted.refused)
 
     def _is_past(self, number: int) -> bool:
         """Whether an experiment has no run that is being trained."""
@@ -171,10 +188,27 @@ class RunFinder:
             return await self._find_plain(request, leads=leads)
         if reason := self.why_no_experiments():
             return Answer(Action.REFUSE, reason)
-        stop = "by this peer's owner" if self._is_stopped() else self._local.stopped_for_all
-        if stop and request.experiment is not None:
-            return Answer(Action.REFUSE, STOPPED.format(stop))
+        if request.experiment is not None and (reason := self._why_halted()):
+            return Answer(Action.REFUSE, INTERRUPTED.format(reason))
         return await self._lead(request) if leads else self._follow(request)
+
+    def _why_halted(self) -> str:
+        """Say what keeps a script that has begun its experiment from any further run, or ''."""
+        if self._board.withdrawal:
+            return self._board.unapproved
+        stop = "by this peer's owner" if self._is_stopped() else self._local.stopped_for_all
+        return stop and f"training was stopped {stop}"
+
+    def _refusal_to_skip(self, request: Request) -> Answer | None:
+        """Refuse a script that asks for its next run, although the current one was interrupted."""
+        posted = self._board.posted
+        if posted is None or request.experiment != posted.job.experiment.number:
+            return None
+        reason = self._why_interrupted()
+        if not reason or self._experiments.is_finished(posted.run):
+            return None
+        finding = f"{posted.job.experiment} is not complete: {reason}"
+        return Answer(Action.REFUSE, INTERRUPTED.format(finding))
 
     async def _find_plain(self, request: Request, *, leads: bool) -> Answer:
         posted = self._board.posted
@@ -209,7 +243,7 @@ class RunFinder:
         if not number:
             number = 1 if posted is None else posted.version + 1
         wanted = Experiment(number, request.config, request.name)
-        if (answer := self._known_run(wanted)) is not None:
+        if (answer := self._known_run(wanted) or self._refusal_to_skip(request)) is not None:
             return answer
         # An interrupted run goes on. A new one has no earlier model (`checkpoint_folders`).
         training = replace(template.training, start="continue")
@@ -226,6 +260,8 @@ class RunFinder:
         answer = self._known_run(Experiment(number, request.config, request.name))
         if answer is not None:
             return replace(answer, is_past=self._is_past(number))
+        if (refusal := self._refusal_to_skip(request)) is not None:
+            return refusal
         if current.number not in (0, number) and not self._is_past(current.number):
             return Answer(Action.REFUSE, REPLACED.format(leader=self._leader, run=current))
         wanted = run_in_words(request.name, request.config)
@@ -279,12 +315,12 @@ class RunFinder:
 
     def _still_ending(self, posted: PostedJob) -> set[str]:
         """Return the members at which a run that has ended here still needs a moment. A Byzantine
-        one may never end, so they count for `training.start_wait_s` at most."""
+        one may never end, so they count for MAX_ENDING_S at most."""
         local = self._local
         now = trio.current_time()
         if self._ending_since[0] != posted.run:
             self._ending_since = (posted.run, now)
-        if now > self._ending_since[1] + posted.job.training.start_wait_s:
+        if now > self._ending_since[1] + MAX_ENDING_S:
             return set()
         neighbours = {
             peer

@@ -7,11 +7,14 @@ Rules kept here:
 - only runs of the current experiment are given, to members that may get the current run's model;
 - a donor gives what any member could fetch from it at that run's end: the joint model, or in a job
   without a merge its own;
-- so no model is given if it has personal layers, or if a single neighbour may be Byzantine.
+- the leader is asked first, because its script has gone on with that model. If a single neighbour
+  may be Byzantine, no model is given;
+- a model that a donor's owner has imported stays at home.
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Callable
 from dataclasses import replace
@@ -24,6 +27,7 @@ from daemon.job.exchange.inbox import NEWEST
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.posted_job import PostedJob, digest_of
 from daemon.job.scripts.experiments import Experiments
+from daemon.job.state.contribution import read_tally
 from daemon.job.state.local_peer import LocalPeer
 from learner.job.reading import job_from_json
 from learner.job.sections.experiment import EXPERIMENTS_SINCE
@@ -41,8 +45,6 @@ STREAM = "earlier"  # and a space, and the run's name
 
 def why_not_shared(job: Job) -> str:
     """Say why no peer gives the model of an earlier run of this job; '' if they do."""
-    if job.model.personal:
-        return "the job has personal layers"
     return "with a robust rule no single neighbour is trusted" if job.robust.active else ""
 
 
@@ -61,16 +63,20 @@ class MissedRuns:
         self._board = board
         self._experiments = experiments
         self._stored_at = path_of
+        self._experiment = 0  # the number of the last one
 
     async def provide(self, want: Want) -> tuple[str, Blob]:
         """Return the id of the run's version, and its model. Raises FetchFailed."""
         posted = self._board.posted
-        if posted is None or why_not_shared(posted.job) or self._board.unapproved:
+        if posted is None or why_not_shared(posted.job):
             raise FetchFailed("this peer gives no model of an earlier run")
         wanted = replace(posted.job.experiment, run=want.stream.partition(" ")[2])
         version = self._experiments.finished_version(wanted)
         if not version:
             raise FetchFailed("this run has not ended here")
+        tally = read_tally(self._local.store, version)
+        if tally is not None and tally.is_replaced:
+            raise FetchFailed("this run's model was replaced here")
         folder = self._stored_at(version)
         try:
             metadata, weights = await trio.to_thread.run_sync(read_final_weights, folder)
@@ -92,13 +98,14 @@ class MissedRuns:
         posted = self._board.posted
         if posted is None or not posted.job.experiment.number or why_not_shared(posted.job):
             return False
-        for peer in sorted(local.overlay.links):
+        leader = posted.brief()["author"]
+        for peer in sorted(local.overlay.links, key=lambda peer: (peer != leader, peer)):
             is_able = peer in local.overlay.links and not local.ignores(peer)
             if not is_able or local.overlay.version_of(peer) < EXPERIMENTS_SINCE:
                 continue
             if (download := await self._download(peer, posted, name, max_bytes)) is not None:
                 wanted = replace(posted.job.experiment, run=name)
-                await trio.to_thread.run_sync(self._store, wanted, *download)
+                await trio.to_thread.run_sync(write_received, self._path_of(wanted), *download)
                 return True
         return False
 
@@ -125,13 +132,16 @@ class MissedRuns:
                 return offer.layout, weights
         return None
 
-    def _store(self, wanted: Experiment, layout: str, weights: memoryview) -> None:
-        """Write a model, and delete those of other experiments."""
-        path = self._path_of(wanted)
-        write_received(path, layout, weights)
-        for other in path.parent.glob(f"{RECEIVED}*"):
-            if not other.name.startswith(f"{RECEIVED}{wanted.number}-"):
-                other.unlink()
+    def on_posted(self, posted: PostedJob) -> None:
+        """When another experiment begins, delete the models that were fetched for the last one."""
+        number = posted.job.experiment.number
+        if number in (0, self._experiment):
+            return
+        self._experiment = number
+        for path in self._stored_at(RECEIVED).parent.glob(f"{RECEIVED}*"):
+            if not path.name.startswith(f"{RECEIVED}{number}-"):
+                with contextlib.suppress(OSError):  # a leftover file only uses disk space
+                    path.unlink()
 
     def _path_of(self, wanted: Experiment) -> Path:
         return self._stored_at(f"{RECEIVED}{wanted.number}-{digest_of(str(wanted))}")

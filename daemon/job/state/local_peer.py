@@ -113,6 +113,8 @@ class LocalPeer:
         self.stopped_for_all = ""
         self.merges_for_all = False  # whether the author wants one model at the end
         self.members = Members()  # what they do in this run (`daemon.job.posting.member_watch`)
+        # By member: the experiment in which a first round has waited for its script in vain.
+        self.waited_in_vain: dict[str, int] = {}
         self.sites = Sites(overlay, store, self.remember)
         self.sizes = SiteSizes()
         self.notice_authors = 0  # the members of which this job has notices

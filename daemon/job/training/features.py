@@ -10,7 +10,8 @@ Rules kept here:
 - Byzantine members may delay on purpose. As many as may be Byzantine get as long again as all the
   others took, and at least STRAGGLER_S;
 - the first round of scripts waits, up to `training.start_wait_s`, for members whose scripts are
-  expected (`daemon.job.scripts.expected`);
+  expected (`daemon.job.scripts.expected`). One that does not come is waited for once in an
+  experiment;
 - it also waits, up to FIRST_WEIGHTS_S, for neighbours that are fetching the first weights. They
   count for `min_peers`, and would miss rounds that take no time;
 - the features of a job that this peer has are kept, however long it has been finished.
@@ -88,6 +89,7 @@ class FirstRound:
         self._began = trio.current_time()
         self._preparing_until = math.inf
         self._fetching_until = math.inf if job.trains_script else -math.inf
+        self._experiment = job.experiment.number
         self._scripts_s = job.training.start_wait_s
         self.until = math.inf
 
@@ -110,12 +112,16 @@ class FirstRound:
         if local.progress.position.round or not members.expected or self._have_others_begun():
             return ""
         # No round waits for a member that is still left out, so it could miss a short run.
-        awaited = {
-            peer
-            for peer in members.expected
-            if peer in members.left_out or not (local.reports_ready(peer) or peer in members.ready)
-        }
+        awaited = set()
+        for peer in members.expected:
+            is_ready = local.reports_ready(peer) or peer in members.ready
+            if is_ready and peer not in members.left_out:
+                local.waited_in_vain.pop(peer, None)
+            elif local.waited_in_vain.get(peer) != self._experiment:
+                awaited.add(peer)
         self.until = self._began + self._scripts_s
+        if awaited and self._experiment and trio.current_time() >= self.until:
+            local.waited_in_vain |= dict.fromkeys(awaited, self._experiment)
         if not awaited or trio.current_time() >= self.until:
             return ""
         return (

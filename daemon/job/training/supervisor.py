@@ -99,6 +99,7 @@ class Supervisor:
         self._resting: dict[str, Status] = {}
         self.script = ScriptProcess(local, board, config, may_run=self.may_run)
         self._stopped = False
+        self._interruption = ("", "")  # the last run whose script was told to finish, and why
         self._extension = extension
         self._failures = Failures(local, config.data_dir / "learner.log")
         self._launcher = Launcher(
@@ -211,6 +212,7 @@ class Supervisor:
         """Tell the training script that it is finished. If this daemon has started it, end it after
         it had time to save."""
         posted = self._board.posted
+        self._interruption = (self._local.progress.run, reason)
         save_s = 0.0
         if self.current is not None and posted is not None and posted.job.trains_script:
             with (
@@ -220,6 +222,11 @@ class Supervisor:
                 await self.current.ask(TellScript("finish", reason), ScriptTold)
             save_s = 0.0 if scope.cancelled_caught else SAVE_S
         await self.script.end(save_s=save_s)
+
+    def why_interrupted(self) -> str:
+        """Return the reason of `finish_script` if that was called in the current run, else ''."""
+        run, reason = self._interruption
+        return reason if run == self._local.progress.run else ""
 
     async def has_script(self) -> bool:
         """Whether a training script is attached to the current run."""

@@ -57,6 +57,8 @@ def test_a_run_takes_only_its_own_earlier_model(earlier, job, continues):
     [
         (run_of(), run_of("b", training={"rounds": 7}), True),
         (run_of(), run_of(number=5), True),
+        (run_of(), run_of("b", training={"rounds": 201}), False),
+        (run_of(), run_of("b", training={"local_steps": 1}), False),
         (run_of(), run_of("b", config={"lr": 2}), False),
         (run_of(), run_of("b", config={"lr": True}), False),
         (run_of(), run_of("b", gossip={"topology": "star"}), False),

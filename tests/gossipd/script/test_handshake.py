@@ -48,6 +48,7 @@ WELCOME = {
     "guards": True,
     "corrects": False,
     "joint": False,
+    "missed": False,
     "run": "2-0123456789abcdef",
     "optimizer": {"lr": "0.1"},
 }

@@ -127,6 +127,22 @@ async def test_a_member_does_not_count_in_sums_because_the_run_gave_way_to_it(pe
         assert ann.local.approvals.named == bob.local.approvals.named == approved
 
 
+async def test_a_member_does_not_count_in_sums_because_a_script_begins_its_next_run(peers):
+    async with peers() as start:
+        members = [await start(name, learner={"enabled": False}) for name in "abc"]
+        ann = members[0]
+        await ann.until(lambda: len(ann.overlay.links) == 2)
+        await ann.call("job.submit", job=SCRIPT | {"privacy": {"secure_aggregation": True}})
+        approved = {member.id for member in members}
+        await ann.job.spreader.approve_members(ann.job.posted, approved)
+        late = await start("late", learner={"enabled": False})
+        await ann.until(lambda: late.id in ann.overlay.links)
+        answer = await ann.call("script.find_run", name="fold0")
+        await ann.call("job.submit", job=answer["job"], copy_of=answer["run"], uncorrected="")
+        assert ann.job.posted.job.experiment.run == "fold0"
+        assert ann.local.approvals.named == approved
+
+
 @pytest.mark.parametrize("begins", [{}, {"start": "fresh"}])
 async def test_a_run_that_gives_way_goes_on_at_its_round(peers, begins):
     async with peers() as start:
