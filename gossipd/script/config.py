@@ -16,9 +16,8 @@ import json
 import numbers
 import os
 import time
-from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from gossipd.client import TIMED_OUT, UNREACHABLE, ControlError, Target, call, locate
 from gossipd.script.config_values import (
@@ -34,6 +33,9 @@ from gossipd.script.process_peers import is_alone
 from gossipd.script.protocol import Refused
 from gossipd.script.ranks import current_ranks, in_first_process
 from gossipd.script.terminal import Waiting
+
+if TYPE_CHECKING:
+    from gossipd.api.scripts import ExperimentStanding, FoundConfig
 
 INHERITED = "GOSSIPD_CONFIG_OF_PARENT"
 # A follower whose experiment has ended waits so long for the next, because owners who start their
@@ -111,7 +113,7 @@ def set_texts() -> dict[str, str]:
         raise Refused(f"{SET} is for gossipd run; unset it, and write --set KEY=VALUE") from None
 
 
-def awaits_next_experiment(answer: Mapping[str, Any]) -> bool:
+def awaits_next_experiment(answer: ExperimentStanding) -> bool:
     """Whether a follower still waits for another experiment than the finished one in a daemon's
     answer. The wait lasts longer while the founder's script runs, which may be loading its data."""
     if not answer["is_past"]:
@@ -181,15 +183,13 @@ def _find(
     return answer["experiment"], answer["config"]
 
 
-def _await_experiment(target: Target, own: Config) -> dict[str, Any] | None:
+def _await_experiment(target: Target, own: Config) -> FoundConfig | None:
     """Return the answer of `script.config` once there are values; None without a daemon."""
     waiting = Waiting()
     while True:
         refuse_if_preempted()
         try:
-            answer: dict[str, Any] = call(
-                target, "script.config", {"values": own, "fresh_after": fresh_after()}
-            )
+            answer = call(target, "script.config", {"values": own, "fresh_after": fresh_after()})
         except ControlError as error:
             if error.exit_code == UNREACHABLE:
                 return None  # `attach` says so, unless the script trains alone

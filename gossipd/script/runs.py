@@ -11,7 +11,7 @@ import math
 import threading
 import time
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING
 
 from gossipd.client import MAX_TIMEOUT_S, TIMED_OUT, UNREACHABLE, ControlError, Target, call
 from gossipd.script.config import (
@@ -30,6 +30,9 @@ from gossipd.script.protocol import NotRunning, Refused, RunRefused
 from gossipd.script.ranks import Ranks
 from gossipd.script.segments import BYTES_PER_VALUE
 from gossipd.script.tensors import dimension
+
+if TYPE_CHECKING:
+    from gossipd.api.scripts import FoundRun
 
 FETCH_S = 2.0  # between two requests for the model of a missed run
 NO_CONFIG = (
@@ -109,15 +112,14 @@ class RunRequest:
         except ControlError as error:
             if not self._is_plain or (is_unknown_method(error) and fresh_after() is not None):
                 return self._after_error(error)
-            answer = {"action": "attach"}  # the script tries the learner, and then finds out why
+            return self._as_it_is(hello)  # the script tries the learner, and then finds out why
         if answer["action"] == "refuse":
             raise (Refused if self._is_plain else RunRefused)(answer["reason"])
         if answer["action"] == "wait":
             self._fetch_if_missed(answer, hello)
             return Location(answer["reason"])
         if self._is_plain:
-            self._planner.plan(hello.why_uncorrected or "")
-            return Location()
+            return self._as_it_is(hello)
         is_first = self._experiment is None and not self._declared.followed
         if is_first and awaits_next_experiment(answer):
             return Location(FOR_NEXT_EXPERIMENT)
@@ -132,18 +134,23 @@ class RunRequest:
         if not (location.is_finished or self.follows_other_run):
             self._planner.explain()
 
-    def _ask(self) -> dict[str, Any]:
+    def _as_it_is(self, hello: Hello) -> Location:
+        """Let a plain script attach to the current job, after it has fitted that to its plan."""
+        self._planner.plan(hello.why_uncorrected or "")
+        return Location()
+
+    def _ask(self) -> FoundRun:
         params = {
             "name": self._name,
             "config": self._declared.values,
             "experiment": self._experiment,
             "fresh_after": fresh_after(),
         }
-        answer: dict[str, Any] = call(self._target, "script.find_run", params)
-        return answer
+        return call(self._target, "script.find_run", params)
 
-    def _submit(self, answer: dict[str, Any], hello: Hello) -> Location:
+    def _submit(self, answer: FoundRun, hello: Hello) -> Location:
         """Begin the run. Raises Refused, unless another job has come first."""
+        assert answer["job"] is not None
         uncorrected = hello.why_uncorrected or ""
         try:
             self._planner.submit(answer["job"], replaces=answer["run"], uncorrected=uncorrected)
@@ -163,7 +170,7 @@ class RunRequest:
             raise Refused(OLD_FOR_FRESH if self._is_plain else OLD_DAEMON)
         raise Refused(str(error))
 
-    def _fetch_if_missed(self, answer: dict[str, Any], hello: Hello) -> None:
+    def _fetch_if_missed(self, answer: FoundRun, hello: Hello) -> None:
         """If the job is at a run of this experiment that the script has not come to yet, the run
         that it asks for may have ended without this peer. Raises Refused."""
         is_behind = answer["run"] and answer["run"] not in _history.attached
