@@ -25,7 +25,7 @@ from gossipd.script.momentum import has_nesterov_momentum
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.plan import IS_FLOWER, JobTable, Planner
 from gossipd.script.private_steps import PrivateTraining
-from gossipd.script.process_peers import finish_previous, is_alone, remember, take_place
+from gossipd.script.process_peers import end_previous, is_alone, remember, take_place
 from gossipd.script.protocol import (
     ChannelClosed,
     Refused,
@@ -135,7 +135,7 @@ def attach(
         privately=privately,
     )
     if request.follows_other_run:
-        finish_previous(target.socket_path)
+        end_previous(target.socket_path)
     place = take_place(target.socket_path, optimizers)
     peer = Peer(
         trained,

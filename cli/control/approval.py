@@ -61,7 +61,9 @@ def approve(target: Target, arguments: Arguments) -> None:
         answer = _with_members(answer, chosen)
     is_full = getattr(arguments, "full", False)
     least_records = getattr(arguments, "least_records", None)
-    if not waits_for_owner(answer) and not least_records:
+    later = getattr(arguments, "later", False)
+    extends_approval = later and bool(answer["job"].get("experiment", {}).get("number"))
+    if not (waits_for_owner(answer) or least_records or extends_approval):
         if is_full and not arguments.json:
             print(_terms(target, answer | {"changes": None}, is_full=True), end="\n\n")
         waits = "the job needs no approval"
@@ -72,7 +74,6 @@ def approve(target: Target, arguments: Arguments) -> None:
     is_unasked = getattr(arguments, "yes", False) or getattr(arguments, "code", None)
     if is_unasked and (change := answer.get("data_change")):
         print(f"ATTENTION: {printable(change['text'])}", file=sys.stderr)
-    later = getattr(arguments, "later", False)
     ask = {"run": answer["run"], **shown_members(answer), **shown_data(answer)}
     request = answer.get("lower_threshold")
     if least_records:

@@ -64,6 +64,9 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
     command = list(arguments.script)
     if command[0].endswith(".py"):
         command.insert(0, sys.executable)
+    for flag in ("--set", "--fresh"):
+        if any(word.partition("=")[0] == flag for word in command):
+            display.say(f"{flag} goes to the script here; for gossipd, write it before the script")
     with (
         running_daemon(arguments, signals, display) as running,
         watching(running.daemon.target, display, running.log),

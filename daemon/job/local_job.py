@@ -150,11 +150,19 @@ class LocalJob:
             self.extension,
             self.experiments,
         )
+        self.expected_script = ExpectedScript(
+            local,
+            self.notices,
+            self.board,
+            first or local,
+            starts_script=bool(config.learner.script),
+        )
         self.run_finder = RunFinder(
             local,
             self.board,
             self.experiments,
             self.final_models,
+            self.expected_script,
             template=self.template,
             has_script=self._supervisor.has_script,
             is_stopped=lambda: self._supervisor.is_stopped,
@@ -162,13 +170,6 @@ class LocalJob:
         )
         self.missed_runs = MissedRuns(
             local, self.board, self.experiments, partial(checkpoint_dir, config.data_dir)
-        )
-        self.expected_script = ExpectedScript(
-            local,
-            self.notices,
-            self.board,
-            first or local,
-            starts_script=bool(config.learner.script),
         )
         self.dispatcher = Dispatcher(
             local, self.spreader, self.notices, self.orders, self._supervisor

@@ -8,8 +8,8 @@ class ExperimentStanding(TypedDict):
 
     reason: Annotated[str, "why the script waits or is refused, or ''"]
     experiment: Annotated[int, "its number; 0 if there is none"]
-    is_past: Annotated[bool, "at a peer that follows: whether it trains no run now"]
-    is_leader_running: Annotated[bool, "whether gossipd run has a script at the job's submitter"]
+    is_idle: Annotated[bool, "at a peer that follows: whether no other script trains it now"]
+    is_leader_starting: Annotated[bool, "whether gossipd run is starting the submitter's script"]
 
 
 class FoundConfig(ExperimentStanding):

@@ -38,12 +38,12 @@ if TYPE_CHECKING:
     from gossipd.api.scripts import ExperimentStanding, FoundConfig
 
 INHERITED = "GOSSIPD_CONFIG_OF_PARENT"
-# A follower whose experiment has ended waits so long for the next, because owners who start their
-# commands together do so in any order. Only then does it take the old models.
+# If no other script trains the last experiment, a follower waits so long for the next one, because
+# owners who start their commands together do so in any order.
 NEXT_EXPERIMENT_S = 30.0
 FOR_NEXT_EXPERIMENT = (
-    "this peer has finished the last experiment. If no other begins within"
-    f" {NEXT_EXPERIMENT_S:g} s, this script gets its old models"
+    f"no experiment is being trained. Unless the founder begins one within {NEXT_EXPERIMENT_S:g} s,"
+    " this script goes through the last one"
 )
 OLD_DAEMON = "this daemon is too old for gossipd.config and for named runs; upgrade it"
 METHOD_NOT_FOUND = "method_not_found"
@@ -62,7 +62,7 @@ class DeclaredConfig:
 
 
 _declared = DeclaredConfig()
-_gives_up_at: dict[int, float] = {}  # by a finished experiment: the end of the wait for the next
+_gives_up_at: dict[int, float] = {}  # by an idle experiment: the end of the wait for the next
 
 
 def config(data_dir: str | os.PathLike[str] | None = None, /, **defaults: Any) -> dict[str, Any]:
@@ -114,13 +114,16 @@ def set_texts() -> dict[str, str]:
 
 
 def awaits_next_experiment(answer: ExperimentStanding) -> bool:
-    """Whether a follower still waits for another experiment than the finished one in a daemon's
-    answer. The wait lasts longer while the founder's script runs, which may be loading its data."""
-    if not answer["is_past"]:
+    """Whether a follower still waits for another experiment than the one in a daemon's answer. It
+    also does while the founder's script is starting, which may be loading its data."""
+    if not answer["experiment"]:
+        return False
+    if answer["is_leader_starting"]:
+        return True
+    if not answer["is_idle"]:
         return False
     now = time.monotonic()
-    gives_up_at = _gives_up_at.setdefault(answer["experiment"], now + NEXT_EXPERIMENT_S)
-    return now < gives_up_at or answer["is_leader_running"]
+    return now < _gives_up_at.setdefault(answer["experiment"], now + NEXT_EXPERIMENT_S)
 
 
 def is_unknown_method(error: ControlError) -> bool:

@@ -119,5 +119,7 @@ def _why_waiting(target: Target) -> str:
             ' themselves. To train this script, submit a job with [model] name = "script"'
             " (gossipd manual scripts)"
         )
+    if status["state"] == "no script":  # its reason is advice to start one
+        return "the daemon is starting"
     reason = status["reason"]
     return f"the daemon is {status['state']}" + (f" ({reason})" if reason else "")

@@ -12,8 +12,8 @@ from gossipd.script.runs import RunRequest
 from gossipd.script.terminal import say
 
 NO_STEP = (
-    "no step was taken: {run} had ended already, so this script has its OLD model{differences}. To"
-    " train anew, the founder starts the script with gossipd run --fresh"
+    "no step was taken: {run} had ended already, so this script has its old model{differences}. To"
+    " repeat the whole experiment, the founder would use gossipd run --fresh"
 )
 GOES_ON = (
     "{run} goes on from its stored model{differences}. To train anew, the founder starts the script"

@@ -23,9 +23,6 @@ class AttachedPeer(Protocol):
     def end(self) -> None:
         """Train no further."""
 
-    def wait(self) -> None:
-        """Train no further, and wait for the end of the run."""
-
     def on_replaced(self, by: object) -> None:
         """Another `attach`, with the optimizers `by`, takes its place."""
 
@@ -41,10 +38,12 @@ def is_alone() -> bool:
     return os.environ.get("GOSSIPD_ALONE", "") not in ("", "0")
 
 
-def finish_previous(socket_path: object) -> None:
-    """Let this thread's peer end its run in order, if its loop was left before the end."""
+def end_previous(socket_path: object) -> None:
+    """End this thread's peer in order, if its loop was left before the end of its run.
+
+    It must not wait for that end: by now, its `evaluate` may see the script's next model."""
     if (previous := _peers.get((threading.get_ident(), str(socket_path)))) is not None:
-        previous.wait()
+        previous.end()
 
 
 def take_place(socket_path: object, optimizers: object) -> PeerKey:

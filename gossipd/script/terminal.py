@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sys
 import time
 
@@ -20,14 +21,18 @@ class Waiting:
     """One wait of a script that polls its daemon."""
 
     def __init__(self) -> None:
-        self._began = time.monotonic()
         self._poll_s = FIRST_POLL_S
-        self._last_reason = ""
+        self._reason = ""
+        self._say_at = math.inf
 
     def pause(self, reason: str) -> None:
-        """Sleep until the next poll, and say why if that is new."""
-        if reason != self._last_reason and time.monotonic() - self._began > QUIET_S:
-            self._last_reason = reason
+        """Sleep until the next poll. A reason is said once, when it has lasted."""
+        now = time.monotonic()
+        if reason != self._reason:
+            self._reason = reason
+            self._say_at = now + QUIET_S
+        elif now >= self._say_at:
+            self._say_at = math.inf
             say(f"waiting: {reason}")
         time.sleep(self._poll_s)
         self._poll_s = min(1.2 * self._poll_s, MAX_POLL_S)

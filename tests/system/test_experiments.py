@@ -140,14 +140,17 @@ def says(folder, owner, text):
     wait_until(lambda: text in (folder / f"{owner}.log").read_text(), LIMIT_S, f"{owner}: {text}")
 
 
-def approve(peer, value):
+def approve(peer, value, **options):
     wait_until(lambda: value in peer.call("job.show").get("unapproved", ""), LIMIT_S, "a question")
-    peer.call("job.approve", run=peer.call("job.show")["run"])
+    peer.call("job.approve", run=peer.call("job.show")["run"], **options)
 
 
 def test_a_partner_that_starts_first_waits_and_is_asked_once_for_each_experiment(pair):
     folder, alice, bob, script = pair
-    for lr, waiting in ((0.5, "the network has no job yet"), (0.25, "has finished the last")):
+    for lr, waiting in (
+        (0.5, "the network has no job yet"),
+        (0.25, "no experiment is being trained"),
+    ):
         partner = script(bob)
         says(folder, "bob", waiting)
         founder = script(alice, lr=lr)
@@ -242,6 +245,48 @@ def test_a_partner_gets_no_unapproved_values_and_saves_no_model_of_a_replaced_ru
     assert partner.wait(LIMIT_S) == 1
     says(folder, "bob", "alice has begun the run 'a' (lr=2)")
     assert "attached to b" not in (folder / "bob.log").read_text()
+
+
+def test_a_partner_that_starts_first_does_not_take_the_values_of_an_interrupted_experiment(pair):
+    folder, alice, bob, script = pair
+    command = [*module_command("cli.gossipd"), "run", "--data-dir", "alice", "loop.py"]
+    (folder / "loop.py").write_text(WAITS_IN_RUN.format(lr=1))
+    with running(command, folder, "alice.log"):
+        approve(bob, "lr=1", later=True)
+    wait_until(lambda: bob.call("script.config")["is_idle"], LIMIT_S, "the founder's end")
+    code = "import gossipd; print(gossipd.config(lr=0))"
+    partner = script(bob, code=code)
+    says(folder, "bob", "no experiment is being trained")
+    script(alice, code=WAITS_IN_RUN.format(lr=2))
+    assert partner.wait(LIMIT_S) == 0
+    says(folder, "bob", "{'lr': 2}")
+
+
+LEAVES_EARLY = """
+import numpy as np, gossipd
+gossipd.config(lr=1)
+for name, first in (("a", 0), ("b", 1000)):
+    weights = {{"w": np.full(2, first, np.float32)}}
+    evaluate = lambda: {{"weight": float(weights["w"][0])}}
+    peer = gossipd.attach(weights, run=name, steps=50, evaluate=evaluate)
+    for _ in range({steps}):
+        weights["w"] += 1
+        peer.step()
+        if peer.finished:
+            break
+"""
+
+
+def test_a_loop_that_ends_early_lets_its_run_finish_and_gives_it_no_figures_of_the_next(pair):
+    _, alice, bob, script = pair
+    founder = script(alice, code=LEAVES_EARLY.format(steps=25))
+    partner = script(bob, code=LEAVES_EARLY.format(steps=50))
+    approve(bob, "lr=1")
+    assert (founder.wait(LIMIT_S), partner.wait(LIMIT_S)) == (0, 0)
+    for peer in (alice, bob):
+        first = peer.call("job.runs")["runs"][-1]
+        assert (first["name"], first["state"], first["round"]) == ("a", "finished", 5)
+        assert first["metrics"]["weight"] <= 50
 
 
 def test_a_run_waits_for_a_member_of_the_run_before_for_the_stated_time(pair):

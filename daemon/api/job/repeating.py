@@ -44,6 +44,10 @@ NO_ROSTER = Message(
     "the job has no roster (study.sites), so it waits for no site",
     page="the study names no sites, so it waits for none",
 )
+NO_LAST_MODEL = (
+    "the runs of a script's experiment take no model from each other. To train longer, begin"
+    " another experiment: gossipd run --set KEY=VALUE"
+)
 NO_MODEL = (
     "the current version starts from fresh weights and has not begun, so it has no model to"
     " continue: leave --continue out"
@@ -88,6 +92,8 @@ async def begin(job: LocalJob, /, without: AbsentSites = None) -> BegunStudy:
     asks_again = (
         changed.training != settings.training or loses_masks or job.board.changes_group(changed)
     )
+    if changed.experiment.number:  # as a copy, so it keeps the algorithm that the script has got
+        changed = replace(changed, algorithm_keys=None)
     is_repeat = job.board.approval.repeat_of_owner == job.run
     result = await _post(job, changed, is_repeat=is_repeat)
     return {**result, "without": list(left_out), "asks_again": asks_again}
@@ -113,6 +119,10 @@ async def repeat(
     local = job.local
     settings = posted.job
     study = posted.job.study
+    if settings.experiment.number:  # all its runs begin anew, when the script is started again
+        if continues:
+            raise refused(NO_LAST_MODEL)
+        settings = replace(job.template(), study=study)
     roster = local.progress.start.roster
     if (without or add) and not study.sites:
         raise job_invalid(NO_ROSTER)

@@ -53,8 +53,8 @@ async def config(
         "reason": answer.reason,
         "experiment": answer.experiment,
         "config": values or {},
-        "is_past": answer.is_past,
-        "is_leader_running": job.expected_script.is_running_at_leader(),
+        "is_idle": answer.is_idle,
+        "is_leader_starting": job.expected_script.is_starting_at_leader(),
     }
 
 
@@ -85,8 +85,8 @@ async def find_run(
         "experiment": answer.experiment,
         "run": answer.version,
         "is_finished": answer.is_finished,
-        "is_past": answer.is_past,
-        "is_leader_running": job.expected_script.is_running_at_leader(),
+        "is_idle": answer.is_idle,
+        "is_leader_starting": job.expected_script.is_starting_at_leader(),
         "job": None if answer.job is None else as_submitted(answer.job),
     }
 

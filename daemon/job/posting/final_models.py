@@ -15,6 +15,7 @@ Rules kept here:
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
 from daemon.job.posting.notices import Notices
@@ -200,17 +201,33 @@ class FinalModels:
         """Say who has taken part in how many of the run's rounds; '' if no other member could."""
         local = self._local
         rounds = local.progress.position.round
-        counts = dict.fromkeys(local.other_learners(), "none")
-        for peer, statement in self._statements().items():
-            is_exact = bool(statement.model_sha256)
-            counts[peer] = f"{'' if is_exact else 'at least '}{statement.rounds}"
-        for peer, model in self.posted().items():
-            counts[peer] = str(model.rounds or "none")
+        statements = self._statements()
+        counts = dict.fromkeys(local.other_learners(), 0)
+        counts |= {peer: statement.rounds for peer, statement in statements.items()}
+        counts |= {peer: model.rounds for peer, model in self.posted().items()}
+        for peer, earlier in self._continued_rounds(statements.values()).items():
+            counts[peer] = min(rounds, counts.get(peer, 0) + earlier)
+        unconfirmed = {peer for peer, statement in statements.items() if not statement.model_sha256}
+        unconfirmed -= self.posted().keys()
         if len(counts) < 2:
             return ""
-        entries = sorted(f"{local.name_of(peer)} in {count}" for peer, count in counts.items())
+        entries = []
+        for peer, count in counts.items():
+            bound = "at least " if peer in unconfirmed else ""
+            entries.append(f"{local.name_of(peer)} in {bound}{count or 'none'}")
+        entries.sort()
         more = f", and {len(entries) - MAX_LISTED} more" if len(entries) > MAX_LISTED else ""
         return f"who took part in the {rounds} rounds: {', '.join(entries[:MAX_LISTED])}{more}"
+
+    def _continued_rounds(self, statements: Iterable[Statement]) -> dict[str, int]:
+        """Return the members' rounds in the versions at whose last round this one has gone on."""
+        local = self._local
+        if local.progress.position.earlier:  # it has only taken their model, and counts anew
+            return {}
+        parts = [part for statement in statements for part in statement.inherited]
+        if (tally := local.contribution.tally) is not None:
+            parts += tally.inherited
+        return {part.peer: part.rounds for part in sorted(parts, key=lambda part: part.rounds)}
 
     def _of_older_members(self) -> dict[str, Statement]:
         """Return the final statements of the members that have posted nothing on FINAL."""

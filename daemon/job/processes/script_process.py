@@ -13,6 +13,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+import contextlib
 import os
 import subprocess
 from collections.abc import Callable
@@ -27,6 +28,7 @@ from daemon.job.state.local_peer import LocalPeer
 from gossipd.cores import script_thread_variables
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from gossipd.system import shell
+from gossipd.system.files import replace
 from gossipd.system.processes import Kind, ProcessTree, open_log, popen_arguments
 
 FIRST_RESTART_S = 0.5
@@ -162,8 +164,11 @@ class ScriptProcess:
         return code, last_turn
 
     async def _start(self) -> tuple[trio.Process, ProcessTree]:
-        """Start the script in a process tree of its own, with its output in a new log."""
+        """Start the script in a process tree of its own, with its output in a new log. The last
+        log is kept beside it: it may have the traceback of a crash."""
         config = self._config
+        with contextlib.suppress(OSError):  # there is none yet
+            replace(self._log, self._log.with_name(f"{self._log.name}.1"))
         self._log.write_bytes(b"")
         with open_log(self._log) as log:
             command, options = popen_arguments(

@@ -3,6 +3,9 @@
 A member is *expected* if its daemon starts the script itself (--train), if `gossipd run` has
 started it, or if it has trained the run before. Each member says that of itself, so all wait for
 the same ones (`daemon.job.training.features.FirstRound`).
+
+The notice also says how far the script is. By that, a partner's script tells an experiment that is
+being trained from one that was interrupted, and may be replaced in a moment.
 """
 
 from __future__ import annotations
@@ -18,7 +21,8 @@ from daemon.job.state.topics import SCRIPT
 
 HAS_TRAINED_KEY = "trained last script run"  # in the store
 # The texts of the notice.
-RUNNING = "running"  # `gossipd run` has started the script
+STARTING = "starting"  # `gossipd run` has started the script, which has not found its run yet
+ATTACHED = "attached "  # and the id of the run to which the script was sent last
 EXPECTED = "expected"
 
 
@@ -41,26 +45,46 @@ class ExpectedScript:
         self._board = board
         self._starts_script = starts_script
         self._launchers = 0
+        self._script_run = ""
         self._has_trained = bool(local.store.get(HAS_TRAINED_KEY))
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
         """Open the block in which a script of `gossipd run` runs."""
         self._launchers += 1
+        self._script_run = ""
         self._local.touch()
         try:
             yield
         finally:
             self._launchers -= 1
+            self._script_run = ""
             self._local.touch()
 
-    def is_running_at_leader(self) -> bool:
-        """Whether `gossipd run` runs a script at the live member that has submitted the job."""
+    def on_sent_to(self, run: str) -> None:
+        """This peer's script is about to attach to the run with this id."""
+        if run != self._script_run:
+            self._script_run = run
+            self._local.touch()
+
+    def is_trained_elsewhere(self) -> bool:
+        """Whether the script of another live member is in the current run."""
+        local = self._local
+        run = local.progress.run
+        texts = self._notices.read(SCRIPT)
+        others = local.other_learners() - local.members.left_out
+        if any(texts.get(peer) == ATTACHED + run for peer in others):
+            return True
+        states = local.view.states().values()  # a large network has no such notices
+        return any(state.run == run and state.life is State.TRAINING for state in states)
+
+    def is_starting_at_leader(self) -> bool:
+        """Whether another live member has submitted the job, and is STARTING a script."""
         posted = self._board.posted
         leader = None if posted is None else posted.brief()["author"]
-        if leader is None or not self._local.overlay.members.is_live(leader):
+        if leader not in self._local.other_learners():
             return False
-        return self._notices.read(SCRIPT).get(leader) == RUNNING
+        return self._notices.read(SCRIPT).get(leader or "") == STARTING
 
     async def keep(self) -> None:
         """Keep the notice up to date, until cancelled."""
@@ -80,9 +104,11 @@ class ExpectedScript:
     def _text(self) -> str | None:
         if self._notices.is_large_network:
             return None
-        if self._launchers:
-            return RUNNING
-        return EXPECTED if self._starts_script or self._has_trained else None
+        if self._script_run and self._script_run == self._local.progress.run:
+            return ATTACHED + self._script_run
+        if self._launchers and not self._script_run:
+            return STARTING
+        return EXPECTED if self._launchers or self._starts_script or self._has_trained else None
 
     def _follow_run(self) -> None:
         """Note whether this peer trains the current run, once any peer does."""

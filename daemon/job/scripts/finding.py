@@ -27,6 +27,7 @@ import trio
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.posted_job import PostedJob
+from daemon.job.scripts.expected import ExpectedScript
 from daemon.job.scripts.experiments import Experiments
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.script.config_values import Config, are_equal, config_in_words, run_in_words
@@ -85,7 +86,7 @@ class Answer:
     experiment: int = 0
     version: str = ""  # to attach to; '' for whichever is current
     is_finished: bool = False  # whether that version has ended here
-    is_past: bool = False  # whether the experiment trains no run now, at a peer that follows
+    is_idle: bool = False  # at a peer that follows: whether no other script trains the experiment
     job: Job | None = None  # to submit
 
 
@@ -98,6 +99,7 @@ class RunFinder:
         board: JobBoard,
         experiments: Experiments,
         final_models: FinalModels,
+        expected: ExpectedScript,
         *,
         template: Callable[[], Job],
         has_script: Callable[[], Awaitable[bool]],
@@ -111,6 +113,7 @@ class RunFinder:
         self._board = board
         self._experiments = experiments
         self._final_models = final_models
+        self._expected = expected
         self._template = template
         self._has_script = has_script
         self._is_stopped = is_stopped
@@ -151,7 +154,7 @@ class RunFinder:
                 continue
             if reason := self._why_not_given(number, posted):
                 return Answer(Action.WAIT, reason), {}
-            return Answer(Action.ATTACH, experiment=number, is_past=self._is_past(number)), config
+            return Answer(Action.ATTACH, experiment=number, is_idle=self._is_idle(number)), config
         wanted = f"an experiment with {config_in_words(values)}" if values else "an experiment"
         return Answer(Action.WAIT, f"{self._leader} has not begun {wanted} yet"), {}
 
@@ -170,6 +173,10 @@ class RunFinder:
         if posted is None or posted.job.experiment.number != number:
             return True
         return self._experiments.is_finished(posted.run)
+
+    def _is_idle(self, number: int) -> bool:
+        """Whether an experiment is over or interrupted. Then the next may be about to begin."""
+        return self._is_past(number) or not self._expected.is_trained_elsewhere()
 
     def _is_before_fresh(self, number: int, fresh_after: int | None) -> bool:
         """Whether a script that follows with --fresh passes over an experiment."""
@@ -190,7 +197,10 @@ class RunFinder:
             return Answer(Action.REFUSE, reason)
         if request.experiment is not None and (reason := self._why_halted()):
             return Answer(Action.REFUSE, INTERRUPTED.format(reason))
-        return await self._lead(request) if leads else self._follow(request)
+        answer = await self._lead(request) if leads else self._follow(request)
+        if answer.action is Action.ATTACH and not answer.is_idle:
+            self._expected.on_sent_to(answer.version)
+        return answer
 
     def _why_halted(self) -> str:
         """Say what keeps a script that has begun its experiment from any further run, or ''."""
@@ -249,7 +259,9 @@ class RunFinder:
         training = replace(template.training, start="continue")
         job = replace(template, training=training, experiment=wanted)
         is_same = posted is not None and posted.job.experiment.number == number
-        return await self._submit(job, continues_experiment=is_same)
+        return await self._submit(
+            job, continues_experiment=is_same and request.experiment is not None
+        )
 
     def _follow(self, request: Request) -> Answer:
         posted = self._board.posted
@@ -259,7 +271,7 @@ class RunFinder:
         number = request.experiment or self._followed_experiment(request, posted)
         answer = self._known_run(Experiment(number, request.config, request.name))
         if answer is not None:
-            return replace(answer, is_past=self._is_past(number))
+            return replace(answer, is_idle=self._is_idle(number))
         if (refusal := self._refusal_to_skip(request)) is not None:
             return refusal
         if current.number not in (0, number) and not self._is_past(current.number):
@@ -309,7 +321,7 @@ class RunFinder:
                 return Answer(Action.WAIT, f"the run before is ending at {local.names_of(ending)}")
         elif await self._has_script():
             return Answer(Action.REFUSE, OTHER_SCRIPT)
-        elif continues_experiment and local.progress.ending.has_script_ended:
+        elif continues_experiment and local.progress.state.has_joined:  # the script has left early
             return Answer(Action.WAIT, f"the others still train {posted.job.experiment}")
         return replace(answer, version=posted.run)
 

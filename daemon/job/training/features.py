@@ -81,8 +81,10 @@ class FirstRound:
     """Whether a run's first round has to wait for members that are preparing. `until`: when the
     answer may change by itself, in Trio's time."""
 
-    def __init__(self, local: LocalPeer, run: str, job: Job) -> None:
+    def __init__(self, local: LocalPeer, run: str, job: Job, *, after: int = 0) -> None:
+        """`after` is the round of an earlier version at which the run goes on."""
         self._local = local
+        self._after = after
         self._run = run
         self._has_roster = bool(job.study.sites)
         self._max_byzantine = job.robust.liars if job.robust.active else 0
@@ -109,7 +111,8 @@ class FirstRound:
         """Return a reason while an expected member is not ready, for a limited time."""
         local = self._local
         members = local.members
-        if local.progress.position.round or not members.expected or self._have_others_begun():
+        has_begun = local.progress.position.round > self._after
+        if has_begun or not members.expected or self._have_others_begun():
             return ""
         # No round waits for a member that is still left out, so it could miss a short run.
         awaited = set()
@@ -172,6 +175,6 @@ class FirstRound:
         begun = [
             state
             for state in states
-            if state.run == self._run and (state.round or state.state == "training")
+            if state.run == self._run and (state.round > self._after or state.state == "training")
         ]
         return len(begun) > self._max_byzantine

@@ -172,7 +172,9 @@ class Loop:
             stage=start.stage,
         )
         self._needs_group = exchange if isinstance(exchange, NeedsGroup) else None
-        self._first_round = FirstRound(local, setup.run, job)
+        self._first_round = FirstRound(
+            local, setup.run, job, after=configured.round if configured.continues else 0
+        )
 
     async def train(self) -> None:
         """See `Run.train`."""
@@ -394,6 +396,8 @@ class Loop:
         earlier = self._configured.continues
         rounds = self._job.training.rounds
         if not earlier or self._local.progress.position.round < rounds:
+            return ""
+        if self._job.experiment.number:  # an interrupted run, which this peer had finished
             return ""
         return (
             f"run {earlier} has trained the {rounds} rounds of this job already; to continue,"

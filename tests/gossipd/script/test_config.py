@@ -26,8 +26,8 @@ def daemon(monkeypatch):
     """Let `script.config` give these answers in turn; returns the list of those that are left."""
 
     def give(*changes):
-        usual = {"leads": False, "reason": "", "experiment": 4, "config": {}, "is_past": False}
-        answers = [usual | {"is_leader_running": False} | change for change in changes]
+        usual = {"leads": False, "reason": "", "experiment": 4, "config": {}, "is_idle": False}
+        answers = [usual | {"is_leader_starting": False} | change for change in changes]
         monkeypatch.setattr(module, "call", lambda *_: answers.pop(0))
         return answers
 
@@ -95,8 +95,8 @@ def test_a_partner_gets_nothing_that_it_has_not_declared(daemon, values, message
 
 def test_a_finished_partner_waits_while_the_founders_script_loads(monkeypatch, daemon):
     monkeypatch.setattr(module, "NEXT_EXPERIMENT_S", 0.0)
-    old = {"config": {"lr": 0.5}, "is_past": True}
-    daemon(old | {"is_leader_running": True}, {"config": {"lr": 0.25}, "experiment": 9})
+    old = {"config": {"lr": 0.5}, "is_idle": True}
+    daemon(old | {"is_leader_starting": True}, {"config": {"lr": 0.25}, "experiment": 9})
     assert gossipd.config(lr=0.01) == {"lr": 0.25}
     daemon(old)
     assert gossipd.config(lr=0.01) == {"lr": 0.5}
