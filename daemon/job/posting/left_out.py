@@ -65,7 +65,9 @@ class LeftOut:
         progress = self._local.progress
         while True:
             if progress.run:
-                self._notices.publish(REASON, self._own_reason(), run=progress.run)
+                # While the others have an outdated reason, a short run may end without this peer.
+                reason = self._own_reason()
+                self._notices.publish(REASON, reason, run=progress.run, at_once=not reason)
                 self._notices.publish(SLOW, progress.health.slow, run=progress.run)
             await self._local.news()
 
