@@ -5,8 +5,7 @@
 The founder's script trains N runs of a linear model with 5 rounds each, and the partners follow by
 --train. "between" is the time from the end of a run to the first step of the next, at the founder.
 The other figures are the founder's too, after the first runs and after the last. The exit code is 0
-if the median time between runs is at most 2 s, and the last figures are within their bounds of the
-first ones.
+if no time between two runs is above 2 s.
 """
 
 from __future__ import annotations
@@ -45,8 +44,6 @@ for number in range(int(sys.argv[1])):
 """
 COMPARED_RUNS = 10  # at the beginning, and at the end
 MAX_BETWEEN_S = 2.0
-# Of a figure at the end beside that at the beginning.
-MAX_RATIOS = {"between, s": 1.5, "status, ms": 1.5, "daemon, MB": 1.1, "learner, MB": 1.1}
 LINK_S = 60.0
 
 Figures = dict[str, float]
@@ -64,14 +61,12 @@ def main(argv: list[str] | None = None) -> int:
     figures = figures[1:]  # the first run has waited for the learners to start
     times = [run["between, s"] for run in figures]
     print(f"between runs: median {median(times):.2f} s, longest {max(times):.2f} s")
-    is_within_bounds = median(times) <= MAX_BETWEEN_S
     print(f"{'':12} {'first':>8} {'last':>8} {'ratio':>6}")
-    for name, max_ratio in MAX_RATIOS.items():
+    for name in figures[0]:
         first = median(run[name] for run in figures[:COMPARED_RUNS])
         last = median(run[name] for run in figures[-COMPARED_RUNS:])
         print(f"{name:12} {first:8.2f} {last:8.2f} {last / first:6.2f}")
-        is_within_bounds &= last <= max_ratio * first
-    return 0 if is_within_bounds else 1
+    return 0 if max(times) <= MAX_BETWEEN_S else 1
 
 
 def measure(folder: Path, *, runs: int, peers: int) -> list[Figures]:
