@@ -57,7 +57,7 @@ def travelling(monkeypatch, taken):
     during, exchange, gather = defaultdict(list), RoundExchange._exchange, Gathering.gather
 
     async def slowly(self, *arguments):
-        trainer = self._background._learner._learner.learner._session._trainer
+        trainer = self._background._learner._learner._learner.learner._session._trainer
         before = taken.count(trainer)
         gathered = await exchange(self, *arguments)
         during[trainer].append(taken.count(trainer) - before)

@@ -20,6 +20,7 @@ import trio
 
 from daemon.job.exchange.inbox import Inbox, Received
 from daemon.job.exchange.slow_connections import SlowConnections
+from daemon.job.life import State
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Passed
 from daemon.job.state.waiting import SILENT_S, max_duration_s, straggler_deadline
@@ -108,7 +109,8 @@ class Gathering:
             if now >= until:
                 break
             may_any_arrive = any(
-                self._may_arrive(peer, number, durations_s, now) and lost_s[peer] <= max_lost_s
+                self._may_arrive(peer, number, durations_s, began, now)
+                and lost_s[peer] <= max_lost_s
                 for peer in missing
             )
             if not may_any_arrive:
@@ -126,14 +128,17 @@ class Gathering:
             self._continue_without(peer, number, durations_s)
 
     def _may_arrive(
-        self, peer: str, number: int, durations_s: Mapping[str, float], now: float
+        self, peer: str, number: int, durations_s: Mapping[str, float], began: float, now: float
     ) -> bool:
-        """Whether to wait for a partner's announcement or message."""
+        """Whether to wait for a partner's announcement or message, in a wait since `began`."""
         view = self._local.view
         if self._max_byzantine and self._late_rounds[peer] >= LATE_ROUNDS:
             return False
         if view.may_announce(peer, self._run, number):
-            return now < view.heard_at(peer) + SILENT_S
+            # A partner is silent while it waits for the run to begin, and may hear of that later.
+            state = view.state(peer)
+            awaits_start = number == 1 and state is not None and state.life is State.WAITING
+            return now < (began if awaits_start else view.heard_at(peer)) + SILENT_S
         transfer = self._inbox.transfer(peer)
         return (
             view.offers(peer, number)
