@@ -200,6 +200,8 @@ def _await_experiment(target: Target, own: Config) -> FoundConfig | None:
                 raise Refused(OLD_DAEMON if is_unknown_method(error) else str(error)) from None
             waiting.pause(str(error))
             continue
+        if answer["is_refused"]:
+            raise Refused(answer["reason"])
         if not answer["reason"] and not awaits_next_experiment(answer):
             return answer
         waiting.pause(answer["reason"] or FOR_NEXT_EXPERIMENT)

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import trio
 
 from daemon.control.declaring import Audit, WithoutDaemon, method
-from daemon.control.errors import Code, RpcError, job_invalid, refused
+from daemon.control.errors import Code, RpcError, job_invalid
 from daemon.job.local_job import LocalJob
 from daemon.job.scripts.finding import Action, Answer, Request
 from daemon.job.scripts.missed_runs import why_not_shared
@@ -29,7 +29,7 @@ NOT_SHARED = (
 @method(
     "script.config",
     read_only=True,
-    errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED],
+    errors=[Code.JOB_INVALID],
     without_daemon=WithoutDaemon.REFUSED,
 )
 async def config(
@@ -42,14 +42,15 @@ async def config(
     """For gossipd.config: the values of the experiment that this peer's script follows."""
     _check("", values or {})
     finder = job.run_finder
-    if reason := finder.why_no_experiments():
-        raise refused(reason)
     leads = finder.leads(is_founder=node.credentials.is_founder)
     answer = Answer(Action.ATTACH)
-    if not leads:
+    if reason := finder.why_no_experiments():
+        answer = Answer(Action.REFUSE, reason)
+    elif not leads:
         answer, values = finder.choose_experiment(values or {}, fresh_after)
     return {
         "leads": leads,
+        "is_refused": answer.action is Action.REFUSE,
         "reason": answer.reason,
         "experiment": answer.experiment,
         "config": values or {},

@@ -27,7 +27,10 @@ def daemon(monkeypatch):
 
     def give(*changes):
         usual = {"leads": False, "reason": "", "experiment": 4, "config": {}, "is_idle": False}
-        answers = [usual | {"is_leader_starting": False} | change for change in changes]
+        answers = [
+            usual | {"is_leader_starting": False, "is_refused": False} | change
+            for change in changes
+        ]
         monkeypatch.setattr(module, "call", lambda *_: answers.pop(0))
         return answers
 
@@ -107,6 +110,12 @@ def test_a_child_process_gets_its_parents_values_without_asking(monkeypatch, dae
     gossipd.config(lr=0.01)
     monkeypatch.setattr(os, "getpid", lambda: -1)
     assert gossipd.config(lr=0.01) == {"lr": 0.25}
+
+
+def test_a_job_that_cannot_have_experiments_is_named(daemon):
+    daemon({"is_refused": True, "reason": "a built-in model"})
+    with pytest.raises(gossipd.Refused, match="a built-in model"):
+        gossipd.config(lr=0.01)
 
 
 def test_a_daemon_of_an_earlier_release_is_named(monkeypatch):
