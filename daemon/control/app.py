@@ -21,6 +21,7 @@ import trio
 
 from daemon.control.access import HAS_HOME, ONLY_READS, Caller, NotAdmitted, Right, TokenRefused
 from daemon.control.auditing import WHO
+from daemon.control.bodies import RECEIVE_OF_CALL
 from daemon.control.errors import Code, RpcError
 from daemon.control.jsonrpc import Method, answer
 from daemon.control.listener import Clock
@@ -122,6 +123,7 @@ class ControlApp:
             case "POST", "/rpc":
                 if (body := await read_body(receive_if_admitted)) is None:
                     return
+                RECEIVE_OF_CALL.set(receive)  # each request has a task of its own
                 methods = await self._methods(job)
                 text = await answer(
                     body,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from learner.protocol.shared_memory import Payload
 
 PIECE_BYTES = 1 << 20
 PAUSE_LIMIT_S = 30.0  # between two pieces of an upload
+RECEIVE_OF_CALL: ContextVar[Receive | None] = ContextVar("receive_of_call", default=None)
 
 
 def content_length(scope: dict[str, Any]) -> int:
@@ -66,6 +68,15 @@ class Upload:
         data = self._unread[:max_bytes]
         self._unread = self._unread[max_bytes:]
         return data
+
+
+async def until_client_leaves() -> None:
+    """In a method that was called by POST, wait until its client has gone; else return at once.
+
+    Methods are not cancelled then, so one that lasts as long as its client has to ask."""
+    if (receive := RECEIVE_OF_CALL.get()) is not None:
+        with trio.CancelScope() as scope:
+            await cancel_on_disconnect(receive, scope)
 
 
 async def cancel_on_disconnect(receive: Receive, scope: trio.CancelScope) -> None:

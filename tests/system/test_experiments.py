@@ -253,6 +253,10 @@ def test_a_partner_that_starts_first_does_not_take_the_values_of_an_interrupted_
     (folder / "loop.py").write_text(WAITS_IN_RUN.format(lr=1))
     with running(command, folder, "alice.log"):
         approve(bob, "lr=1", later=True)
+        wait_until(lambda: alice.call("train.status")["state"] == "waiting", LIMIT_S, "a script")
+        wait_until(
+            lambda: not bob.call("script.config")["is_idle"], LIMIT_S, "the founder's script"
+        )
     wait_until(lambda: bob.call("script.config")["is_idle"], LIMIT_S, "the founder's end")
     code = "import gossipd; print(gossipd.config(lr=0))"
     partner = script(bob, code=code)

@@ -8,6 +8,7 @@ from typing import Annotated, Any
 
 import trio
 
+from daemon.control.bodies import until_client_leaves
 from daemon.control.declaring import Audit, WithoutDaemon, method
 from daemon.control.errors import Code, RpcError, job_invalid
 from daemon.job.local_job import LocalJob
@@ -128,9 +129,12 @@ async def expect(
     /,
     seconds: Annotated[float | None, "after which it answers; null for never"] = None,
 ) -> ExpectedScript:
-    """For gossipd run: let the others wait for this peer's script, while this call is open."""
-    with job.expected_script.running():
-        await trio.sleep(math.inf if seconds is None else max(0.0, seconds))
+    """For gossipd run: let the others wait for this peer's script, while this call is open.
+
+    That needs a POST. On a websocket it answers at once."""
+    limit_s = math.inf if seconds is None else max(0.0, seconds)
+    with job.expected_script.running(), trio.move_on_after(limit_s):
+        await until_client_leaves()
     return {"run": job.run}
 
 
