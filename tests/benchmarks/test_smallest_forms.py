@@ -82,7 +82,7 @@ FORMS = [
         "delay --delays 1 --steps 2 --rounds 2 --seeds 1 --trip-ms 2",
         "| 1 | # | # | # | # of 2 | # |…ring | # | # | # | # |",
     ),
-    Form("average --parameters 1e4 --peers 2 --turns 1", "average # #…beside gloo #"),
+    Form("average --only large --parameters 1e4 --peers 2 --turns 1", "average # #…beside gloo #"),
     Form("busy_machine --peers 2 --spinners 1 --seconds 1", '"deaths": #, "suspicions": #'),
     Form(
         "detection --peers 2 --kills 1 --profile local --idle-s 0.1 --busy-s 0.1 --no-pauses",
