@@ -16,7 +16,7 @@ from daemon.averaging.request import AverageFailed
 from daemon.job.processes.kept_learner import StartLearner
 from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFailed
 from learner.protocol.channel import Buffer
-from learner.protocol.means import CheckValues, MeanCommand, MeanStepDone
+from learner.protocol.means import CheckValues, MeanCommand, MeanStepDone, passes_plainly
 from learner.protocol.shared_memory import Payload, Pool
 
 SCOPE = "average"  # stands for a run: in the names of transfers, and for their memory
@@ -40,10 +40,15 @@ class Arithmetic:
         self._start_learner = start_learner
         self._send, self._orders = trio.open_memory_channel[_Order](0)
         self._current: _Order | None = None
+        self._has_process = False
         self.pool = Pool()
 
     async def compute(self, command: MeanCommand, *payload: Payload) -> tuple[MeanStepDone, Buffer]:
         """Return the reply to a command, and its payload. Raises AverageFailed."""
+        # A call's first check also starts the process, so that no member has to wait for that.
+        if self._has_process and passes_plainly(command, payload):
+            await trio.lowlevel.checkpoint_if_cancelled()
+            return MeanStepDone(), bytearray()
         for _ in range(2):  # the process may have been killed while it was idle
             order = _Order(command, payload)
             await self._send.send(order)
@@ -66,6 +71,7 @@ class Arithmetic:
                         await self._serve(learner)
             except (LearnerDied, LearnerFailed) as error:
                 self._current.failure = str(error)
+            self._has_process = False
             self._release()
 
     async def _serve(self, learner: Learner) -> None:
@@ -75,6 +81,7 @@ class Arithmetic:
             await learner.call(CheckValues((), is_masked=False), MeanStepDone)
         if limit.cancelled_caught:
             return
+        self._has_process = True
         while self._current is not None:
             with trio.move_on_after(MAX_COMMAND_S) as limit:
                 self._current.answer = await learner.call(

@@ -11,10 +11,12 @@ command is answered by MeanStepDone.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from learner.job.secure_sums import MAX_MEMBERS
 from learner.protocol import sums
+from learner.protocol.shared_memory import SHARED_BYTES, Payload
 from learner.protocol.sums import Term
 
 # The types that can be averaged, by their names in safetensors.
@@ -31,6 +33,9 @@ ITEM_BYTES = {
     "BOOL": 1,
 }
 PADDING_BYTES = 8 * MAX_MEMBERS  # so that the last share is as long as the others
+MAX_INTEGER = 2**53  # float64 has all integers up to this one
+# For each type of float, the bits of its last byte that are set in every NaN and infinity.
+EXPONENT_BITS = {"F64": 0x7F, "F32": 0x7F, "BF16": 0x7F, "F16": 0x7C}
 
 Runs = tuple[tuple[str, int], ...]  # the types in the values, each with its number of items
 
@@ -98,3 +103,26 @@ class MeanStepDone:
 
 
 MeanCommand = CheckValues | MaskValues | ReduceShares | OpenMean
+
+
+def passes_plainly(command: MeanCommand, payload: Sequence[Payload]) -> bool:
+    """Tell whether a command only checks a few values, and would find nothing. That takes
+    microseconds without numpy. For the very largest floats, it leaves the answer to the learner."""
+    if not isinstance(command, CheckValues | OpenMean) or command.is_masked:
+        return False
+    if sum(map(len, payload)) >= SHARED_BYTES:
+        return False
+    values = b"".join(payload)
+    start = 0
+    for dtype, count in command.runs:
+        width = ITEM_BYTES[dtype]
+        run = values[start : start + width * count]
+        start += width * count
+        if dtype in EXPONENT_BITS:
+            last_bytes = run[width - 1 :: width]
+            suspects = range(EXPONENT_BITS[dtype], 0x80)
+            if any(byte in last_bytes or byte | 0x80 in last_bytes for byte in suspects):
+                return False
+        elif dtype == "I64" and max(map(abs, memoryview(run).cast("q")), default=0) > MAX_INTEGER:
+            return False
+    return True

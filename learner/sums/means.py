@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from learner.protocol import means
 from learner.protocol.channel import Received
-from learner.protocol.means import ITEM_BYTES, MeanStepDone, Runs
+from learner.protocol.means import ITEM_BYTES, MAX_INTEGER, MeanStepDone, Runs
 from learner.protocol.messages import Message
 from learner.protocol.shared_memory import Pool
 from learner.sums import masked_sum
@@ -35,7 +35,6 @@ STORED_AS = {
     "U8": "u1",
     "BOOL": "?",
 }
-MAX_INTEGER = 2**53  # float64 has all integers up to this one
 MASKED_INTEGER_BITS = 24  # those of float32
 MASKED_RANGE_BITS = 22  # a number so far below the largest keeps 8 bits, as many as bfloat16 has
 NO_PAYLOAD = memoryview(b"")
@@ -106,17 +105,33 @@ def _reduce(command: means.ReduceShares, payload: Received, pool: Pool) -> Answe
 
     total_weight = math.fsum(term.weight for term in command.group)
     out[-means.PADDING_BYTES :] = 0  # the pool's memory may hold an earlier mean
+    factors = [term.weight / total_weight for term in command.group]
+    work = np.empty((2, min(PIECE, size)))  # new arrays for each piece would get new pages
     for dtype, piece in _pieces(command.runs, offset, size):
-        mean = np.zeros((piece.stop - piece.start) // ITEM_BYTES[dtype])
-        for place, share in enumerate(shares):
-            numbers = _read(share[piece], dtype)
-            if not _is_valid(numbers).all():
-                return MeanStepDone(invalid=place), NO_PAYLOAD
-            weighted = numbers.astype(np.float64)
-            weighted *= command.group[place].weight / total_weight
-            mean += weighted
-        _write(mean, out[piece], dtype)
+        rows = [_read(share[piece], dtype) for share in shares]
+        with np.errstate(invalid="ignore", over="ignore"):
+            _write(_weighted_sum(rows, factors, work), out[piece], dtype)
+        # A float that is not finite shows in the mean, also with the weight 0. But `_write` rounds
+        # the bits of a bfloat16, which can turn a NaN into 0.
+        if dtype in ("I64", "BF16") or not _is_valid(_read(out[piece], dtype)).all():
+            for place, numbers in enumerate(rows):
+                if not _is_valid(numbers).all():
+                    return MeanStepDone(invalid=place), NO_PAYLOAD
     return MeanStepDone(), result
+
+
+def _weighted_sum(
+    rows: Sequence[NDArray[Any]], factors: Sequence[float], work: NDArray[np.float64]
+) -> NDArray[np.float64]:
+    """Return a part of `work`, which has two rows of at least the same length."""
+    total: NDArray[np.float64] = work[0, : len(rows[0])]
+    weighted = work[1, : len(total)]
+    total[:] = 0
+    for numbers, factor in zip(rows, factors, strict=True):
+        weighted[:] = numbers
+        weighted *= factor
+        total += weighted
+    return total
 
 
 def _open(command: means.OpenMean, payload: Received, pool: Pool) -> Answer:
