@@ -14,6 +14,7 @@ from daemon.control.responses import Header, Receive, Send
 from learner.protocol.shared_memory import Payload
 
 PIECE_BYTES = 1 << 20
+JOINED_BYTES = 1 << 16  # a socket's buffer takes such a response at once
 PAUSE_LIMIT_S = 30.0  # between two pieces of an upload
 RECEIVE_OF_CALL: ContextVar[Receive | None] = ContextVar("receive_of_call", default=None)
 
@@ -97,6 +98,10 @@ async def send_parts(
     size = sum(map(_size, parts))
     headers = [(b"content-type", content_type.encode()), (b"content-length", b"%d" % size), *more]
     await send({"type": "http.response.start", "status": 200, "headers": headers})
+    in_memory = [part for part in parts if not isinstance(part, Path)]
+    if size <= JOINED_BYTES and len(in_memory) == len(parts):
+        await send({"type": "http.response.body", "body": b"".join(in_memory)})
+        return
 
     async def send_piece(piece: Payload) -> None:
         await send({"type": "http.response.body", "body": piece, "more_body": True})

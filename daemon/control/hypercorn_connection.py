@@ -1,8 +1,8 @@
 """One connection served by Hypercorn: the only module that uses its undocumented parts.
 
 The documented interface is `hypercorn.trio.serve`, a whole server, which cannot keep the limits of
-`listener`. Used instead, as of Hypercorn 0.18: `TCPServer` (its constructor, `run`, and the two
-methods overridden here), `ASGIWrapper`, `WorkerContext` and `RawData`.
+`listener`. Used instead, as of Hypercorn 0.18: `TCPServer` (its constructor, `run`, `idle_task`
+and `protocol_send`), `ASGIWrapper`, `WorkerContext` and `RawData`.
 tests/daemon/control/test_hypercorn_connection.py fails where another version differs.
 """
 
@@ -23,6 +23,16 @@ from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ConnectionState
 
 CLOSE_TOO_BIG = 1009
+
+
+class _NoTimer:
+    """Stands in for Hypercorn's timer for pauses, which starts two tasks for each request."""
+
+    async def restart(self, task_group: object, action: object) -> None:
+        pass
+
+    async def stop(self) -> None:
+        pass
 
 
 class Connection(TCPServer):
@@ -46,11 +56,11 @@ class Connection(TCPServer):
         context = WorkerContext(None)
         super().__init__(ASGIWrapper(app), config, context, ConnectionState(state), stream)  # type: ignore[arg-type]
         self._too_big = too_big
-
-    async def _idle_timeout(self) -> None:
-        pass
+        self.idle_task = _NoTimer()  # type: ignore[assignment]
 
     async def protocol_send(self, event: Event) -> None:
+        if isinstance(event, RawData) and not event.data:  # the end of each response
+            return
         await super().protocol_send(event)
         if isinstance(event, RawData) and _is_close_frame(event.data, CLOSE_TOO_BIG):
             self._too_big()

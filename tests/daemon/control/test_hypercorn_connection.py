@@ -50,7 +50,7 @@ def connected(config):
 def test_hypercorns_connection_has_the_methods_that_are_overridden():
     arguments = list(inspect.signature(TCPServer).parameters)
     assert arguments == ["app", "config", "context", "state", "stream"], CHANGED
-    for name in ("run", "protocol_send", "_idle_timeout"):
+    for name in ("run", "protocol_send"):
         assert inspect.iscoroutinefunction(getattr(TCPServer, name, None)), f"{CHANGED}: {name}"
 
 
