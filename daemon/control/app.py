@@ -138,7 +138,7 @@ class ControlApp:
                 await reply(send, 200, "ok\n")
             case _, "/rpc":
                 await reply(send, 405, "POST a JSON-RPC request, or open a websocket\n")
-            case verb, "/average" if self._average is not None:
+            case verb, "/average" | "/average/shared" if self._average is not None:
                 if right is not Right.ADMIN:
                     raise TokenRefused(403, "average needs the admin token\n", ONLY_READS)
                 if verb != "POST":
