@@ -1,7 +1,8 @@
 """The client of `POST /average`: arrays and tensors to safetensors, and back (docs/average.md).
 
-It imports neither numpy nor PyTorch: a caller that has an array or a tensor has imported them. The
-bytes go from the caller's memory to the socket, and from there into the result, without a copy.
+It imports neither numpy nor PyTorch: a caller that has an array or a tensor has imported them.
+Large tensors go through shared memory where that is possible (`daemon.api.tensor_body`), and all
+others through the socket. A result is always ordinary memory of this process.
 """
 
 from __future__ import annotations
@@ -9,7 +10,8 @@ from __future__ import annotations
 import copy
 import json
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from urllib.parse import urlencode
@@ -27,9 +29,12 @@ from gossipd.client import (
     request,
     text_of,
 )
+from gossipd.kept_memory import memory_with
+from gossipd.system.passed_memory import prefer_large_pages
 
 if TYPE_CHECKING:
     from http.client import HTTPResponse
+    from io import BufferedIOBase
 
     from gossipd.api.average import Why
 
@@ -51,6 +56,9 @@ DTYPES = {
     "uint8": "U8",
     "bool": "BOOL",
 }
+SHARED_PATH = "/average/shared"
+SHARED_LENGTH = "Shared-Length"  # a header: the size of a file in shared memory
+MIN_SHARED_BYTES = 1 << 18  # fewer pass the socket in less time than the daemon's two threads take
 EXIT_CODES = {"timeout": TIMED_OUT, "refused": NOT_ALLOWED, "invalid": USAGE}
 
 
@@ -84,20 +92,14 @@ def average(target: Target, x: T, parameters: Mapping[str, Any]) -> Average[T]:
     """Carry out `Daemon.average`. `parameters` are those of the URL."""
     given: Mapping[str, Any] = x if isinstance(x, Mapping) else {SINGLE: x}
     arrays = {name: _on_cpu(name, value) for name, value in given.items()}
-    body = _file(arrays)
-    headers = {
-        "Content-Type": "application/octet-stream",
-        "Content-Length": str(sum(map(len, body))),
-    }
     # The daemon keeps the timeout, because it can say who is missing. It also refuses a wrong one.
     timeout_s = min(MAX_TIMEOUT_S, max(0.0, parameters["timeout"]) + target.timeout_s)
     target = target._replace(timeout_s=timeout_s)
-    path = f"/average?{urlencode(parameters, doseq=True)}"
-    with request(target, "POST", path, body, headers) as response:
+    with _posted(target, urlencode(parameters, doseq=True), _file(arrays)) as (response, file):
         if response.status != 200:
             raise _failure(target, response)
         with connection_errors(target):
-            means, metadata = _read_file(response, arrays)
+            means, metadata = _read_file(file, arrays)
 
     means = {name: _like(value, means[name]) for name, value in given.items()}
     value: Any
@@ -108,6 +110,33 @@ def average(target: Target, x: T, parameters: Mapping[str, Any]) -> Average[T]:
     else:
         value = means if isinstance(x, Mapping) else means[SINGLE]
     return Average(value, *(json.loads(metadata[name]) for name in ("peers", "ids", "weights")))
+
+
+@contextmanager
+def _posted(
+    target: Target, query: str, file: list[Any]
+) -> Iterator[tuple[HTTPResponse, BufferedIOBase]]:
+    """Send the parts of a file. Yields the response, and where its file is read. Raises
+    ControlError."""
+    size_bytes = sum(map(len, file))
+    if size_bytes < MIN_SHARED_BYTES:
+        file = [b"".join(file)]  # the daemon then wakes once, and not for each tensor
+    elif not target.url:
+        with memory_with(file) as memory, ExitStack() as stack:
+            if memory is not None:
+                path = f"{SHARED_PATH}?{query}"
+                headers = {SHARED_LENGTH: str(size_bytes)}
+                posting = request(target, "POST", path, b"", headers, descriptor=memory.descriptor)
+                response = stack.enter_context(posting)
+                if response.getheader(SHARED_LENGTH):
+                    yield response, stack.enter_context(memory.as_file())
+                    return
+                if response.status != 404:  # from 0.4.0, or a proxy has dropped the descriptor
+                    yield response, response
+                    return
+    headers = {"Content-Type": "application/octet-stream", "Content-Length": str(size_bytes)}
+    with request(target, "POST", f"/average?{query}", file, headers) as response:
+        yield response, response
 
 
 def _failure(target: Target, response: HTTPResponse) -> ControlError:
@@ -140,11 +169,12 @@ def _file(arrays: Mapping[str, Any]) -> list[Any]:
 
 
 def _read_file(
-    response: HTTPResponse, sent: Mapping[str, Any]
+    response: BufferedIOBase, sent: Mapping[str, Any]
 ) -> tuple[dict[str, Any], dict[str, str]]:
     """Return new arrays like those that were `sent`, and the metadata. Raises ControlError."""
 
     def fill(memory: Any) -> Any:
+        prefer_large_pages(memoryview(memory))
         if len(memory) and response.readinto(memory) < len(memory):
             raise closed("the mean is not complete")
         return memory

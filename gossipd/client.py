@@ -255,14 +255,17 @@ def request(
     path: str,
     body: bytes | Iterable[bytes] | None = None,
     headers: dict[str, str] | None = None,
+    *,
+    descriptor: int | None = None,
 ) -> Iterator[HTTPResponse]:
-    """The response to an HTTP request, with its body still to be read. Raises ControlError."""
+    """The response to an HTTP request, with its body still to be read. A `descriptor` is passed
+    with its first bytes, which only a Unix socket can do. Raises ControlError."""
     import http.client
 
     headers = {**(headers or {}), **target.headers()}
     with closing(http.client.HTTPConnection("localhost")) as connection:
         sock = target.connect()
-        connection.sock = sock
+        connection.sock = sock if descriptor is None else _PassingSocket(sock, descriptor)
         with http.client.HTTPResponse(sock, method=verb) as response:
             if body is not None and not isinstance(body, bytes):
                 body = _until_answered(body, sock, response)
@@ -272,6 +275,25 @@ def request(
                     connection.request(verb, path, body=body, headers=headers)
                 response.begin()
             yield response
+
+
+class _PassingSocket:
+    """What `HTTPConnection` needs of a socket to send a request."""
+
+    def __init__(self, sock: socket.socket, descriptor: int) -> None:
+        self._socket = sock
+        self._descriptors = [descriptor]
+        self.close = sock.close
+
+    def sendall(self, data: bytes) -> None:
+        from gossipd.system import channels
+
+        if self._descriptors:
+            # A sandbox may forbid it. The daemon then answers that it has got no descriptor.
+            with suppress(PermissionError):
+                data = data[channels.send(self._socket, data, self._descriptors) :]
+            self._descriptors = []
+        self._socket.sendall(data)
 
 
 def _until_answered(

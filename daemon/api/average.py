@@ -17,12 +17,13 @@ from urllib.parse import parse_qs
 import msgspec
 import trio
 
+from daemon.api.tensor_body import TensorBody
 from daemon.averaging.layout import LENGTH_BYTES, MAX_HEADER_BYTES, Layout, malformed
 from daemon.averaging.partners import LINKING_S
 from daemon.averaging.request import AverageFailed, Request
 from daemon.control.access import NotAdmitted
 from daemon.control.auditing import Auditor
-from daemon.control.bodies import Upload, cancel_on_disconnect, content_length, send_parts
+from daemon.control.bodies import cancel_on_disconnect
 from daemon.control.errors import Code, RpcError
 from daemon.control.jsonrpc import Audit
 from daemon.control.responses import Receive, Send, reply
@@ -57,13 +58,12 @@ async def serve(
     node: Node, auditor: Auditor, scope: dict[str, Any], receive: Receive, send: Send
 ) -> None:
     """Answer a request of the admin. Raises NotAdmitted."""
-    size_bytes = content_length(scope)
-    body = Upload(receive)
+    body = TensorBody(scope, receive)
     try:
         parameters = _parameters(scope["query_string"])
         shown = {"members": parameters.peers, "masked": parameters.masked}
         async with auditor.recorded("average", "", shown, AUDIT):
-            parts = await _answer(node, parameters, body, size_bytes, receive)
+            parts = await _answer(node, parameters, body, body.size_bytes, receive)
     except RpcError as error:
         answer = {"error": {"code": error.code, "message": str(error), "data": error.data}}
         if not body.has_ended:
@@ -71,7 +71,7 @@ async def serve(
         await reply(send, REFUSED, json.dumps(answer), "application/json")
     else:
         if parts:
-            await send_parts(parts, "application/octet-stream", receive, send)
+            await body.answer(parts, send)
 
 
 def _parameters(query: bytes) -> Parameters:
@@ -87,16 +87,14 @@ def _parameters(query: bytes) -> Parameters:
 
 
 async def _answer(
-    node: Node, parameters: Parameters, body: Upload, size_bytes: int, receive: Receive
+    node: Node, parameters: Parameters, body: TensorBody, size_bytes: int, receive: Receive
 ) -> list[Payload]:
     """Return the parts of the response, or none if the client has gone. Raises RpcError."""
     name_of = node.catalogue.name_of
     parts: list[Payload] = []
 
     async def fill(values: memoryview) -> None:
-        for place in layout.places_in_file_order:
-            await body.read_into(values[place])
-        await body.finish()
+        await body.read_values([values[place] for place in layout.places_in_file_order])
         nursery.start_soon(cancel_on_disconnect, receive, nursery.cancel_scope)
 
     try:
@@ -201,7 +199,7 @@ async def _ids(node: Node, words: Iterable[str], *, within_s: float) -> frozense
     raise AverageFailed("invalid", reason, remedy, candidates)
 
 
-async def _read_layout(body: Upload, size_bytes: int) -> Layout:
+async def _read_layout(body: TensorBody, size_bytes: int) -> Layout:
     """Read the header of a body of `size_bytes`. Raises AverageFailed, NotAdmitted."""
     if size_bytes < LENGTH_BYTES:
         raise malformed(f"it has only {size_bytes} bytes")

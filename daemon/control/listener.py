@@ -11,11 +11,13 @@ Rules kept here:
   request line and headers, the pause between two requests (slow loris). The application stops
   this clock while it serves a request;
 - a client that reads nothing for SEND_LIMIT_S is disconnected;
-- an error on a connection ends only that connection.
+- an error on a connection ends only that connection;
+- a connection's first bytes may bring one descriptor of memory, which is closed with it.
 """
 
 from __future__ import annotations
 
+import functools
 import logging
 import math
 import socket
@@ -34,7 +36,7 @@ from daemon.control.libraries import hypercorn
 from daemon.control.local_listener import LocalListener, lingering
 from daemon.control.responses import MAX_BODY_BYTES, Receive, Send, refuse
 from daemon.storage import audit
-from gossipd.system import local_connections, sockets, users
+from gossipd.system import local_connections, passed_memory, sockets, users
 from overlay.addresses import joined_address
 from overlay.transport.accepting import serve_connections
 
@@ -181,6 +183,7 @@ class _Connections:
                         "clock": clock,
                         "user": _user_at(socket_stream),
                         "large_reads": stream.large_reads,
+                        "passed_memory": lambda: stream.memory,
                     },
                     too_big=clock.cut,
                 ).run()
@@ -194,6 +197,8 @@ class _Connections:
             self._has_warned = True
         finally:
             counted.discard(stream)
+            if stream.memory is not None:  # all requests have ended, and with them their threads
+                stream.memory.close()
             await trio.aclose_forcefully(stream)
 
     def abort(self) -> None:
@@ -218,6 +223,13 @@ def _is_unix(stream: trio.SocketStream) -> bool:
     return stream.socket.family not in (socket.AF_INET, socket.AF_INET6)
 
 
+@functools.cache
+def _reuse_large_blocks() -> None:
+    """Hypercorn copies each piece several times. Once glibc has freed a block of this size, it
+    reuses the memory of such copies (mallopt(3)). New pages took a fifth of the CPU time."""
+    bytes(8 * LARGE_READ_BYTES)
+
+
 class _BoundedStream(trio.abc.HalfCloseableStream):
     """A socket whose sends end within SEND_LIMIT_S, and which is read in small pieces."""
 
@@ -226,15 +238,15 @@ class _BoundedStream(trio.abc.HalfCloseableStream):
         self._sending: trio.CancelScope | None = None
         self._aborted = False
         self._has_large_reads = False
+        self._may_get_memory = _is_unix(stream)
+        self.memory: passed_memory.PassedMemory | None = None
         self.socket = stream.socket
 
     @contextmanager
     def large_reads(self) -> Iterator[None]:
         """Move large pieces during this block. Hypercorn takes more than it asks for."""
         self._has_large_reads = True
-        # Hypercorn copies each piece several times. Once glibc has freed a block of this size, it
-        # reuses the memory of such copies (mallopt(3)). New pages took a fifth of the CPU time.
-        bytes(8 * LARGE_READ_BYTES)
+        _reuse_large_blocks()
         if _is_unix(self._stream):  # TCP widens its own
             local_connections.widen(self._stream)
         try:
@@ -263,7 +275,15 @@ class _BoundedStream(trio.abc.HalfCloseableStream):
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
         if self._has_large_reads:
             return await self._stream.receive_some(LARGE_READ_BYTES)
-        return await self._stream.receive_some(min(max_bytes or RECEIVE_BYTES, RECEIVE_BYTES))
+        size = min(max_bytes or RECEIVE_BYTES, RECEIVE_BYTES)
+        if not self._may_get_memory:
+            return await self._stream.receive_some(size)  # the kernel closes any descriptors
+        self._may_get_memory = False
+        try:
+            data, self.memory = await passed_memory.receive(self.socket, size)
+        except OSError as error:
+            raise trio.BrokenResourceError from error
+        return data
 
     async def send_eof(self) -> None:
         await self._stream.send_eof()

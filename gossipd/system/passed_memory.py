@@ -1,0 +1,120 @@
+"""Memory that a program passes to its daemon, as a descriptor on the control socket. Linux only.
+
+Other systems would put such memory into a file on the disk, or cannot pass a descriptor.
+
+Rules kept here:
+- neither process maps the memory. The other one can shorten it at any time, which would kill a
+  process that reads a mapping (SIGBUS). Here, it only ends a read early;
+- a receiver gets at most one descriptor, and keeps it only if it is memory. Reading a pipe or a
+  file of a network could block for ever.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import io
+import mmap
+import os
+import socket
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from gossipd.system.shared_memory import MFD_CLOEXEC
+
+if TYPE_CHECKING:
+    import trio
+
+IS_POSSIBLE = sys.platform == "linux"
+F_GET_SEALS = 1034  # conda's builds of Python lack this constant, and the next one
+MADV_HUGEPAGE = 14
+DESCRIPTOR_BYTES = 4
+MIN_LARGE_PAGES_BYTES = 1 << 22  # as in numpy: it holds a whole page of 2 MiB, wherever it begins
+
+
+class PassedMemory:
+    """A descriptor of memory, which this object owns. Copying does not hold the interpreter's
+    lock."""
+
+    def __init__(self, descriptor: int) -> None:
+        self.descriptor = descriptor
+
+    def write(self, parts: Iterable[bytes | bytearray | memoryview]) -> None:
+        """Write bytes in a row, from the beginning. The memory grows as needed. Raises OSError."""
+        if sys.platform == "linux":
+            offset = 0
+            for part in parts:
+                rest = memoryview(part)
+                while rest:
+                    count = os.pwrite(self.descriptor, rest, offset)
+                    offset += count
+                    rest = rest[count:]
+
+    def read_into(self, parts: Iterable[memoryview], offset: int) -> None:
+        """Fill buffers in a row. Raises OSError, also if there are too few bytes."""
+        if sys.platform == "linux":
+            for rest in parts:
+                while rest:
+                    count = os.preadv(self.descriptor, [rest], offset)
+                    if not count:
+                        raise OSError(errno.ENODATA, f"it ends after {offset:,} bytes")
+                    offset += count
+                    rest = rest[count:]
+
+    def as_file(self) -> io.BufferedReader:
+        """Return a reader at the beginning. Closing it leaves the descriptor open."""
+        os.lseek(self.descriptor, 0, os.SEEK_SET)
+        return open(self.descriptor, "rb", closefd=False)
+
+    def close(self) -> None:
+        """Close the descriptor. The pages stay while another process has one."""
+        os.close(self.descriptor)
+
+    def free(self) -> None:
+        """Free the pages, also if a forked child has the descriptor, and close it."""
+        os.ftruncate(self.descriptor, 0)
+        self.close()
+
+
+def new_memory() -> PassedMemory:
+    """Create empty memory. Raises OSError where the system or a sandbox has none."""
+    libc = ctypes.CDLL(None, use_errno=True) if IS_POSSIBLE else None
+    if libc is None or not hasattr(libc, "memfd_create"):
+        raise OSError(errno.ENOSYS, "this system cannot pass memory")
+    descriptor: int = libc.memfd_create(b"gossipd-average", MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(number := ctypes.get_errno(), os.strerror(number))
+    return PassedMemory(descriptor)
+
+
+async def receive(sock: trio.socket.SocketType, size: int) -> tuple[bytes, PassedMemory | None]:
+    """Receive up to `size` bytes from a Unix socket, and the memory that came with them. Raises
+    OSError."""
+    if sys.platform != "linux":
+        return await sock.recv(size), None
+    else:
+        import fcntl
+
+        # The kernel closes the descriptors that have no room. CMSG_SPACE would have room for two.
+        room = socket.CMSG_LEN(DESCRIPTOR_BYTES)
+        data, passed, _, _ = await sock.recvmsg(size, room, socket.MSG_CMSG_CLOEXEC)
+        for level, kind, content in passed:
+            if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS) and content:
+                descriptor = int.from_bytes(content, sys.byteorder)
+                with suppress(OSError):
+                    fcntl.fcntl(descriptor, F_GET_SEALS)  # only memory has seals
+                    return data, PassedMemory(descriptor)
+                os.close(descriptor)
+        return data, None
+
+
+def prefer_large_pages(destination: memoryview) -> None:
+    """Ask for large pages for new memory of this process, which then fills three times as fast.
+    The system may ignore it."""
+    if sys.platform == "linux" and destination.nbytes >= MIN_LARGE_PAGES_BYTES:
+        address = ctypes.addressof(ctypes.c_char.from_buffer(destination))
+        skipped = -address % mmap.PAGESIZE
+        size = ctypes.c_size_t(destination.nbytes - skipped)
+        ctypes.CDLL(None).madvise(ctypes.c_void_p(address + skipped), size, MADV_HUGEPAGE)
