@@ -8,7 +8,8 @@ Without I/O: `Agreement.handle` takes an event and the time in seconds, and retu
 Each member tells all others whom it hears (`GroupTerms`). From these, each finds the best group
 (`choice`), and proposes it while it still trains. After training, it tells its new key (`Ready`).
 It masks when all members of its group are ready with the same joint model and propose the same
-group. So an undisturbed round needs one message from each member before the shares travel.
+group. So an undisturbed round needs one message from each member before the shares travel, and one
+after the sum: a member says that it has masked only if another one may not get there by itself.
 
 Rules kept here:
 - an update is masked once. `Mask` follows `Offered` at most once; then only a new update helps;
@@ -23,7 +24,7 @@ from __future__ import annotations
 
 import hashlib
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import assert_never
 
@@ -94,12 +95,14 @@ class Agreement:
 
     def handle(self, event: Event, now: float) -> list[Effect]:
         """The effects of an event, in the order in which they are to be performed."""
-        if isinstance(event, events.Received):
-            member = self._members.get(event.peer)
-            if member is not None and member.take_report(event.note, now):
-                return []
+        return self.handle_all([event], now)
+
+    def handle_all(self, happened: Sequence[Event], now: float) -> list[Effect]:
+        """As `handle`, for events that happen at once. The states between them are not judged."""
+        if all(self._is_report(event, now) for event in happened):
+            return []
         self._now = now
-        effects = self._apply(event)
+        effects = [effect for event in happened for effect in self._apply(event)]
         effects += self._check_update()
         self._note_culprits()
         self._propose()
@@ -168,6 +171,12 @@ class Agreement:
         return Waiting(awaited)
 
     # Events.
+
+    def _is_report(self, event: Event, now: float) -> bool:
+        """Whether an event only says that a member is still there. That is recorded."""
+        if not isinstance(event, events.Received) or event.peer not in self._members:
+            return False
+        return self._members[event.peer].take_report(event.note, now)
 
     def _apply(self, event: Event) -> list[Effect]:
         """Change the state by one event. Returns the effects that follow directly from it."""
@@ -316,7 +325,7 @@ class Agreement:
         heard = [
             peer
             for peer, member in self._members.items()
-            if member.is_heard(now)
+            if (member.is_heard(now) or self._has_completed(member))
             and not (now < member.avoided_until and member.later_model(self.joint))
         ]
         if len(heard) >= MAX_HEARD:
@@ -335,6 +344,13 @@ class Agreement:
             self._chosen_from = candidates
             self.proposed = best_group(self._me, *candidates)
         self._expected.update(dict.fromkeys(self.proposed, now))
+
+    def _has_completed(self, member: Member) -> bool:
+        """Whether a member has completed the sum that is still open here. If it then stops taking
+        part, the terms change only once, after that sum."""
+        if self._sum is None or member.standing is None:
+            return False
+        return member.standing.summed == self._sum.mask.group
 
     def _candidates(self) -> tuple[dict[str, GroupTerms], set[str]]:
         """The terms of this peer and those that it hears, and which of them add zeros."""
@@ -438,12 +454,38 @@ class Agreement:
             summed=self._summed,
         )
         sent_before = self._last_sent
-        _, standing_before = sent_before
+        terms_before, standing_before = sent_before
+        if terms_before == self._terms and self._goes_without_saying(standing_before):
+            return []
         self._last_sent = (self._terms, standing)
         notes = [note for note in self._last_sent if note is not None and note not in sent_before]
-        if standing_before is not None and standing_before.joint != self.joint:
-            notes.reverse()  # or a member that has sat out would begin to train the old model
+        # With the terms first, a member that has sat out would begin to train the old model, and
+        # one in the open sum could conclude that this peer will not mask.
+        if standing_before is not None and (standing_before.joint != self.joint or self._sum):
+            notes.reverse()
         return [Send(note) for note in notes]
+
+    def _goes_without_saying(self, last_sent: SumState | None) -> bool:
+        """Whether this peer has masked for the group that it last proposed, and each member will
+        mask for it, or has, without being told."""
+        if self._sum is None or last_sent is None or not self._works:
+            return False
+        mask = self._sum.mask
+        members = _digest(tuple(mask.members))
+        if (last_sent.ready, last_sent.members) != (self._ready, members):
+            return False
+
+        def follows(peer: str) -> bool:
+            standing = self._members[peer].standing if peer in self._members else None
+            if standing is None:
+                return False
+            if standing.summed == mask.group:
+                return True
+            waits_for_all = bool(standing.group) and not standing.has_masked  # after a failure
+            is_same = (standing.ready, standing.members) == (mask.members[peer], members)
+            return is_same and not waits_for_all
+
+        return all(map(follows, self._sum.sessions))
 
     def _repeat(self, peer: str) -> list[Effect]:
         """Send this peer's last notes to one member again."""
