@@ -31,6 +31,7 @@ from daemon.application import Application
 from daemon.averaging.arithmetic import SCOPE
 from daemon.averaging.averages import Averages
 from daemon.averaging.partners import Partners
+from daemon.averaging.policy import Policy
 from daemon.config.chosen_data import read_chosen_data, write_chosen_data
 from daemon.config.settings import Config, DataSettings
 from daemon.events import EventLog
@@ -132,7 +133,7 @@ class Catalogue:
         self.versions = MemberVersions(self._local, self.notices, self._touch)
         self.name_of, self.news = self._local.name_of, self._local.news
         partners = Partners(overlay, self._local, self.notices)
-        self.averages = Averages(partners, start_learner(config))
+        self.averages = Averages(partners, start_learner(config), self._average_policy)
         self._participation = Participation(self.notices, overlay.members)
         self._nursery: trio.Nursery | None = None
         self._lock = trio.Lock()  # one change of terms at a time
@@ -153,6 +154,10 @@ class Catalogue:
         """The jobs that are posted, were not removed, and are of this network."""
         first = [self.first] if self.first.posted is not None else []
         return first + [added.job for added in self._added.values() if _is_shown(added.job)]
+
+    def _average_policy(self) -> Policy:
+        closed = [job.name for job in self.shown() if job.local.closed_group.is_closed]
+        return Policy(self.first.config, closed)
 
     def trained(self) -> list[LocalJob]:
         """Those of them in which this peer takes part."""

@@ -1,4 +1,4 @@
-"""The client of `POST /average`: arrays and tensors to safetensors, and back (docs/average.md).
+"""The client of the path `/average`: arrays and tensors to safetensors, and back (docs/average.md).
 
 It imports neither numpy nor PyTorch: a caller that has an array or a tensor has imported them. The
 bytes go from the caller's memory to the socket, and from there into the result, without a copy.
@@ -57,12 +57,14 @@ EXIT_CODES = {"timeout": TIMED_OUT, "refused": NOT_ALLOWED, "invalid": USAGE}
 @dataclass(frozen=True)
 class Average(Generic[T]):
     """A weighted mean. `peers` names the members that are in it, this one included; `ids` and
-    `weights` have the same order."""
+    `weights` have the same order. `number` counts the means of the key, from 1; a daemon of 0.4.0
+    does not count, and gives 0."""
 
     value: T
     peers: list[str]
     ids: list[str]
     weights: list[float]
+    number: int = 0
 
 
 class AverageFailed(ControlError):
@@ -82,23 +84,48 @@ class AverageFailed(ControlError):
 
 def average(target: Target, x: T, parameters: Mapping[str, Any]) -> Average[T]:
     """Carry out `Daemon.average`. `parameters` are those of the URL."""
-    given: Mapping[str, Any] = x if isinstance(x, Mapping) else {SINGLE: x}
-    arrays = {name: _on_cpu(name, value) for name, value in given.items()}
+    arrays = {name: _on_cpu(name, value) for name, value in _named(x).items()}
     body = _file(arrays)
     headers = {
         "Content-Type": "application/octet-stream",
         "Content-Length": str(sum(map(len, body))),
     }
-    # The daemon keeps the timeout, because it can say who is missing. It also refuses a wrong one.
-    timeout_s = min(MAX_TIMEOUT_S, max(0.0, parameters["timeout"]) + target.timeout_s)
-    target = target._replace(timeout_s=timeout_s)
+    target = _outlasting(target, parameters["timeout"])
     path = f"/average?{urlencode(parameters, doseq=True)}"
     with request(target, "POST", path, body, headers) as response:
         if response.status != 200:
             raise _failure(target, response)
         with connection_errors(target):
             means, metadata = _read_file(response, arrays)
+    return _result(x, means, metadata)
 
+
+def last_mean(target: Target, like: T, parameters: Mapping[str, Any]) -> Average[T] | None:
+    """Carry out `Daemon.last_mean`. `parameters` are those of the URL."""
+    arrays = {name: _on_cpu(name, value) for name, value in _named(like).items()}
+    target = _outlasting(target, parameters["timeout"])
+    with request(target, "GET", f"/average?{urlencode(parameters, doseq=True)}") as response:
+        if response.status == 204:
+            return None
+        if response.status != 200:
+            raise _failure(target, response)
+        with connection_errors(target):
+            means, metadata = _read_file(response, arrays)
+    return _result(like, means, metadata)
+
+
+def _named(x: object) -> Mapping[str, Any]:
+    return x if isinstance(x, Mapping) else {SINGLE: x}
+
+
+def _outlasting(target: Target, timeout_s: float) -> Target:
+    """Leave a call's timeout to the daemon, which can say who is missing, or refuse it."""
+    return target._replace(timeout_s=min(MAX_TIMEOUT_S, max(0.0, timeout_s) + target.timeout_s))
+
+
+def _result(x: T, means: Mapping[str, Any], metadata: Mapping[str, str]) -> Average[T]:
+    """Return the means in the form of `x`."""
+    given = _named(x)
     means = {name: _like(value, means[name]) for name, value in given.items()}
     value: Any
     if isinstance(x, dict):
@@ -107,12 +134,14 @@ def average(target: Target, x: T, parameters: Mapping[str, Any]) -> Average[T]:
             value[name] = mean
     else:
         value = means if isinstance(x, Mapping) else means[SINGLE]
-    return Average(value, *(json.loads(metadata[name]) for name in ("peers", "ids", "weights")))
+    peers, ids, weights = (json.loads(metadata[name]) for name in ("peers", "ids", "weights"))
+    return Average(value, peers, ids, weights, number=int(metadata.get("number", 0)))
 
 
 def _failure(target: Target, response: HTTPResponse) -> ControlError:
-    if response.status == 404:
-        message = "this daemon has no average; upgrade gossipd there, and restart it"
+    if response.status in (404, 405):
+        lacking = "average" if response.status == 404 else "last_mean"
+        message = f"this daemon has no {lacking}; upgrade gossipd there, and restart it"
         return ControlError(REFUSED, message)
     error = json.loads(text_of(target, response, also=422))["error"]
     data = error["data"]
@@ -152,12 +181,27 @@ def _read_file(
     length = int.from_bytes(fill(bytearray(8)), "little")
     header = json.loads(fill(bytearray(length)))
     metadata = header.pop("__metadata__")
+    _check_layout(header, sent)
     means = {}
     for name in sorted(header, key=lambda name: header[name]["data_offsets"]):
         library = sys.modules["torch" if _is_tensor(sent[name]) else "numpy"]
         means[name] = library.empty_like(sent[name])
         fill(_bytes_of(means[name]))
     return means, metadata
+
+
+def _check_layout(header: Mapping[str, Any], arrays: Mapping[str, Any]) -> None:
+    """Raise AverageFailed unless a mean has the names, types and shapes of `arrays`."""
+    theirs = {name: f"{entry['dtype']}{entry['shape']}" for name, entry in header.items()}
+    ours = {name: f"{_dtype(array)}{list(array.shape)}" for name, array in arrays.items()}
+    if theirs == ours:
+        return
+    name = min(name for name in {*theirs, *ours} if theirs.get(name) != ours.get(name))
+    message = (
+        f"the tensor {name[:200]!r} is {ours.get(name, 'missing')} here, and"
+        f" {theirs.get(name, 'missing')} in the mean; check the key and the model"
+    )
+    raise AverageFailed(REFUSED, message, {"kind": "average_failed", "why": "shapes", "peers": []})
 
 
 # Arrays and tensors.

@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from gossipd.averaging import GRACE_S, TIMEOUT_S, Average, average
+from gossipd.averaging import GRACE_S, TIMEOUT_S, Average, average, last_mean
 from gossipd.client import Target, call, locate
 
 if TYPE_CHECKING:
@@ -55,6 +55,8 @@ class Daemon:
         grace: float = GRACE_S,
         peers: Iterable[str] | None = None,
         masked: bool = False,
+        after: int | None = None,
+        keep: bool = False,
     ) -> Average[T]:
         """Return the weighted mean of `x` over the members that call with the same `key`.
 
@@ -63,6 +65,9 @@ class Daemon:
 
         Those in a mean can learn each other's tensors, unless it is `masked`. `peers` has the names
         or ids of those that may be in it; without it, any member may (docs/average.md).
+
+        `after` is the number of the mean from which `x` was trained, 0 for none: if the key has had
+        a later one, the call is `late`. With `keep`, the daemon keeps the mean for `last_mean`.
 
         Raises AverageFailed, another ControlError, or TypeError for an `x` of another kind."""
         parameters = {
@@ -73,11 +78,33 @@ class Daemon:
             "grace": float(grace),
             "masked": "true" if masked else "false",
         }
-        if peers is not None:
-            names = [peers] if isinstance(peers, str) else list(peers)
-            # An empty list would vanish from the URL, and so admit all members.
-            parameters["peers"] = names or [self.call("node.info")["peer"]]
-        return average(self.target, x, parameters)
+        # Only if given, because a daemon of 0.4.0 refuses them.
+        if after is not None:
+            parameters["after"] = after
+        if keep:
+            parameters["keep"] = "true"
+        return average(self.target, x, parameters | self._peers(peers))
+
+    def last_mean(
+        self, like: T, *, key: str, timeout: float = TIMEOUT_S, peers: Iterable[str] | None = None
+    ) -> Average[T] | None:
+        """Return the last mean of a key, from a member that has called `average` with `keep`; None
+        if the key has had no mean.
+
+        The result has the form of `like`, whose values are not sent. `peers` has the names or ids
+        of those that may give it. `timeout` is in seconds.
+
+        Raises AverageFailed, another ControlError, or TypeError for a `like` of another kind."""
+        parameters = {"key": str(key), "timeout": float(timeout)}
+        return last_mean(self.target, like, parameters | self._peers(peers))
+
+    def _peers(self, peers: Iterable[str] | None) -> dict[str, list[str]]:
+        """Return the parameter `peers` of a URL."""
+        if peers is None:
+            return {}
+        names = [peers] if isinstance(peers, str) else list(peers)
+        # An empty list would vanish from the URL, and so admit all members.
+        return {"peers": names or [self.call("node.info")["peer"]]}
 
 
 def connect(

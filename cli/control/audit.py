@@ -39,6 +39,8 @@ WORDS = {
     "model.sites": "read the sites' figures",
     "page.download": "downloaded a file",
     "token.refused": "was refused",
+    "average.fetch": "asked for the last mean of a key",
+    "average.given": "gave a kept mean to a member",
     "train.allow": "allowed code",
 }
 

@@ -62,6 +62,7 @@ KINDS = {
     "tensor": "a part of what a program here gave to average",
     "masked tensor": "a masked part of what a program here gave to average",
     "mean": "the result of an average, or a part of it",
+    "kept mean": "the last result of an average, for a member that has asked for it",
     "sketch": "a few numbers that tell whether two models are equal",
 }
 WHAT_IS_SUMMED = (

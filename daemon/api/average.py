@@ -1,4 +1,4 @@
-"""`POST /average`: check the caller's parameters and the owner's limits, and move the tensors.
+"""The path `/average`: check the caller's parameters and the owner's limits, and move the tensors.
 
 Rules kept here:
 - a call is in the audit log before any member hears of it;
@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import json
 import traceback
-from collections.abc import Iterable
-from typing import Annotated, Any
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from typing import Annotated, Any, TypeVar
 from urllib.parse import parse_qs
 
 import msgspec
@@ -19,7 +20,7 @@ import trio
 
 from daemon.averaging.layout import LENGTH_BYTES, MAX_HEADER_BYTES, Layout, malformed
 from daemon.averaging.partners import LINKING_S
-from daemon.averaging.request import AverageFailed, Request
+from daemon.averaging.request import AverageFailed, Lookup, Mean, Request
 from daemon.control.access import NotAdmitted
 from daemon.control.auditing import Auditor
 from daemon.control.bodies import Upload, cancel_on_disconnect, content_length, send_parts
@@ -36,50 +37,100 @@ from overlay.transport.websocket import open_unwrapping_nursery
 
 MAX_KEY_LENGTH = 256  # characters; a daemon remembers thousands of keys
 WEEK_S = 7 * 86400
+MAX_AFTER = 2**52  # leaves room to count on, in the integers that all languages have
+
+
+Key = Annotated[str, msgspec.Meta(min_length=1, max_length=MAX_KEY_LENGTH)]
+Timeout = Annotated[float, msgspec.Meta(gt=0, le=WEEK_S)]
+P = TypeVar("P")
 
 
 class Parameters(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Those of `Daemon.average`, as the query of a URL gives them."""
 
-    key: Annotated[str, msgspec.Meta(min_length=1, max_length=MAX_KEY_LENGTH)]
+    key: Key
     weight: Annotated[float, msgspec.Meta(ge=0, le=1e18)] = 1.0
     min_peers: Annotated[int, msgspec.Meta(ge=1, le=MAX_MEMBERS)] = 2
-    timeout: Annotated[float, msgspec.Meta(gt=0, le=WEEK_S)] = TIMEOUT_S
+    timeout: Timeout = TIMEOUT_S
     grace: Annotated[float, msgspec.Meta(ge=0, le=WEEK_S)] = GRACE_S
     peers: list[str] | None = None
     masked: bool = False
+    after: Annotated[int, msgspec.Meta(ge=0, le=MAX_AFTER)] | None = None
+    keep: bool = False
 
 
-AUDIT = Audit(shows=("members", "masked"), is_repeated=True)
+class LookupParameters(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Those of `Daemon.last_mean`."""
+
+    key: Key
+    timeout: Timeout = TIMEOUT_S
+    peers: list[str] | None = None
+
+
+AUDIT = Audit(shows=("members", "masked", "keep"), is_repeated=True)
 
 
 async def serve(
     node: Node, auditor: Auditor, scope: dict[str, Any], receive: Receive, send: Send
 ) -> None:
     """Answer a request of the admin. Raises NotAdmitted."""
+    if scope["method"] == "GET":
+        await _serve_last_mean(node, auditor, scope, receive, send)
+        return
     size_bytes = content_length(scope)
     body = Upload(receive)
     try:
-        parameters = _parameters(scope["query_string"])
-        shown = {"members": parameters.peers, "masked": parameters.masked}
+        parameters = _parameters(scope["query_string"], Parameters)
+        shown = {"members": parameters.peers, "masked": parameters.masked, "keep": parameters.keep}
         async with auditor.recorded("average", "", shown, AUDIT):
             parts = await _answer(node, parameters, body, size_bytes, receive)
     except RpcError as error:
-        answer = {"error": {"code": error.code, "message": str(error), "data": error.data}}
         if not body.has_ended:
-            raise NotAdmitted(REFUSED, json.dumps(answer), is_json=True) from None
-        await reply(send, REFUSED, json.dumps(answer), "application/json")
+            raise NotAdmitted(REFUSED, _refusal(error), is_json=True) from None
+        await reply(send, REFUSED, _refusal(error), "application/json")
     else:
         if parts:
             await send_parts(parts, "application/octet-stream", receive, send)
 
 
-def _parameters(query: bytes) -> Parameters:
+async def _serve_last_mean(
+    node: Node, auditor: Auditor, scope: dict[str, Any], receive: Receive, send: Send
+) -> None:
+    """Answer with the last mean of a key, or with the status 204 if it has had none."""
+    await Upload(receive).finish()
+    try:
+        parameters = _parameters(scope["query_string"], LookupParameters)
+        async with auditor.recorded("average.fetch", "", {"members": parameters.peers}, AUDIT):
+            with _reported(node, parameters.key):
+                node.catalogue.averages.policy().check_members(is_named=bool(parameters.peers))
+                peers = await _ids(node, parameters.peers, timeout_s=parameters.timeout)
+                lookup = Lookup(parameters.key, peers, parameters.timeout)
+                last = None
+                async with open_unwrapping_nursery() as nursery:
+                    nursery.start_soon(cancel_on_disconnect, receive, nursery.cancel_scope)
+                    last = await node.catalogue.averages.last_mean(lookup)
+                    nursery.cancel_scope.cancel()
+    except RpcError as error:
+        await reply(send, REFUSED, _refusal(error), "application/json")
+        return
+    if last is None:
+        await reply(send, 204, "")
+        return
+    layout, mean = last
+    parts = [_header(node, layout, mean), *mean.parts]
+    await send_parts(parts, "application/octet-stream", receive, send)
+
+
+def _refusal(error: RpcError) -> str:
+    return json.dumps({"error": {"code": error.code, "message": str(error), "data": error.data}})
+
+
+def _parameters(query: bytes, kind: type[P]) -> P:
     """Read a URL's query. Raises RpcError."""
     try:
         lists = parse_qs(query.decode(), keep_blank_values=True, errors="strict")
         given = {name: texts if name == "peers" else texts[-1] for name, texts in lists.items()}
-        return msgspec.convert(given, Parameters, strict=False)
+        return msgspec.convert(given, kind, strict=False)
     except (msgspec.ValidationError, ValueError) as error:
         reason = str(error).replace(" - at `$.", " for `")[:200]
         message = f"average has a wrong parameter: {reason}; see: gossipd manual average"
@@ -90,7 +141,6 @@ async def _answer(
     node: Node, parameters: Parameters, body: Upload, size_bytes: int, receive: Receive
 ) -> list[Payload]:
     """Return the parts of the response, or none if the client has gone. Raises RpcError."""
-    name_of = node.catalogue.name_of
     parts: list[Payload] = []
 
     async def fill(values: memoryview) -> None:
@@ -99,27 +149,41 @@ async def _answer(
         await body.finish()
         nursery.start_soon(cancel_on_disconnect, receive, nursery.cancel_scope)
 
-    try:
-        _check_owners_limits(node, parameters, size_bytes)
+    with _reported(node, parameters.key):
+        policy = node.catalogue.averages.policy()
+        policy.check_sending(is_masked=parameters.masked, is_named=parameters.peers is not None)
+        policy.check_size(size_bytes)
         request = await _request(node, parameters)
         layout = await _read_layout(body, size_bytes)
         async with open_unwrapping_nursery() as nursery:
             mean = await node.catalogue.averages.average(request, layout, fill)
-            ids = sorted(mean.weights, key=name_of)
-            metadata = {
-                "peers": json.dumps([name_of(peer) for peer in ids]),
-                "ids": json.dumps(ids),
-                "weights": json.dumps([mean.weights[peer] for peer in ids]),
-            }
-            parts = [layout.header(metadata), *mean.parts]
+            parts = [_header(node, layout, mean), *mean.parts]
             nursery.cancel_scope.cancel()
+    return parts
+
+
+def _header(node: Node, layout: Layout, mean: Mean) -> bytes:
+    name_of = node.catalogue.name_of
+    ids = sorted(mean.weights, key=name_of)
+    metadata = {
+        "peers": [name_of(peer) for peer in ids],
+        "ids": ids,
+        "weights": [mean.weights[peer] for peer in ids],
+        "number": mean.number,
+    }
+    return layout.header({name: json.dumps(value) for name, value in metadata.items()})
+
+
+@contextmanager
+def _reported(node: Node, key: str) -> Iterator[None]:
+    """Report an AverageFailed of the block as an event, and raise it as an RpcError."""
+    try:
+        yield
     except AverageFailed as error:
         _release_frames(error)
-        data = {"key": parameters.key, "reason": str(error), "peers": error.peers}
-        node.report("average.failed", data)
-        names = sorted(map(name_of, error.peers))
+        node.report("average.failed", {"key": key, "reason": str(error), "peers": error.peers})
+        names = sorted(map(node.catalogue.name_of, error.peers))
         raise RpcError(Code.AVERAGE_FAILED, str(error), why=error.why, peers=names) from None
-    return parts
 
 
 def _release_frames(error: BaseException | None) -> None:
@@ -129,33 +193,10 @@ def _release_frames(error: BaseException | None) -> None:
         error = error.__context__
 
 
-def _check_owners_limits(node: Node, parameters: Parameters, size_bytes: int) -> None:
-    """Raises AverageFailed."""
-    config = node.config
-    if config.privacy.require:
-        text = "the owner has set privacy.require, and an average has no differential privacy"
-        raise AverageFailed("refused", text, "train a private job instead")
-    if config.privacy.secure_aggregation and not parameters.masked:
-        text = "the owner has set privacy.secure_aggregation, which allows only masked averages"
-        raise AverageFailed("refused", text, "give masked=True, and name the members with peers=")
-    for job in node.catalogue.shown():
-        if job.local.closed_group.is_closed and parameters.peers is None:
-            text = f"this daemon has the closed study {job.name!r}, and any member could call too"
-            raise AverageFailed("refused", text, "name the members of the mean with peers=")
-    if size_bytes > config.control.average_mb * 1e6:
-        text = (
-            f"the tensors have {size_bytes:,} bytes, and the limit is"
-            f" {config.control.average_mb:g} MB"
-        )
-        raise AverageFailed("too_large", text, "use several calls, or raise control.average_mb")
-
-
 async def _request(node: Node, parameters: Parameters) -> Request:
     """Resolve the members' names, and check that a mean is possible. Raises AverageFailed."""
     min_peers = parameters.min_peers
-    peers = None
-    if parameters.peers is not None:
-        peers = await _ids(node, parameters.peers, within_s=min(parameters.timeout, LINKING_S))
+    peers = await _ids(node, parameters.peers, timeout_s=parameters.timeout)
     if parameters.masked:
         if peers is None or not MIN_MEMBERS <= len(peers) <= MAX_MEMBERS:
             text = f"a masked average needs {MIN_MEMBERS} to {MAX_MEMBERS} named members"
@@ -181,14 +222,20 @@ async def _request(node: Node, parameters: Parameters) -> Request:
         is_masked=parameters.masked,
         timeout_s=parameters.timeout,
         grace_s=parameters.grace,
+        after=parameters.after,
+        keeps_mean=parameters.keep,
     )
 
 
-async def _ids(node: Node, words: Iterable[str], *, within_s: float) -> frozenset[str]:
+async def _ids(
+    node: Node, words: Iterable[str] | None, *, timeout_s: float
+) -> frozenset[str] | None:
     """Return the ids of named members and of this peer. It waits, because a daemon that has just
     joined may not know all members yet. Raises AverageFailed."""
+    if words is None:
+        return None
     is_live = node.overlay.members.is_live
-    with trio.move_on_after(within_s):
+    with trio.move_on_after(min(timeout_s, LINKING_S)):
         while True:
             names = node.catalogue.member_names()
             try:

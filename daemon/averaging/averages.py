@@ -3,7 +3,7 @@
 Rules kept here:
 - the means of a key are numbered. A member that calls for a mean that is over is told the next
   number, so a key can be used again. These numbers are lost with a restart;
-- a note or a request that belongs to no open call changes nothing here;
+- a note changes nothing here unless its key is in use, and its sender was admitted to that key;
 - calls are paced, so that a tight loop stays below the neighbours' rate limits.
 """
 
@@ -11,19 +11,28 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 
 import trio
 
-from daemon.averaging.arithmetic import Arithmetic
-from daemon.averaging.call import Call
+from daemon.averaging.arithmetic import SCOPE, Arithmetic
+from daemon.averaging.call import Call, outdated
 from daemon.averaging.callers import digest
+from daemon.averaging.kept_means import KEPT, KeptMeans
+from daemon.averaging.last_mean import LastMean
 from daemon.averaging.layout import Layout
 from daemon.averaging.partners import LINKED_S, MAX_USERS, Partners
-from daemon.averaging.request import AverageFailed, Mean, Request
+from daemon.averaging.policy import Policy
+from daemon.averaging.request import AverageFailed, Lookup, Mean, Request
+from daemon.averaging.used_key import UsedKey
 from daemon.job.processes.kept_learner import StartLearner
-from daemon.job.state.average_notes import AverageNote, AverageOver, AverageStep
-from daemon.job.state.sum_notes import GroupTerms
+from daemon.job.state.average_notes import (
+    AverageAgain,
+    AverageAnswer,
+    AverageNote,
+    AverageOver,
+    AverageQuestion,
+    AverageStep,
+)
 from learner.protocol.means import PADDING_BYTES
 from overlay.links.rate_limits import ROUND_ALLOWANCE
 from overlay.transfer.data_link import MAX_AHEAD, Blob, FetchFailed
@@ -35,21 +44,21 @@ NOTES_PER_S = ROUND_ALLOWANCE.rate / 3  # the rest is for the jobs' rounds
 BURST_S = 2.0
 
 
-@dataclass(frozen=True, slots=True)
-class _UsedKey:
-    next_number: int = 0
-    peers: frozenset[str] | None = None  # whom its last call has admitted
-
-
 class Averages:
     """The open calls, and the keys of earlier ones. Both are kept by the digests of the keys."""
 
-    def __init__(self, partners: Partners, start_learner: StartLearner) -> None:
+    def __init__(
+        self, partners: Partners, start_learner: StartLearner, policy: Callable[[], Policy]
+    ) -> None:
         self._partners = partners
+        self.policy = policy
         self._arithmetic = Arithmetic(start_learner)
         self._open: dict[str, trio.CancelScope] = {}  # also those whose values are still arriving
         self._calls: dict[str, Call] = {}
-        self._used: dict[str, _UsedKey] = {}
+        self._call_added = trio.lowlevel.ParkingLot()
+        self._fetches: dict[LastMean, trio.CancelScope] = {}
+        self._used: dict[str, UsedKey] = {}
+        self._kept = KeptMeans(partners, policy)
         self._linked_until = -math.inf
         self._paced_until = -math.inf
 
@@ -60,12 +69,13 @@ class Averages:
                 nursery.start_soon(self._arithmetic.run)
                 while True:
                     is_recent = trio.current_time() < self._linked_until
-                    self._partners.follow(is_in_use=is_recent or bool(self._calls))
+                    is_needed = bool(self._calls or self._fetches or self._kept)
+                    self._partners.follow(is_in_use=is_recent or is_needed)
                     self.follow_links()
                     with trio.move_on_at(self._linked_until if is_recent else math.inf):
                         await self._partners.local.news()
         finally:
-            for scope in self._open.values():
+            for scope in (*self._open.values(), *self._fetches.values()):
                 scope.cancel()
 
     async def average(
@@ -81,7 +91,30 @@ class Averages:
                 return await self._call(key, request, layout, values)
         finally:
             del self._open[key]
-        raise AverageFailed("failed", "the daemon stops, or restarts", "call again when it runs")
+        raise _stopped()
+
+    async def last_mean(self, lookup: Lookup) -> tuple[Layout, Mean] | None:
+        """Return the last mean of a key, or None if it has had none. Raises AverageFailed."""
+        if len(self._fetches) >= MAX_CALLS:
+            text = f"this daemon fetches {MAX_CALLS} means already, which is the limit"
+            raise AverageFailed("busy", text, "fetch one after the other")
+        self._check_users()
+        key = digest(lookup.key)
+        own = self._kept.own(key)
+        number = max(self._used.get(key, UsedKey()).number, own.version if own else 0)
+        fetch = LastMean(
+            self._partners, self._arithmetic, self.policy(), lookup=lookup, number=number
+        )
+        self._keep_links()
+        self._partners.follow(is_in_use=True)
+        try:
+            with trio.CancelScope() as self._fetches[fetch]:
+                return await fetch.run(own)
+        finally:
+            del self._fetches[fetch]
+            if fetch.number:  # so the next call is not late
+                self._use(key, lookup.peers, is_call=False).advance(fetch.number)
+        raise _stopped()
 
     def _check_limits(self, key: str) -> None:
         if key in self._open:
@@ -90,6 +123,9 @@ class Averages:
         if len(self._open) >= MAX_CALLS:
             text = f"{MAX_CALLS} calls are open at this daemon, which is the limit"
             raise AverageFailed("busy", text, "put several tensors into one call")
+        self._check_users()
+
+    def _check_users(self) -> None:
         if len(self._partners.users()) > MAX_USERS:
             text = f"{MAX_USERS} other members have used average lately, which is the limit"
             raise AverageFailed("busy", text, "use several networks")
@@ -106,31 +142,52 @@ class Averages:
     async def _call(self, key: str, request: Request, layout: Layout, values: memoryview) -> Mean:
         await trio.sleep_until(self._paced_until - BURST_S)
         began = trio.current_time()
-        number = self._used.get(key, _UsedKey()).next_number
+        used = self._use(key, request.peers, is_call=True)
+        if request.after is not None:
+            if request.after < used.number:
+                raise outdated(request, used.number)
+            used.advance(request.after)
+
+        async def on_mean(mean: Mean) -> None:
+            if request.keeps_mean:
+                await self._kept.keep(key, request, layout, mean)
+            else:
+                self._kept.drop(key)
+
         call = Call(
             self._partners,
             self._arithmetic,
             request=request,
             layout=layout,
             values=values,
-            number=number,
+            used=used,
         )
         self._calls[key] = call
-        self._remember(key, call)
+        self._call_added.unpark_all()
+        self._keep_links()
         try:
-            return await call.run(began + request.timeout_s)
+            return await call.run(began + request.timeout_s, on_mean)
         finally:
             del self._calls[key]
-            self._remember(key, call)
+            used.advance(call.last_number, call.mean.weights if call.mean else None)
+            self._keep_links()
             duration_s = max(call.callers.sent_notes.values(), default=0) / NOTES_PER_S
             self._paced_until = max(self._paced_until, began) + duration_s
 
-    def _remember(self, key: str, call: Call) -> None:
-        """Keep what late callers need: the key's next number, and the links to them."""
-        self._used.pop(key, None)
-        self._used[key] = _UsedKey(call.next_number, call.request.peers)
+    def _use(self, key: str, peers: frozenset[str] | None, *, is_call: bool) -> UsedKey:
+        """Return what is remembered of a key, and make it the newest one."""
+        used = self._used.pop(key, None) or UsedKey(peers=peers)
+        if is_call:
+            used.peers = peers
+        self._used[key] = used
         if len(self._used) > MAX_KEYS:
-            del self._used[next(iter(self._used))]
+            oldest = next(key for key in self._used if key not in self._calls)
+            del self._used[oldest]
+            self._kept.drop(oldest)
+        return used
+
+    def _keep_links(self) -> None:
+        """Stay linked to the other users for a while, so that late callers hear of it."""
         now = trio.current_time()
         if now >= self._linked_until:
             self._partners.local.touch()  # wakes `run`
@@ -139,23 +196,51 @@ class Averages:
     # Other members.
 
     def on_note(self, peer: str, note: AverageNote) -> None:
-        """Pass a note to its call, or tell its sender that it is late."""
+        """Pass a note to its call or fetch, or answer it."""
+        if isinstance(note, AverageAnswer):
+            for fetch in self._fetches:
+                fetch.on_answer(peer, note)
+            return
+        used = self._used.get(note.key)
+        if used is not None and not self._partners.admitted([peer], used.peers):
+            used = None
+        if isinstance(note, AverageQuestion):
+            kept = self._kept.number_for(peer, note.key) if used else 0
+            number = max(used.number, kept) if used else 0
+            self._partners.send(peer, AverageAnswer(note.key, note.question, number, kept))
+            return
+        if used is None:
+            return
+        if isinstance(note, AverageStep | AverageAgain):
+            used.on_note(peer, note)
+            if note.is_calling and note.number < used.number:
+                self._partners.send(peer, AverageOver(note.key, used.number))
         if note.key in self._calls:
             self._calls[note.key].callers.on_note(peer, note)
-        used = self._used.get(note.key, _UsedKey())
-        is_calling = isinstance(note, AverageStep) and isinstance(note.note, GroupTerms)
-        is_late = is_calling and note.number < used.next_number
-        if is_late and self._partners.admitted([peer], used.peers):
-            self._partners.send(peer, AverageOver(note.key, used.next_number))
 
     def follow_links(self, relinked: str = "") -> None:
         """Update the open calls, and repeat their notes to a member with a new link."""
+        if relinked:  # it may have restarted, or have withdrawn its offers meanwhile
+            for used in self._used.values():
+                used.offers.pop(relinked, None)
         for call in self._calls.values():
             call.callers.follow(relinked)
+        for fetch in self._fetches:
+            fetch.follow(relinked)
 
     async def provide(self, peer: str, want: Want) -> Blob:
-        """Return the blob that a member requests. Raises FetchFailed."""
-        for call in self._calls.values():
-            if call.scope == want.scope and self._partners.admitted([peer], call.request.peers):
-                return await call.provide(peer, want)
-        raise FetchFailed("you are in no open average of this peer with that key")
+        """Return the blob that a member requests. A request ahead may come before this peer's call,
+        and waits until the member cancels it. Raises FetchFailed."""
+        if want.stream == KEPT:
+            return await self._kept.give(peer, want.scope.removeprefix(f"{SCOPE}#"))
+        while True:
+            for call in self._calls.values():
+                if call.scope == want.scope and self._partners.admitted([peer], call.request.peers):
+                    return await call.provide(peer, want)
+            if not want.ahead:
+                raise FetchFailed("you are in no open average of this peer with that key")
+            await self._call_added.park()
+
+
+def _stopped() -> AverageFailed:
+    return AverageFailed("failed", "the daemon stops, or restarts", "call again when it runs")

@@ -11,7 +11,7 @@ Rules kept here:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 import trio
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
@@ -21,7 +21,8 @@ from daemon.averaging.callers import Callers, digest
 from daemon.averaging.layout import Layout
 from daemon.averaging.partners import Partners
 from daemon.averaging.request import AverageFailed, Mean, Request
-from daemon.job.state.sum_notes import Joint, Ready
+from daemon.averaging.used_key import UsedKey
+from daemon.job.state.sum_notes import Ready
 from daemon.job.sums import events
 from daemon.job.sums.events import Mask
 from daemon.job.sums.transfers import RETRY_S, SHARE, SLICE, Incoming, Served, all_reduce
@@ -39,8 +40,8 @@ BAD_NUMBER = "NaN, an infinity or an integer beyond 2**53"
 
 
 class Call:
-    """This peer's part in the mean with this `number` of a key. `next_number` is for the next call
-    with that key."""
+    """This peer's part in the next mean of a key. `last_number` is that of the last mean of which
+    it knows."""
 
     def __init__(
         self,
@@ -50,7 +51,7 @@ class Call:
         request: Request,
         layout: Layout,
         values: memoryview,
-        number: int,
+        used: UsedKey,
     ) -> None:
         self._local = partners.local
         self._partners = partners
@@ -58,34 +59,39 @@ class Call:
         self._layout = layout
         self._values = values
         self.request = request
-        self.number = number
-        self.next_number = number
-        self.scope = f"{SCOPE}#{digest((request.key, number))}"
-        self.callers = Callers(partners, request, layout, number)
+        self._number = used.number + 1  # of this call's mean
+        self.last_number = used.number
+        self.scope = f"{SCOPE}#{digest((request.key, used.number))}"
+        self.callers = Callers(partners, request, layout, used)
         self._served = Served()
         self._attempts: dict[str, Mask] = {}  # by the digests of their groups
+        self._summed = ""  # the digest of the mean's group
         self._awaited: Iterable[str] = ()  # whose data were missing when the last attempt ended
-        self._mean: Mean | None = None
+        self.mean: Mean | None = None
 
-    async def run(self, deadline: float) -> Mean:
-        """Return the mean by the `deadline` on Trio's clock. Raises AverageFailed."""
+    async def run(self, deadline: float, on_mean: Callable[[Mean], Awaitable[None]]) -> Mean:
+        """Return the mean by the `deadline` on Trio's clock. `on_mean` gets it before the other
+        members hear of it. Raises AverageFailed."""
         callers = self.callers
         try:
             with trio.move_on_at(deadline):
                 async with open_unwrapping_nursery() as nursery:
                     exponents = await self._check_values()
+                    callers.begin(deadline)
                     nursery.start_soon(callers.run)
-                    await callers.gather(deadline)
-                    while self._mean is None:
+                    while self.mean is None:
                         if callers.is_over:
                             await self._fetch_mean()
                         else:
                             await self._attempt(exponents, nursery)
+                    with trio.CancelScope(shield=True):  # only a copy
+                        await on_mean(self.mean)
+                    callers.leave(summed=self._summed)
                     await callers.until(lambda: not self._still_summing())
                     nursery.cancel_scope.cancel()
-            if self._mean is None:
+            if self.mean is None:
                 raise callers.mismatch() or self._timed_out()
-            return self._mean
+            return self.mean
         finally:
             callers.leave()
 
@@ -94,9 +100,9 @@ class Call:
         kind = want.stream.partition(" ")[0]
         if kind in (SHARE, SLICE):
             blob = await self._served.find(peer, want)
-        elif self._mean is not None and peer in self._mean.weights:
-            data = await trio.to_thread.run_sync(b"".join, self._mean.parts)
-            blob = Blob(1, self.callers.agreement.joint.digest, 0, data)
+        elif self.mean is not None and peer in self.mean.weights:
+            data = await trio.to_thread.run_sync(b"".join, self.mean.parts)
+            blob = Blob(1, self._summed, 0, data)
         else:
             raise FetchFailed("you are in no mean of this peer with that key")
         if self._local.trust.blocks(peer):
@@ -127,25 +133,22 @@ class Call:
         callers = self.callers
         secret = X25519PrivateKey.generate()  # without masks, its public key only names transfers
         key = secret.public_key().public_bytes_raw()
-        callers.handle(events.Offered(Joint(), Ready(key, self.request.weight, exponents)))
-        await self._wait(lambda: callers.mask is not None or callers.is_over)
-        mask = callers.mask
-        if mask is None:
-            callers.handle(events.Holds(Joint()))  # takes the offer back
-            return
-
-        self._attempts[mask.group] = mask
         incoming = Incoming(
             self._local,
             nursery,
             run=self.scope,
             number=1,
             key=key,
-            sizes={len(mask.members): self._slice_bytes(mask)},
+            sizes={count: self._slice_bytes(count) for count in range(1, MAX_MEMBERS + 1)},
             on_event=callers.handle,
             wake=callers.wake,
         )
         try:
+            incoming.ask(callers.kept_group)  # saves a round trip
+            mask = await callers.agree(Ready(key, self.request.weight, exponents))
+            if mask is None:
+                return
+            self._attempts[mask.group] = mask
             incoming.on_group(mask)
             parts = await self._sum(mask, secret, incoming)
             if parts is not None:
@@ -186,7 +189,7 @@ class Call:
             command = means.ReduceShares(runs, group, is_masked, place)
             return await self._compute(mask, command, own, *shares)
 
-        shares = memoryview(own)[: len(group) * self._slice_bytes(mask)]
+        shares = memoryview(own)[: len(group) * self._slice_bytes(len(group))]
         own_slice = await all_reduce(mask, shares, self._served, incoming, add=add, wait=self._wait)
         if own_slice is None:
             return None
@@ -195,7 +198,7 @@ class Call:
         mean = await self._compute(mask, means.OpenMean(runs, group, is_masked), *slices)
         if is_masked:
             return [mean]
-        size = self._slice_bytes(mask)
+        size = self._slice_bytes(len(group))
         left = (max(0, self._layout.size_bytes - at * size) for at in range(len(slices)))
         return [memoryview(data)[:count] for data, count in zip(slices, left, strict=True)]
 
@@ -207,8 +210,8 @@ class Call:
         standing = callers.agreement.members[donors[0]].standing if donors else None
         mask = self._attempts.get(standing.joint.digest) if standing else None
         if mask is None:
-            self.next_number = max([self.number + 1, *callers.next_numbers.values()])
-            raise self._late({*donors, *callers.next_numbers})
+            self.last_number = max([self._number, *callers.last_numbers.values()])
+            raise self._late({*donors, *callers.last_numbers})
 
         def check(offer: Offer) -> None:
             if (offer.layout, offer.size_bytes) != (mask.group, self._layout.size_bytes):
@@ -227,14 +230,14 @@ class Call:
         self._keep_mean(mask, [mean])
 
     def _keep_mean(self, mask: Mask, parts: Sequence[Payload]) -> None:
-        self._mean = Mean(parts, {peer: ready.weight for peer, ready in mask.members.items()})
-        self.next_number = self.number + 1
-        self.callers.handle(events.Summed(Joint(1, digest=mask.group)))
-        self.callers.leave()
+        weights = {peer: ready.weight for peer, ready in mask.members.items()}
+        self.mean = Mean(parts, weights, self._number, self.callers.audience(weights))
+        self.last_number = self._number
+        self._summed = mask.group
 
     def _still_summing(self) -> set[str]:
-        assert self._mean is not None
-        return self.callers.others().keys() & self._mean.weights.keys()
+        assert self.mean is not None
+        return self.callers.others() & self.mean.weights.keys()
 
     async def _wait(self, is_done: Callable[[], bool]) -> bool:
         """Wait for other members. Returns False if the agreement has given up."""
@@ -250,9 +253,8 @@ class Call:
             raise AverageFailed("values", reply.problem, remedy)
         return data
 
-    def _slice_bytes(self, mask: Mask) -> int:
-        is_masked = self.request.is_masked
-        return means.slice_bytes(self._layout.runs, len(mask.members), is_masked=is_masked)
+    def _slice_bytes(self, members: int) -> int:
+        return means.slice_bytes(self._layout.runs, members, is_masked=self.request.is_masked)
 
     # Errors.
 
@@ -261,6 +263,8 @@ class Call:
         return AverageFailed("values", text, "leave it out with peers=, or block it", [peer])
 
     def _late(self, peers: set[str]) -> AverageFailed:
+        if self.request.after is not None and not peers & self.callers.ever_called:
+            return outdated(self.request, self.last_number, peers)
         text = (
             f"this call is late: the mean with the key {self.request.key!r} is already complete at"
             f" {self._names(peers)}"
@@ -282,7 +286,7 @@ class Call:
             peers = set(self._awaited)
             reason = f"the data of {self._names(peers)} have not arrived"
         elif len(others) + 1 < request.min_peers:
-            left = callers.ever_called - others.keys()
+            left = callers.ever_called - others
             peers = callers.absent() | left
             reason = f"it needs {request.min_peers} members, and has {len(others) + 1}"
             if peers - left:
@@ -301,6 +305,16 @@ class Call:
 
     def _names(self, peers: Iterable[str]) -> str:
         return self._local.names_of(peers)
+
+
+def outdated(request: Request, last_number: int, peers: Iterable[str] = ()) -> AverageFailed:
+    """Return the error for a call whose `after` is not the key's last mean."""
+    text = (
+        f"this call is late: it follows mean {request.after} of the key {request.key!r}, whose last"
+        f" mean is {last_number}"
+    )
+    remedy = "go on from last_mean, or use a new key for a new run"
+    return AverageFailed("late", text, remedy, peers)
 
 
 def _terms(mask: Mask, *, is_masked: bool) -> tuple[Term, ...]:

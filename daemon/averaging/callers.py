@@ -3,20 +3,27 @@
 The agreement is that of secure aggregation (`daemon.job.sums.agreement`), for a run of one round.
 The mean stands for its joint model, so a member that has the mean is a *donor* to the others.
 
+A call that expects only the kept group (`used_key`) sends one note to each member: its offer to sum
+with that group again. A member that has the offers of all begins the sum. Anything else withdraws
+the offer and begins the agreement: another caller, a changed link, or the end of the grace period.
+
 Rules kept here:
 - only members that the call admits get its notes, and only their notes count;
 - a member with another layout gets this peer's description, so both can name the difference;
-- the first attempt waits for `min_peers` callers, for the grace period unless all have called, and
-  until the callers hear each other. Otherwise the fastest two would agree without the others.
+- the first attempt waits for `min_peers` callers, for the grace period unless all who are expected
+  have called, and until the callers hear each other. Otherwise the fastest two would agree without
+  the others.
 """
 
 from __future__ import annotations
 
 import hashlib
+import math
 import secrets
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from functools import partial
 
 import msgspec
 import trio
@@ -24,10 +31,19 @@ import trio
 from daemon.averaging.layout import Layout
 from daemon.averaging.partners import LINKING_S, Partners
 from daemon.averaging.request import AverageFailed, Request
+from daemon.averaging.used_key import UsedKey
 from daemon.job.state.approved_members import ApprovedMembers
-from daemon.job.state.average_notes import AverageDiffers, AverageNote, AverageOver, AverageStep
+from daemon.job.state.average_notes import (
+    MAX_NAMED,
+    AverageAgain,
+    AverageDiffers,
+    AverageOver,
+    AverageStep,
+    CallNote,
+    Named,
+)
 from daemon.job.state.messages import MAX_NOTE_BYTES
-from daemon.job.state.sum_notes import GroupTerms, SumState
+from daemon.job.state.sum_notes import GroupTerms, Joint, Ready, SumState
 from daemon.job.sums import events
 from daemon.job.sums.agreement import Agreement
 from daemon.job.sums.members import Member
@@ -46,69 +62,165 @@ class Callers:
     """One call's view of the others. `mask` and `given_up` are what the agreement has decided about
     the last offer."""
 
-    def __init__(self, partners: Partners, request: Request, layout: Layout, number: int) -> None:
+    def __init__(self, partners: Partners, request: Request, layout: Layout, used: UsedKey) -> None:
         self._partners = partners
         self._request = request
+        self._used = used
+        self._me = partners.overlay.my_id
         self._key = digest(request.key)
-        self._number = number
+        self._number = used.number  # as notes have it: the means before this one
+        self._run = digest((self._key, self._number))
+        self._session = secrets.randbits(53)
         self._description = _describe(request, layout)
         self._layout = digest(self._description)
-        self._approved = ApprovedMembers(frozenset({partners.overlay.my_id}), request.min_peers)
+        self._peers = None if request.peers is None else tuple(sorted(request.peers))[:MAX_NAMED]
+        self._approved = ApprovedMembers(frozenset({self._me}), request.min_peers)
         self.agreement = Agreement(
-            partners.overlay.my_id,
-            run=digest((self._key, number)),
-            rounds=1,
-            session=secrets.randbits(53),
-            approved=self._approved,
+            self._me, run=self._run, rounds=1, session=self._session, approved=self._approved
         )
         self.mask: events.Mask | None = None
         self.given_up: events.GiveUp | None = None
-        self.next_numbers: dict[str, int] = {}  # by the members that say that this mean is over
+        self.last_numbers: dict[str, int] = {}  # by the members that say that this mean is over
         self.sent_notes = Counter[str]()  # by member
+        self.kept_group: tuple[str, ...] = ()  # while this call may sum with it again
+        self._offer: AverageAgain | None = None  # to the kept group
+        self._uninformed: set[str] = set()  # members that have only had this peer's offer
+        self._named: dict[str, Named] = {}  # by member: the `peers` of its call
+        self._deadline = math.inf
+        self._is_open = False  # from `begin` to `leave`
+        self._has_gathered = False
         self._unsent: dict[str, dict[type, GroupTerms | SumState]] = {}  # by member and kind
         self._differences: dict[str, str] = {}  # by member
         self._linked: set[str] = set()
         self._changed = trio.lowlevel.ParkingLot()
 
-    # Waiting.
+    # Agreeing.
 
-    async def gather(self, deadline: float) -> None:
-        """Wait until the group can be chosen, or the mean is over. Raises AverageFailed if a caller
-        has another layout."""
+    def begin(self, deadline: float) -> None:
+        """Listen to the others, and decide whether the kept group will do."""
+        self._deadline = deadline
+        self._is_open = True
+        self._linked = self._reachable()
+        group = self._used.group or frozenset()
+        others = group - {self._me}
+        can_offer = others <= self._linked and all(map(self._partners.keeps_groups, others))
+        has_newcomers = bool((self._used.callers & self._linked) - group)
+        if len(group) >= self._request.min_peers and can_offer and not has_newcomers:
+            self.kept_group = tuple(sorted(group))
+        else:
+            self.handle(events.TakesPart(True))
+
+    async def agree(self, ready: Ready) -> events.Mask | None:
+        """Offer an update, and return its group. None means that the mean is over, or that the
+        offer was withdrawn. Raises AverageFailed if a caller has another layout."""
+        is_offered = bool(self.kept_group)
+        if is_offered:
+            self._offer_again(ready)
+        if not self._has_gathered:
+            await self._gather()
+            self._has_gathered = True
+        # A withdrawn key is not offered again, because members may have masked with it.
+        if not is_offered and not self.is_over:
+            self.handle(events.Offered(Joint(), ready))
+            await self.until(lambda: self.mask or self.given_up or self.is_over)
+        if self.mask is None:
+            self.handle(events.Holds(Joint()))  # takes the offer back
+        return self.mask
+
+    async def _gather(self) -> None:
+        """Wait until the group is chosen or can be chosen, or the mean is over."""
         request = self._request
-        self.handle(events.TakesPart(True))
-        self.follow()
+
+        def has_ended() -> bool:
+            return self.mask is not None or self.is_over
 
         def is_quorum() -> bool:
             return len(self.others()) + 1 >= request.min_peers or bool(self._differences)
 
         def is_closed() -> bool:
-            others = self.others().values()
-            has_offer = any(member.standing and member.standing.ready for member in others)
-            return has_offer or not self.absent()
+            standings = (member.standing for member in self._heard().values())
+            return any(standing and standing.ready for standing in standings) or not self._awaited()
 
         def is_settled() -> bool:
-            others = self.others()
-            group = {self._partners.overlay.my_id, *others}
+            heard = self._heard()
+            group = {self._me, *heard}
             is_linking = trio.current_time() < self._partners.linking_until(request.peers)
-            hear_all = all(group <= set(member.terms.hears) for member in others.values())
-            return hear_all and not is_linking
+            hear_all = all(group <= set(member.terms.hears) for member in heard.values())
+            return hear_all and not is_linking and not self._offers()
 
         def at_most(seconds: float) -> trio.CancelScope:
             """Leave half of the remaining time to the sum: a smaller mean beats a timeout."""
             now = trio.current_time()
-            return trio.move_on_at(min(now + seconds, (now + deadline) / 2))
+            return trio.move_on_at(min(now + seconds, (now + self._deadline) / 2))
 
         while True:
-            await self.until(lambda: self.is_over or is_quorum())
+            await self.until(lambda: has_ended() or is_quorum())
             with at_most(request.grace_s):
-                await self.until(lambda: self.is_over or is_closed() or not is_quorum())
-            if self.is_over or is_quorum():
+                await self.until(lambda: has_ended() or is_closed() or not is_quorum())
+            if has_ended() or is_quorum():
                 break
+        if self.mask is not None:
+            return
+        self._withdraw()
         if mismatch := self.mismatch():
             raise mismatch
         with at_most(LINKING_S):
             await self.until(lambda: self.is_over or is_settled())
+
+    def _offer_again(self, ready: Ready) -> None:
+        """Send the offer to the kept group. The other members get it too, so that two groups with
+        one key find each other."""
+        self._offer = AverageAgain(
+            self._key,
+            self._number,
+            self._layout,
+            group=digest(self.kept_group),
+            session=self._session,
+            smallest=self._request.min_peers,
+            ready=ready,
+            peers=self._peers,
+        )
+        for peer in filter(self._partners.keeps_groups, sorted(self._linked)):
+            self._send(peer, self._offer)
+        self._compare_offers()
+
+    def _compare_offers(self) -> None:
+        """Begin the sum if the whole kept group has made this peer's offer."""
+        own = self._offer
+        assert own is not None
+        group = self.kept_group
+        for offer in self._used.offers.values():
+            if offer.number == own.number and (offer.group, offer.layout) != (
+                own.group,
+                own.layout,
+            ):
+                self._withdraw()
+                return
+        offers = self._offers()
+        if len(offers) + 1 < len(group):
+            return
+        self._approved = replace(self._approved, members=frozenset(group))
+        steps: list[events.Event] = [events.Approved(self._approved), events.TakesPart(True)]
+        for peer, offer in offers.items():
+            terms = GroupTerms(self._run, offer.session, group, group, (), offer.smallest)
+            standing = SumState(self._run, Joint(), ready=offer.ready, members=offer.group)
+            steps += [events.Received(peer, terms), events.Received(peer, standing)]
+            self._named[peer] = offer.peers
+            del self._used.offers[peer]
+        self._offer = None
+        self.kept_group = ()
+        self.handle(*steps, events.Tick(), events.Offered(Joint(), own.ready))
+        self._unsent.clear()  # the offer has said the same
+        self._uninformed = set(offers)
+
+    def _withdraw(self) -> None:
+        """Give the kept group up for this call, and begin the agreement."""
+        if self.kept_group:
+            self._offer = None
+            self.kept_group = ()
+            self.handle(events.TakesPart(True))
+
+    # Waiting.
 
     async def until(self, is_done: Callable[[], object]) -> None:
         """Wait for a condition on the agreement or the transfers."""
@@ -128,38 +240,77 @@ class Callers:
             if timer.cancel_called:
                 self.handle(events.Tick())
 
-    def leave(self) -> None:
-        """Tell the others that they need not wait for this peer."""
-        self.handle(events.TakesPart(False))
+    def leave(self, *, summed: str = "") -> None:
+        """Tell the others that they need not wait for this peer. `summed` is the digest of its
+        mean's group, if it has a mean."""
+        if not self._is_open:
+            return
+        self._offer = None
+        self.kept_group = ()
+        steps = [events.Summed(Joint(1, digest=summed))] if summed else []
+        self.handle(*steps, events.TakesPart(False))
+        for notes in self._unsent.values():
+            notes.pop(GroupTerms, None)  # they are of no use any more
         self._send_notes()
+        self._is_open = False
 
     # What is known.
 
     @property
     def is_over(self) -> bool:
         """Whether another member has the mean."""
-        return bool(self.next_numbers or self.agreement.donors)
+        return bool(self.last_numbers or self.agreement.donors)
 
     @property
     def ever_called(self) -> frozenset[str]:
         """The other members that have called with this layout, also if they have left since."""
-        return self._approved.members - {self._partners.overlay.my_id}
+        return self._approved.members - {self._me}
 
-    def others(self) -> dict[str, Member]:
+    def others(self) -> set[str]:
         """Return the members that wait for this mean now."""
-        now = trio.current_time()
-        members = self.agreement.members.items()
-        return {peer: member for peer, member in members if member.is_heard(now)}
+        return {*self._heard(), *self._offers()}
 
     def lost(self, group: Iterable[str]) -> tuple[str, ...]:
         """Return the other members of a group that have no link now."""
-        return tuple(sorted({*group} - self._linked - {self._partners.overlay.my_id}))
+        return tuple(sorted({*group} - self._linked - {self._me}))
 
     def absent(self) -> set[str]:
         """Return the members that could be in the mean, and are not calling."""
         named = self._request.peers
         possible = named or (record.peer_id for record in self._partners.overlay.members.live())
         return self._partners.admitted(possible, named) - {*self.others(), *self._differences}
+
+    def audience(self, group: Iterable[str]) -> frozenset[str] | None:
+        """Return the members that all in a group admit; None is any member. A release that does
+        not say whom it admits allows only the group."""
+        members = frozenset(group)
+        named = [self._named.get(peer, members) for peer in members - {self._me}]
+        limits = [frozenset(peers) for peers in (self._request.peers, *named) if peers is not None]
+        return frozenset.intersection(*limits) if limits else None
+
+    def _heard(self) -> dict[str, Member]:
+        now = trio.current_time()
+        members = self.agreement.members.items()
+        return {peer: member for peer, member in members if member.is_heard(now)}
+
+    def _offers(self) -> dict[str, AverageAgain]:
+        """Return the members' open offers for this mean."""
+        return {
+            peer: offer
+            for peer, offer in self._used.offers.items()
+            if (offer.number, offer.layout) == (self._number, self._layout) and peer in self._linked
+        }
+
+    def _awaited(self) -> set[str]:
+        """Return the absent members for which the grace period is worth waiting."""
+        if self._used.group is None:
+            return self.absent()
+        return self.absent() & (self._used.group | self._used.callers)
+
+    def _reachable(self) -> set[str]:
+        partners = self._partners
+        admitted = partners.admitted(partners.overlay.links, self._request.peers)
+        return {peer for peer in admitted if not partners.is_too_old(peer)}
 
     def mismatch(self) -> AverageFailed | None:
         """Return the error that names the callers with another layout, if there are any."""
@@ -171,73 +322,105 @@ class Callers:
 
     # Events.
 
-    def handle(self, event: events.Event) -> None:
-        """Give the agreement an event, and perform its effects."""
-        if isinstance(event, events.Offered):
+    def handle(self, *steps: events.Event) -> None:
+        """Give the agreement some events, and perform its effects."""
+        if any(isinstance(event, events.Offered) for event in steps):
             self.mask = None
             self.given_up = None
-        for effect in self.agreement.handle(event, trio.current_time()):
+        for effect in self.agreement.handle_all(steps, trio.current_time()):
             match effect:
-                case events.Send(note, to):
-                    for peer in sorted(self._linked) if to is None else [to]:
+                case events.Send(note, None) if self._is_open:
+                    for peer in self._linked:
                         self._unsent.setdefault(peer, {})[type(note)] = note
+                case events.Send(note, str(peer)):
+                    self._unsent.setdefault(peer, {})[type(note)] = note
                 case events.Mask():
                     self.mask = effect
+                    self._used.callers.clear()
                 case events.GiveUp():
                     self.given_up = effect
         self.wake()
 
     def follow(self, relinked: str = "") -> None:
         """Take over changes of links, members and blocks. `relinked` may have missed notes."""
+        if self._deadline == math.inf:
+            return
         partners = self._partners
-        named = self._request.peers
         before = self._linked - {relinked}
-        admitted = partners.admitted(partners.overlay.links, named)
-        self._linked = {peer for peer in admitted if not partners.is_too_old(peer)}
-        for peer in sorted(before - self._linked):
-            self.handle(events.Unlinked(peer))
-        for peer in sorted(self._linked - before):
-            self.handle(events.Linked(peer))
+        self._linked = self._reachable()
+        steps: list[events.Event] = [*map(events.Unlinked, sorted(before - self._linked))]
+        steps += map(events.Linked, sorted(self._linked - before))
         for peer in sorted(self.agreement.members.keys() - self._linked):
             if partners.local.trust.blocks(peer) or not partners.overlay.members.is_live(peer):
-                self.handle(events.Gone(peer))
+                steps.append(events.Gone(peer))
+        if steps:
+            self._withdraw()
+            self.handle(*steps)
         self.wake()
 
-    def on_note(self, peer: str, note: AverageNote) -> None:
+    def on_note(self, peer: str, note: CallNote) -> None:
         """Take a member's note with this call's key."""
         if peer not in self._linked or peer not in self._partners.overlay.links:
             return
         if isinstance(note, AverageOver):
             if note.number > self._number:
-                self.next_numbers[peer] = note.number
+                self.last_numbers[peer] = note.number
         elif note.number != self._number:
-            return
-        elif isinstance(note, AverageDiffers):
+            if peer in self._used.callers and peer not in self.kept_group:
+                self._withdraw()  # it will call again
+        elif isinstance(note, AverageAgain):
+            self._on_offer(peer)
+        else:
+            self._withdraw()
+            self._on_step(peer, note)
+        self.wake()
+
+    def _on_offer(self, peer: str) -> None:
+        if self._offer is not None and peer in self.kept_group:
+            self._compare_offers()
+        else:  # this peer's notes make the member withdraw its offer
+            self._withdraw()
+            self.handle(events.Linked(peer))
+
+    def _on_step(self, peer: str, note: AverageStep | AverageDiffers) -> None:
+        if isinstance(note, AverageDiffers):
             if peer not in self._differences:
                 self._send_description(peer)
             name = self._partners.local.name_of(peer)
             self._differences[peer] = _difference(self._description, note.description, name)
-        elif note.layout != self._layout:
-            if isinstance(note.note, GroupTerms):
+            return
+        if note.layout != self._layout:
+            if note.is_calling:
                 self._send_description(peer)
-        else:
-            self._differences.pop(peer, None)
-            if peer not in self._approved.members:
-                self._approved = replace(self._approved, members=self._approved.members | {peer})
-                self.handle(events.Approved(self._approved))
-            # Peers without learners have no data link by themselves, also after a lost link.
-            self._partners.overlay.links[peer].data_wanted.set()
-            self.handle(events.Received(peer, note.note))
-        self.wake()
+            return
+        self._differences.pop(peer, None)
+        steps: list[events.Event] = []
+        if peer not in self._approved.members:
+            self._approved = replace(self._approved, members=self._approved.members | {peer})
+            steps.append(events.Approved(self._approved))
+        if note.is_calling and self._partners.keeps_groups(peer):
+            self._named[peer] = note.peers
+        if note.is_calling and peer in self._uninformed:  # it may have withdrawn its offer
+            self._uninformed.remove(peer)
+            steps.append(events.Linked(peer))
+        # Peers without learners have no data link by themselves, also after a lost link.
+        self._partners.overlay.links[peer].data_wanted.set()
+        self.handle(*steps, events.Received(peer, note.note))
 
     def _send_notes(self) -> None:
         """Send only the newest note of each kind, because it replaces the earlier ones."""
+        step = partial(AverageStep, self._key, self._number, self._layout)
         for peer in sorted(self._unsent.keys() & self._linked):
             notes = self._unsent[peer]
-            self.sent_notes[peer] += len(notes)
-            for note in filter(None, (notes.get(GroupTerms), notes.get(SumState))):
-                self._partners.send(peer, AverageStep(self._key, self._number, self._layout, note))
+            if GroupTerms in notes:
+                self._send(peer, step(notes[GroupTerms], self._peers))
+            if SumState in notes:
+                self._send(peer, step(notes[SumState]))
         self._unsent.clear()
+
+    def _send(self, peer: str, note: CallNote) -> None:
+        self.sent_notes[peer] += 1
+        self._partners.send(peer, note)
 
     def _send_description(self, peer: str) -> None:
         note = AverageDiffers(self._key, self._number, _shortened(self._description))

@@ -2,7 +2,8 @@
 
 A peer has links to few members, but a group sum needs one between any two. So a peer that uses
 `average` says so in a notice, and all such members keep links to each other. The notice names no
-key, so it need not change with each call. It is withdrawn after LINKED_S without a call.
+key, so it need not change with each call. It is withdrawn after LINKED_S without a call,
+unless the peer keeps a mean.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from collections.abc import Iterable
 import trio
 
 from daemon.job.posting.notices import Notices
-from daemon.job.state.average_notes import AVERAGES_SINCE, AverageNote
+from daemon.job.state.average_notes import AVERAGES_SINCE, KEPT_SINCE, AverageNote
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import NOTES
 from daemon.job.state.topics import AVERAGES
@@ -62,6 +63,10 @@ class Partners:
         """Whether a member is linked, and its release has no `average`."""
         return peer in self.overlay.links and self.overlay.version_of(peer) < AVERAGES_SINCE
 
+    def keeps_groups(self, peer: str) -> bool:
+        """Whether a linked member's release knows kept groups and kept means."""
+        return self.overlay.version_of(peer) >= KEPT_SINCE
+
     def linking_until(self, named: frozenset[str] | None) -> float:
         """Return until when new links to admitted members are worth waiting for."""
         unlinked = self.admitted(self._wanted_since.keys() - self.overlay.links.keys(), named)
@@ -69,4 +74,4 @@ class Partners:
 
     def send(self, peer: str, note: AverageNote) -> None:
         """Send a note. It has no values of a tensor, and passes no job's gate."""
-        self.overlay.send_note(peer, NOTES.encode(note))
+        self.overlay.send_note(peer, NOTES.encode(note, self.overlay.version_of(peer)))

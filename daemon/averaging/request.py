@@ -12,7 +12,8 @@ from learner.protocol.shared_memory import Payload
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """`peers` has the ids of those that may be in the mean, this peer included; None admits all."""
+    """`peers` has the ids of those that may be in the mean, this peer included; None admits all.
+    `after` is the number of the mean that this call's mean has to follow; None takes any."""
 
     key: str
     weight: float
@@ -21,14 +22,28 @@ class Request:
     is_masked: bool
     timeout_s: float
     grace_s: float
+    after: int | None
+    keeps_mean: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Lookup:
+    """A request for the last mean of a key. `peers` has the ids of those that may give it."""
+
+    key: str
+    peers: frozenset[str] | None
+    timeout_s: float
 
 
 @dataclass(frozen=True, slots=True)
 class Mean:
-    """The `parts` in a row are the mean's bytes, without padding. `weights` are by member."""
+    """The `parts` in a row are the mean's bytes, without padding. `weights` are by member. The
+    first mean of a key has the `number` 1. `audience`: who may fetch it; None is any member."""
 
     parts: Sequence[Payload]
     weights: Mapping[str, float]
+    number: int
+    audience: frozenset[str] | None = frozenset()
 
 
 class AverageFailed(Exception):

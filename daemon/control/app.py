@@ -1,6 +1,6 @@
 """The control API over HTTP and websocket, as an ASGI application.
 
-POST /rpc, websocket /rpc, GET /metrics, GET /healthz, POST /average, and the paths of
+POST /rpc, websocket /rpc, GET /metrics, GET /healthz, GET and POST /average, and the paths of
 `control.transfers`.
 
 /rpc/NAME is about another job than the one that this peer trains. `control.listener` serves it,
@@ -141,8 +141,8 @@ class ControlApp:
             case verb, "/average" if self._average is not None:
                 if right is not Right.ADMIN:
                     raise TokenRefused(403, "average needs the admin token\n", ONLY_READS)
-                if verb != "POST":
-                    raise NotAdmitted(405, "POST a safetensors file\n")
+                if verb not in ("POST", "GET"):
+                    raise NotAdmitted(405, "POST a safetensors file, or GET the last mean\n")
                 with scope["state"]["large_reads"]():
                     await self._average(scope, receive_if_admitted, send)
             case _ if path in PATHS and self._transfers is not None:

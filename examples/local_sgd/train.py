@@ -7,6 +7,9 @@ from sklearn.datasets import load_digits
 
 import gossipd
 
+KEY = "digits"
+ROUNDS = 30
+
 daemon = gossipd.connect(sys.argv[1])
 number = int(sys.argv[2])
 owners = int(sys.argv[3])
@@ -20,12 +23,33 @@ torch.manual_seed(0)  # all begin with the same weights
 model = torch.nn.Linear(64, 10)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.5)
 
-for round_number in range(30):
+
+def catch_up() -> int:
+    """Load the others' last model, and return the number of its round."""
+    mean = daemon.last_mean(model.state_dict(), key=KEY)
+    if mean is None:
+        return 0
+    model.load_state_dict(mean.value)
+    print(f"going on after round {mean.number}")
+    return mean.number
+
+
+done = catch_up()
+while done < ROUNDS:
     for batch in own[torch.randperm(len(own))].split(64):
         optimizer.zero_grad()
         torch.nn.functional.cross_entropy(model(pixels[batch]), digits[batch]).backward()
         optimizer.step()
-    mean = daemon.average(model.state_dict(), key="digits", weight=len(own), min_peers=owners)
+    try:
+        mean = daemon.average(
+            model.state_dict(), key=KEY, weight=len(own), min_peers=owners, after=done, keep=True
+        )
+    except gossipd.AverageFailed as error:
+        if error.why != "late":
+            raise
+        done = catch_up()  # these weights were trained from an older mean
+        continue
     model.load_state_dict(mean.value)
+    done = mean.number
     accuracy = (model(pixels[is_test]).argmax(1) == digits[is_test]).float().mean()
-    print(f"round {round_number + 1} with {', '.join(mean.peers)}: accuracy {accuracy:.3f}")
+    print(f"round {done} with {', '.join(mean.peers)}: accuracy {accuracy:.3f}")

@@ -13,4 +13,5 @@ Why = Literal[
     "invalid",
     "busy",
     "failed",
+    "not_kept",
 ]

@@ -24,14 +24,45 @@ def test_three_owners_learn_all_digits_with_local_sgd(capfd):
     assert float(last[0]) > 0.9
 
 
+def rounds(text):
+    return [int(number) for number in re.findall(r"^round (\d+)", text, re.MULTILINE)]
+
+
+def run_with_a_kill(partner, victim):
+    """Kill the `victim` after its round 10, and start it again. Returns the last line of each
+    program."""
+    piped = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    with subprocess.Popen(partner, **piped) as first:
+        try:
+            with subprocess.Popen(victim, **piped) as killed:
+                assert any(rounds(line) == [10] for line in killed.stdout)
+                killed.kill()
+            output = subprocess.run(victim, check=True, timeout=120, **piped).stdout
+            theirs = first.communicate(timeout=120)[0]
+        finally:
+            first.kill()
+    assert first.returncode == 0, theirs
+    assert rounds(theirs) == list(range(1, 31))
+    assert min(rounds(output), default=30) > 10  # on a busy machine, the kill may come at the end
+    return theirs.splitlines()[-1], output.splitlines()[-1]
+
+
+def test_a_killed_owner_of_local_sgd_ends_with_its_partner():
+    with open_daemons(2, flags=lambda _: ["--no-learner"]) as (a, b):
+        train = [sys.executable, "-u", ROOT / "examples/local_sgd/train.py"]
+        theirs, ours = run_with_a_kill(
+            [*train, a.data_dir, "0", "2"], [*train, b.data_dir, "1", "2"]
+        )
+    assert ours in (theirs, "going on after round 30")
+    assert float(theirs.split()[-1]) > 0.9
+
+
 @needs_node
-def test_a_node_program_trains_with_a_python_peer(tmp_path):
+def test_a_node_program_trains_with_a_python_peer_and_resumes_after_a_kill(tmp_path):
     with open_daemons(2, flags=lambda _: ["--no-learner"]) as (a, b):
         build(tmp_path, a.data_dir)
         python = [sys.executable, tmp_path / "peer.py", b.data_dir]
-        with subprocess.Popen(python, stdout=subprocess.PIPE) as partner:
-            node = ["node", tmp_path / "build/average.js", a.data_dir]
-            ours = json.loads(subprocess.check_output(node, timeout=120))
-            theirs = json.loads(partner.communicate(timeout=120)[0])
+        node = ["node", tmp_path / "build/average.js", a.data_dir]
+        theirs, ours = map(json.loads, run_with_a_kill(python, node))
     assert ours["peers"] == theirs["peers"] == [ours["name"], theirs["name"]]
     assert ours["weights"] == theirs["weights"] == pytest.approx([2, -3, 1], abs=0.01)

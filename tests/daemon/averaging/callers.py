@@ -1,4 +1,4 @@
-"""Call `POST /average` at peers in memory, with files of the safetensors library."""
+"""Call the path `/average` at peers in memory, with files of the safetensors library."""
 
 import json
 from functools import partial
@@ -34,13 +34,24 @@ async def members(start, names, **settings):
     return started
 
 
-async def average(peer, x, *, after_s=0, leaves_after_s=1e9, key="k", **parameters):
-    """Return the answer: `why`, `peers` and `took_s`, and `value` and `bits` or a `message`."""
+async def average(peer, x, *, after_s=0, **parameters):
+    """Return the answer: `why`, `peers` and `took_s`, and `number`, `value` and `bits` or a
+    `message`."""
     await trio.sleep(after_s)
     if isinstance(x, int | float):
         x = torch.full((5,), float(x))
     tensors = x if isinstance(x, dict) else {"value": x}
     body = x if isinstance(x, bytes) else safetensors.torch.save(tensors)
+    return await _request(peer, "POST", body, is_dict=isinstance(x, dict), **parameters)
+
+
+async def last_mean(peer, *, after_s=0, **parameters):
+    """Return the answer as `average` does. `why` is 'none' if the key has had no mean."""
+    await trio.sleep(after_s)
+    return await _request(peer, "GET", b"", is_dict=False, **parameters)
+
+
+async def _request(peer, method, body, *, is_dict, leaves_after_s=1e9, key="k", **parameters):
     began = trio.current_time()
     incoming = [{"type": "http.request", "body": body}]
     sent = []
@@ -55,6 +66,7 @@ async def average(peer, x, *, after_s=0, leaves_after_s=1e9, key="k", **paramete
         sent.append(message)
 
     scope = {
+        "method": method,
         "query_string": urlencode({"key": key, **parameters}, doseq=True).encode(),
         "headers": [(b"content-length", b"%d" % len(body))],
     }
@@ -65,6 +77,8 @@ async def average(peer, x, *, after_s=0, leaves_after_s=1e9, key="k", **paramete
     took_s = trio.current_time() - began
     if not sent:
         return SimpleNamespace(why="left", took_s=took_s)
+    if sent[0]["status"] == 204:
+        return SimpleNamespace(why="none", took_s=took_s)
     data = b"".join(message["body"] for message in sent[1:])
     if sent[0]["status"] != 200:
         error = json.loads(data)["error"]
@@ -72,10 +86,16 @@ async def average(peer, x, *, after_s=0, leaves_after_s=1e9, key="k", **paramete
             message=error["message"], took_s=took_s, was_read=not incoming, **error["data"]
         )
     end = 8 + int.from_bytes(data[:8], "little")
-    names = json.loads(json.loads(data[8:end])["__metadata__"]["peers"])
+    metadata = json.loads(data[8:end])["__metadata__"]
     mean = safetensors.torch.load(data)
-    value = mean if isinstance(x, dict) else mean["value"]
-    return SimpleNamespace(why=None, peers=names, value=value, bits=data[end:], took_s=took_s)
+    return SimpleNamespace(
+        why=None,
+        peers=json.loads(metadata["peers"]),
+        number=int(metadata["number"]),
+        value=mean if is_dict else mean["value"],
+        bits=data[end:],
+        took_s=took_s,
+    )
 
 
 async def together(*calls):

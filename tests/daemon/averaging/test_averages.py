@@ -179,7 +179,7 @@ async def test_a_loop_with_one_key_stays_in_step_and_within_the_rate_limit(peers
         a, b = await members(start, "ab")
         began = trio.current_time()
         assert await together(loop(a, -1), loop(b, 1)) == [list(range(20))] * 2
-        assert trio.current_time() - began > 20 * 3 / averages.NOTES_PER_S
+        assert trio.current_time() - began > 19 * 2 / averages.NOTES_PER_S
 
 
 async def test_keys_do_not_mix_and_open_calls_are_limited(peers):

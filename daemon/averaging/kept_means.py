@@ -1,0 +1,111 @@
+"""The last means that callers have asked this peer to keep, and to whom it gives them.
+
+Rules kept here:
+- a key has one kept mean at most. The next mean of that key replaces it, or ends it;
+- a member gets a mean only if all members of the mean have admitted it with their `peers`, and if
+  the owner's blocks and settings allow that at the moment of the request;
+- a mean is given only after that is in the audit log, and it is in the record of what was sent;
+- Overflow rule: beyond `control.average_mb` in all, the oldest means are dropped.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+from collections.abc import Callable
+from dataclasses import dataclass
+
+import trio
+
+from daemon.averaging.layout import Layout
+from daemon.averaging.partners import Partners
+from daemon.averaging.policy import Policy
+from daemon.averaging.request import AverageFailed, Mean, Request
+from daemon.storage import audit
+from overlay.transfer.data_link import Blob, FetchFailed
+
+KEPT = "kept mean"  # the stream, and the name in the record of what was sent
+AUDIT_S = 3600.0  # a member's requests share an entry for so long, as a caller's equal calls do
+
+
+@dataclass(frozen=True, slots=True)
+class _Kept:
+    file: Blob  # a safetensors file; its version is the mean's number
+    audience: frozenset[str] | None
+    is_masked: bool
+    is_named: bool
+
+
+class KeptMeans:
+    """They are kept by the digests of their keys."""
+
+    def __init__(self, partners: Partners, policy: Callable[[], Policy]) -> None:
+        self._partners = partners
+        self._policy = policy
+        self._means: dict[str, _Kept] = {}  # the oldest comes first
+        self._size_bytes = 0
+        self._audited_until: dict[str, float] = {}  # by member
+
+    def __bool__(self) -> bool:
+        return bool(self._means)
+
+    async def keep(self, key: str, request: Request, layout: Layout, mean: Mean) -> None:
+        """Copy a mean, because its parts are in memory that the next call needs."""
+        self.drop(key)
+        header = layout.header({"weights": json.dumps(mean.weights)})
+        data = await trio.to_thread.run_sync(b"".join, [header, *mean.parts])
+        while self._means and self._size_bytes + len(data) > self._policy().max_bytes:
+            self.drop(next(iter(self._means)))
+        file = Blob(mean.number, key, 0, data)
+        self._means[key] = _Kept(file, mean.audience, request.is_masked, request.peers is not None)
+        self._size_bytes += len(data)
+
+    def drop(self, key: str) -> None:
+        """Free a key's mean, if it has one."""
+        if (kept := self._means.pop(key, None)) is not None:
+            self._size_bytes -= len(kept.file.data)
+
+    def own(self, key: str) -> Blob | None:
+        """Return a key's mean for a program of this peer."""
+        kept = self._means.get(key)
+        return None if kept is None else kept.file
+
+    def number_for(self, peer: str, key: str) -> int:
+        """Return the number of the mean that a member would get, 0 for none."""
+        file = self._file_for(peer, key)
+        return 0 if file is None else file.version
+
+    async def give(self, peer: str, key: str) -> Blob:
+        """Return a key's mean for a member. Raises FetchFailed."""
+        if self._file_for(peer, key) is not None:
+            await self._audit(peer)
+        if (file := self._file_for(peer, key)) is None:  # also if that has changed meanwhile
+            raise FetchFailed("this peer keeps no mean with that key for you")
+        self._partners.local.sent.add(peer, "", KEPT, round=0, size=len(file.data))
+        return file
+
+    def _file_for(self, peer: str, key: str) -> Blob | None:
+        kept = self._means.get(key)
+        if kept is None or not self._partners.admitted([peer], kept.audience):
+            return None
+        try:
+            self._policy().check_sending(is_masked=kept.is_masked, is_named=kept.is_named)
+        except AverageFailed:
+            return None
+        return kept.file
+
+    async def _audit(self, peer: str) -> None:
+        """Raises FetchFailed."""
+        now = trio.current_time()
+        if now < self._audited_until.get(peer, now):
+            return
+        details = {"member": self._partners.local.name_of(peer), "peer": peer}
+        data_dir = self._policy().config.data_dir
+        entry = functools.partial(
+            audit.append, data_dir, audit.DAEMON, "average.given", "", details
+        )
+        try:
+            await trio.to_thread.run_sync(entry)
+        except OSError as error:
+            raise FetchFailed(f"its audit log cannot be written ({error.strerror})") from None
+        self._audited_until[peer] = now + AUDIT_S

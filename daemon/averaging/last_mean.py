@@ -1,0 +1,214 @@
+"""Fetch the last mean of a key from a member that keeps it, without being in a mean.
+
+This peer asks the members that it admits for the number of the key's last mean, and for the number
+of the mean that they keep. It takes the mean only if no member knows of a later one.
+
+Rules kept here:
+- "the key has no mean yet" is said only after all who could know have answered;
+- a member that does not give its mean, or gives an invalid one, is passed over for the next;
+- the caller's owner limits the size before memory is allocated.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterable
+from typing import Annotated
+
+import msgspec
+import trio
+
+from daemon.averaging.arithmetic import SCOPE, Arithmetic
+from daemon.averaging.callers import digest
+from daemon.averaging.kept_means import KEPT
+from daemon.averaging.layout import LENGTH_BYTES, MAX_HEADER_BYTES, METADATA, Layout, malformed
+from daemon.averaging.partners import LINKING_S, Partners
+from daemon.averaging.policy import Policy
+from daemon.averaging.request import AverageFailed, Lookup, Mean
+from daemon.job.state.average_notes import AverageAnswer, AverageQuestion, PeerId
+from gossipd.printable import printable
+from learner.job.secure_sums import MAX_MEMBERS
+from learner.protocol.means import CheckValues
+from learner.protocol.shared_memory import Payload
+from overlay.transfer.data_link import Blob, FetchFailed
+from overlay.wire.messages import Offer
+
+Weights = Annotated[
+    dict[PeerId, Annotated[float, msgspec.Meta(ge=0)]],
+    msgspec.Meta(min_length=1, max_length=MAX_MEMBERS),
+]
+
+
+class LastMean:
+    """One fetch. `number` is that of the last mean of which this peer knows."""
+
+    def __init__(
+        self,
+        partners: Partners,
+        arithmetic: Arithmetic,
+        policy: Policy,
+        *,
+        lookup: Lookup,
+        number: int,
+    ) -> None:
+        self._partners = partners
+        self._arithmetic = arithmetic
+        self._policy = policy
+        self._lookup = lookup
+        self._key = digest(lookup.key)
+        self.number = number
+        self._question = 0
+        self._asked: set[str] = set()
+        self._answers: dict[str, AverageAnswer] = {}
+        self._failures: dict[str, str] = {}  # why members have not given their means
+        self._source = ""  # the member whose mean is on its way
+        self._changed = trio.lowlevel.ParkingLot()
+
+    async def run(self, own: Blob | None) -> tuple[Layout, Mean] | None:
+        """Return the last mean, or None if the key has had none. `own` is the one that this peer
+        keeps. Raises AverageFailed."""
+        with trio.move_on_after(self._lookup.timeout_s):
+            await self._ask()
+            self.number = max([self.number, *(answer.number for answer in self._answers.values())])
+            if not self.number:
+                return None
+            if own is not None and own.version >= self.number:
+                return await self._opened(own.data, own.version)
+            if not self._keepers():
+                await self._ask()  # a keeper may have answered just before that mean was complete
+            for peer in self._keepers():
+                try:
+                    return await self._fetch(peer)
+                except FetchFailed as error:
+                    self._failures[peer] = printable(str(error)[:200])
+            raise self._not_kept()
+        raise self._timed_out()
+
+    def on_answer(self, peer: str, answer: AverageAnswer) -> None:
+        """Take a member's answer, if it is for this fetch."""
+        if answer.question == self._question and peer in self._asked:
+            self._answers[peer] = answer
+            self._changed.unpark_all()
+
+    def follow(self, relinked: str = "") -> None:
+        """Take over changes of links, members and blocks. `relinked` may have missed a question."""
+        self._asked.discard(relinked)
+        self._changed.unpark_all()
+
+    # Asking.
+
+    async def _ask(self) -> None:
+        """Wait for all answers. Once a mean is known, a missing one costs LINKING_S at most."""
+        self._question = secrets.randbits(53)
+        self._asked = set()
+        self._answers = {}
+        now = trio.current_time()
+        enough_at = now + min(LINKING_S, self._lookup.timeout_s / 4)
+        with trio.CancelScope() as scope:
+            while silent := self._silent():
+                for peer in sorted((silent & self._partners.overlay.links.keys()) - self._asked):
+                    self._asked.add(peer)
+                    self._partners.send(peer, AverageQuestion(self._key, self._question))
+                if self.number or any(answer.number for answer in self._answers.values()):
+                    scope.deadline = enough_at
+                await self._changed.park()
+
+    def _silent(self) -> set[str]:
+        """Return the members that could know of a mean, and have not answered. A peer without
+        links has not heard yet who uses `average`."""
+        partners = self._partners
+        overlay = partners.overlay
+        possible = {*partners.users(), *overlay.links}
+        if not overlay.links:
+            possible = {record.peer_id for record in overlay.members.live()}
+        older = {peer for peer in overlay.links if not partners.keeps_groups(peer)}
+        return partners.admitted(possible, self._lookup.peers) - older - self._answers.keys()
+
+    def _keepers(self) -> list[str]:
+        """Return the members that offer the last mean, in a random order to share the load."""
+        keepers = [peer for peer, answer in self._answers.items() if answer.kept >= self.number]
+        return sorted(keepers, key=lambda peer: digest((self._question, peer)))
+
+    # Fetching.
+
+    async def _fetch(self, peer: str) -> tuple[Layout, Mean]:
+        """Raises FetchFailed, and AverageFailed if the mean is too large."""
+        sizes = []
+
+        def check(offer: Offer) -> None:
+            sizes.append(offer.size_bytes)
+            if offer.size_bytes > self._policy.max_bytes:
+                raise FetchFailed("it is too large")
+            if not self.number <= offer.version < 2**53:
+                raise FetchFailed("it offers another mean")
+
+        self._source = peer
+        overlay = self._partners.overlay
+        try:
+            offer, file = await overlay.fetch(peer, f"{SCOPE}#{self._key}", KEPT, 0, check=check)
+        except FetchFailed:
+            self._policy.check_size(max(sizes, default=0))
+            raise
+        if not self._partners.admitted([peer], self._lookup.peers):
+            raise FetchFailed("the owner has blocked it")
+        try:
+            return await self._opened(file, offer.version)
+        except AverageFailed as error:
+            if error.why == "failed":
+                raise
+            raise FetchFailed("it has sent an invalid mean") from None
+
+    async def _opened(self, file: Payload, number: int) -> tuple[Layout, Mean]:
+        """Check a kept mean's file. Raises AverageFailed."""
+        data = memoryview(file)
+        header_bytes = int.from_bytes(data[:LENGTH_BYTES], "little")
+        if header_bytes > MAX_HEADER_BYTES:
+            raise malformed("its header is too long")
+        header = bytes(data[LENGTH_BYTES : LENGTH_BYTES + header_bytes])
+        values = data[LENGTH_BYTES + header_bytes :]
+        layout = Layout(header)
+        places = [slice(*entry.data_offsets) for entry in layout.entries.values()]
+        if len(values) != layout.size_bytes or layout.places_in_file_order != places:
+            raise malformed("its tensors do not fit its header")
+        try:
+            weights = msgspec.json.decode(
+                msgspec.json.decode(header)[METADATA]["weights"], type=Weights
+            )
+        except (msgspec.DecodeError, KeyError, TypeError):
+            raise malformed("it has no weights") from None
+        checked, _ = await self._arithmetic.compute(
+            CheckValues(layout.runs, is_masked=False), values
+        )
+        if checked.invalid is not None:
+            raise malformed("it has a number that cannot be averaged")
+        self.number = number
+        return layout, Mean([values], weights, number)
+
+    # Errors.
+
+    def _not_kept(self) -> AverageFailed:
+        mean = f"mean {self.number} of the key {self._lookup.key!r}"
+        if self._failures:
+            reasons = (f"{self._names([peer])}: {why}" for peer, why in self._failures.items())
+            text = f"{mean} could not be fetched ({'; '.join(reasons)})"
+            return AverageFailed("lost", text, "call again", self._failures)
+        text = f"no member that has answered keeps {mean} for this peer"
+        remedy = (
+            "a member must call with keep=True, and all must admit this peer; or call average with"
+            " weight=0, which gets the next mean"
+        )
+        return AverageFailed("not_kept", text, remedy, self._silent())
+
+    def _timed_out(self) -> AverageFailed:
+        peers = {self._source} if self._source else self._silent()
+        what = "the data" if self._source else "the answer"
+        text = (
+            f"no last mean of the key {self._lookup.key!r} within {self._lookup.timeout_s:g} s:"
+            f" {what} of {self._names(peers) or 'this daemon'} did not arrive"
+        )
+        return AverageFailed(
+            "timeout", text, "raise the timeout, or check gossipctl members", peers
+        )
+
+    def _names(self, peers: Iterable[str]) -> str:
+        return self._partners.local.names_of(peers)

@@ -1,0 +1,48 @@
+"""What the owner's settings and studies allow `average` to send and to receive."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from daemon.averaging.request import AverageFailed
+from daemon.config.settings import Config
+
+
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """The owner's decisions at one moment. Each check raises AverageFailed."""
+
+    config: Config
+    closed_studies: Sequence[str]  # their names
+
+    @property
+    def max_bytes(self) -> int:
+        """Of one call's tensors, and of all kept means together."""
+        return int(self.config.control.average_mb * 1e6)
+
+    def check_sending(self, *, is_masked: bool, is_named: bool) -> None:
+        """Check that a tensor or a mean may leave this peer."""
+        privacy = self.config.privacy
+        if privacy.require:
+            text = "the owner has set privacy.require, and an average has no differential privacy"
+            raise AverageFailed("refused", text, "train a private job instead")
+        if privacy.secure_aggregation and not is_masked:
+            text = "the owner has set privacy.secure_aggregation, which allows only masked averages"
+            remedy = "give masked=True, and name the members with peers="
+            raise AverageFailed("refused", text, remedy)
+        self.check_members(is_named=is_named)
+
+    def check_members(self, *, is_named: bool) -> None:
+        """Check that a call names its members, if it has to."""
+        if self.closed_studies and not is_named:
+            study = self.closed_studies[0]
+            text = f"this daemon has the closed study {study!r}, and any member could call too"
+            raise AverageFailed("refused", text, "name the members of the mean with peers=")
+
+    def check_size(self, size_bytes: int) -> None:
+        """Check the size of a file with tensors."""
+        if size_bytes > self.max_bytes:
+            limit_mb = self.config.control.average_mb
+            text = f"the tensors have {size_bytes:,} bytes, and the limit is {limit_mb:g} MB"
+            raise AverageFailed("too_large", text, "use several calls, or raise control.average_mb")
