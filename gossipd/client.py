@@ -290,7 +290,7 @@ class _PassingSocket:
 
         if self._descriptors:
             # A sandbox may forbid it. The daemon then answers that it has got no descriptor.
-            with suppress(PermissionError):
+            with suppress(OSError):
                 data = data[channels.send(self._socket, data, self._descriptors) :]
             self._descriptors = []
         self._socket.sendall(data)

@@ -20,14 +20,10 @@ import socket
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import Any
 
 from gossipd.system.shared_memory import MFD_CLOEXEC
 
-if TYPE_CHECKING:
-    import trio
-
-IS_POSSIBLE = sys.platform == "linux"
 F_GET_SEALS = 1034  # conda's builds of Python lack this constant, and the next one
 MADV_HUGEPAGE = 14
 DESCRIPTOR_BYTES = 4
@@ -74,13 +70,14 @@ class PassedMemory:
 
     def free(self) -> None:
         """Free the pages, also if a forked child has the descriptor, and close it."""
-        os.ftruncate(self.descriptor, 0)
+        with suppress(OSError):  # they are then freed with the last descriptor
+            os.ftruncate(self.descriptor, 0)
         self.close()
 
 
 def new_memory() -> PassedMemory:
     """Create empty memory. Raises OSError where the system or a sandbox has none."""
-    libc = ctypes.CDLL(None, use_errno=True) if IS_POSSIBLE else None
+    libc = ctypes.CDLL(None, use_errno=True) if sys.platform == "linux" else None
     if libc is None or not hasattr(libc, "memfd_create"):
         raise OSError(errno.ENOSYS, "this system cannot pass memory")
     descriptor: int = libc.memfd_create(b"gossipd-average", MFD_CLOEXEC)
@@ -89,9 +86,9 @@ def new_memory() -> PassedMemory:
     return PassedMemory(descriptor)
 
 
-async def receive(sock: trio.socket.SocketType, size: int) -> tuple[bytes, PassedMemory | None]:
-    """Receive up to `size` bytes from a Unix socket, and the memory that came with them. Raises
-    OSError."""
+async def receive(sock: Any, size: int) -> tuple[bytes, PassedMemory | None]:
+    """Receive up to `size` bytes from a Unix socket of Trio, and the memory that came with them.
+    Raises OSError."""
     if sys.platform != "linux":
         return await sock.recv(size), None
     else:

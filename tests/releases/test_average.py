@@ -65,6 +65,19 @@ def test_both_versions_get_the_true_mean(peers, masked, named):
         np.testing.assert_array_equal(mean.value, means[0].value)
 
 
+def test_both_versions_get_the_same_bits_of_a_tensor_that_is_large_enough_for_shared_memory(peers):
+    values = dict(zip(peers, np.random.default_rng(0).random((3, 100_000), "f4"), strict=True))
+
+    def average(name):
+        daemon = gossipd.connect(peers[name].data_dir)
+        return daemon.average(values[name], key="large", min_peers=3).value
+
+    with ThreadPoolExecutor(len(peers)) as threads:
+        means = list(threads.map(average, peers))
+    assert len({mean.tobytes() for mean in means}) == 1
+    np.testing.assert_allclose(means[0], np.mean([*values.values()], axis=0), rtol=1e-6)
+
+
 def test_both_know_each_version_and_neither_asks_for_an_upgrade(peers, release):
     job = {"study": {"sites": ["old1", "new1"], "closed": True}}
     run = peers["old1"].call("job.submit", job=job)["run"]
