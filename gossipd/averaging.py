@@ -58,7 +58,7 @@ DTYPES = {
 }
 SHARED_PATH = "/average/shared"
 SHARED_LENGTH = "Shared-Length"  # a header: the size of a file in shared memory
-MIN_SHARED_BYTES = 1 << 18  # fewer pass the socket in less time than the daemon's two threads take
+MIN_SHARED_BYTES = 1 << 20  # measured: fewer bytes pass the socket just as fast
 EXIT_CODES = {"timeout": TIMED_OUT, "refused": NOT_ALLOWED, "invalid": USAGE}
 
 

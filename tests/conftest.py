@@ -79,6 +79,16 @@ def same_initial_weights():
 
 
 @pytest.fixture(autouse=True)
+def no_kept_memory():
+    """Free the memory of `average` now, and not while a later test counts its descriptors."""
+    yield
+    if kept_memory := sys.modules.get("gossipd.kept_memory"):
+        for timer in list(kept_memory._idle):
+            timer.cancel()
+            timer.function()
+
+
+@pytest.fixture(autouse=True)
 def api_as_published():
     """Fail a test that has met an answer, an error or an event unlike its declaration."""
     yield

@@ -66,7 +66,7 @@ def test_both_versions_get_the_true_mean(peers, masked, named):
 
 
 def test_both_versions_get_the_same_bits_of_a_tensor_that_is_large_enough_for_shared_memory(peers):
-    values = dict(zip(peers, np.random.default_rng(0).random((3, 100_000), "f4"), strict=True))
+    values = dict(zip(peers, np.random.default_rng(0).random((3, 300_000), "f4"), strict=True))
 
     def average(name):
         daemon = gossipd.connect(peers[name].data_dir)

@@ -34,7 +34,7 @@ import os, sys, gossipd, numpy
 from gossipd import kept_memory
 
 def is_right(number):
-    x = numpy.full(100_000, number, "f4")
+    x = numpy.full(300_000, number, "f4")
     return (daemon.average(x, key=str(number), min_peers=1, grace=0).value == x).all()
 
 daemon = gossipd.connect(sys.argv[1])
@@ -114,7 +114,6 @@ def test_http_serves_in_a_sandbox(peer, paths, monkeypatch, module, forbidden, e
     def refuse(*_):
         raise OSError(errno.EPERM, "Operation not permitted")
 
-    monkeypatch.setattr(kept_memory, "_idle", {})
     monkeypatch.setattr(module, forbidden, refuse)
     assert mean_of(peer, np.ones(COUNT, "f4")).all()
     assert paths == expected
