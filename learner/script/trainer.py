@@ -5,6 +5,7 @@ Rules kept here:
   a turn give the model of the last completed round, and the script trains on meanwhile;
 - at the end of a turn the script writes its weights to `x`. A turn that fails before changes
   nothing. If the script ends while it writes, some tensors of `x` are those of this turn;
+- a turn that is in a checkpoint is not repeated (`learner.script.unmixed_turn`);
 - a script that has ended before the job leaves its last model, which further rounds mix;
 - a turn that the guard holds back changes nothing, and has no steps;
 - of a private script, no more steps are taken in than the daemon has counted for the turn.
@@ -39,6 +40,7 @@ from learner.script.outliers import TurnGuard
 from learner.script.run_model import RunModel
 from learner.script.server import NO_SCRIPT
 from learner.script.shared_model import NamedTensors
+from learner.script.unmixed_turn import UnmixedTurn
 from learner.training.evaluation import Evaluation
 from learner.training.local_training import Correction, Progress, State
 
@@ -88,6 +90,7 @@ class ScriptTrainer:
         self._drops_momentum = False  # whether the script has to, before its next turn
         self._drawn = 0  # the samples of the last turn, if the script reports them
         self._progress = Progress(None, 0)
+        self._unmixed: UnmixedTurn | None = None
         self._is_working = False  # whether a turn is under way
         self._rests = False
         self._last_turn_s = 0.0
@@ -200,7 +203,8 @@ class ScriptTrainer:
             self.clock.begin_round()
 
     def repeat(self) -> None:
-        """No-op: a script does all steps of a turn anyway."""
+        """The script does all steps of a turn again."""
+        self._unmixed = None
 
     def run(self, steps: int) -> None:
         """One turn of the script. Raises LearnerError (script) if it is not there or ends."""
@@ -213,6 +217,8 @@ class ScriptTrainer:
         if self._job.privacy.active and self.rate != self._planned_rate:
             raise LearnerError("script", "another script is attached, with other batches")
         self._script.send_warnings()
+        if self._resume_turn():
+            return
         self._send_turn(steps)
         began = time.monotonic()
         self._is_working = True
@@ -230,6 +236,22 @@ class ScriptTrainer:
             self._is_working = False
         self._last_turn_s = time.monotonic() - began
         self._note_progress(done)
+        # With secure aggregation, a checkpoint has the joint model, without this turn.
+        if done["steps"] and not self._script.has_ended and not self.model.is_joint:
+            self._unmixed = UnmixedTurn(self._round, self._progress, self._drawn)
+
+    def _resume_turn(self) -> bool:
+        """Use this round's turn from the checkpoint, and return whether there is one. Raises
+        LearnerError (script) without a script, which the round's evaluations need."""
+        turn = self._unmixed
+        if turn is None or not turn.is_restored or turn.round != self._round:
+            return False
+        if not self.has_script():
+            raise LearnerError("script", NO_SCRIPT)
+        self._unmixed = replace(turn, is_restored=False)
+        self._progress = turn.progress
+        self._drawn = turn.drawn
+        return True
 
     def _send_turn(self, steps: int) -> None:
         training = self._job.training
@@ -384,6 +406,7 @@ class ScriptTrainer:
             put(self.x, ranges, x)
         self._script.note_change(ranges)
         self.model.has_weights = True
+        self._unmixed = None
 
     def reset_optimizer(self) -> None:
         """Let the script drop the steps that it has taken since its last turn."""
@@ -424,6 +447,8 @@ class ScriptTrainer:
         }
         if self.guard is not None:
             script_state |= self.guard.state()
+        if self._unmixed is not None:
+            script_state |= self._unmixed.state()
         return {**self.model.state(copy=copy), **script_state}
 
     def restore(self, state: State) -> None:
@@ -431,6 +456,7 @@ class ScriptTrainer:
         if "x" not in state or state["x"].shape != self.x.shape:
             raise LearnerError("checkpoint", ANOTHER_MODEL)
         self.put(state["x"])
+        self._unmixed = UnmixedTurn.from_state(state)
         self._script.drop_own_steps()
         if SAMPLES_KEY in state:
             self._script.samples = int(state[SAMPLES_KEY])

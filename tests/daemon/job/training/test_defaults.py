@@ -150,6 +150,9 @@ async def test_a_run_that_gives_way_goes_on_at_its_round(peers, begins):
         bob = await start("bob", work_s=1.0)
         await ann.until(lambda: bob.id in ann.overlay.links)
         training = {"rounds": 20, "local_steps": 2, "min_peers": 2, "checkpoint_every": 100}
+        # The scripts' loss is their count of steps. It jumps while they train without a learner,
+        # for as long as their threads get to run, and the guard would discard steps for that.
+        training["guard"] = False
         await ann.call("job.submit", job=SCRIPT | {"training": training | begins})
         scripts = [Script(peer.config.data_dir, {"w": torch.zeros(2)}) for peer in (ann, bob)]
         await ann.until(lambda: ann.progress.position.round >= 5)
@@ -160,8 +163,9 @@ async def test_a_run_that_gives_way_goes_on_at_its_round(peers, begins):
             assert peer.saw("train.continued")[0]["round"] >= 5
             await peer.until_state("finished")
         rounds = [peer.saw("train.continued")[0]["round"] for peer in (ann, bob)]
-        assert max(rounds) - min(rounds) <= 1
-        # The new job may arrive at any point of a round, so that round's steps may count 0 to 2
-        # times.
+        skipped_rounds = max(rounds) - min(rounds)
+        assert skipped_rounds <= 1
+        # No step counts twice. A peer that is a round behind jumps to its partner's round, perhaps
+        # without that round's two steps, which are one step of the mean.
         for script in scripts:
-            assert script.ended().model["w"].tolist() == pytest.approx([-40, -40], abs=2)
+            assert script.ended().model["w"].tolist() in ([-40] * 2, [-40 + skipped_rounds] * 2)

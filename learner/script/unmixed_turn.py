@@ -1,0 +1,43 @@
+"""A script's turn whose steps are in the model, while its round is not mixed yet.
+
+A checkpoint of that moment has the number of the round before. So it also keeps the turn, and the
+run that resumes there goes on with the exchange. Otherwise the round's steps would count twice.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+
+import torch
+
+from learner.training.local_training import Progress, State
+
+TURN_KEY = "script.turn"  # in a checkpoint: round, steps, drawn samples and loss, float64 [4]
+
+
+@dataclass(frozen=True, slots=True)
+class UnmixedTurn:
+    """The turn of `round`, which has `drawn` so many samples. One that `is_restored` comes from a
+    checkpoint, and takes the place of the script's next turn in that round."""
+
+    round: int
+    progress: Progress
+    drawn: int
+    is_restored: bool = False
+
+    def state(self) -> State:
+        """Return the tensors for a checkpoint."""
+        losses = self.progress.losses
+        loss = math.nan if losses is None else float(losses[0])
+        values = [self.round, self.progress.steps, self.drawn, loss]
+        return {TURN_KEY: torch.tensor(values, dtype=torch.float64)}
+
+    @classmethod
+    def from_state(cls, state: State) -> UnmixedTurn | None:
+        """Return the turn of a checkpoint, if it has one."""
+        if TURN_KEY not in state:
+            return None
+        round, steps, drawn, loss = state[TURN_KEY].tolist()
+        losses = None if math.isnan(loss) else torch.tensor([loss])
+        return cls(int(round), Progress(losses, int(steps)), int(drawn), is_restored=True)
