@@ -7,6 +7,7 @@ Rules kept here:
 - every error has a code, a message and `data.kind`, a stable name for programs; no traceback;
 - a batch is answered in order, one member after the other, up to MAX_BATCH;
 - a request that is nested deeper than MAX_DEPTH is refused before it is processed;
+- a number without a fraction, such as 2.0, is an integer, as in JSON Schema;
 - a read-only caller reaches only methods that change nothing.
 """
 
@@ -196,8 +197,7 @@ def _called(item: Any, caller: _Caller) -> tuple[Method, dict[str, Any]]:
         wanted = ", ".join(str(p).replace(" = ", "=") for p in method.parameters.values())
         message = f"{method.name}({wanted}): {error['data']}"
         raise RpcError(Code.INVALID_PARAMS, message)
-    _check_types(method, arguments)
-    return method, arguments
+    return method, _checked(method, arguments)
 
 
 def _bound(item: Any, method: Method | None) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -221,14 +221,37 @@ def _bound(item: Any, method: Method | None) -> tuple[dict[str, Any], dict[str, 
     return arguments, response.get("error", {}) if isinstance(response, dict) else {}
 
 
-def _check_types(method: Method, arguments: dict[str, Any]) -> None:
+def _checked(method: Method, arguments: dict[str, Any]) -> dict[str, Any]:
+    """Return the arguments in the types of their parameters. Raises RpcError."""
     parameters = method.parameters
+    checked = {}
     for name, value in arguments.items():
         hint = parameters[name].annotation
-        if not _fits(value, hint):
+        checked[name] = _with_integers(value, hint)
+        if not _fits(checked[name], hint):
             wanted, given = describe(hint), json.dumps(value)[:80]
             message = f"{method.name}: {name} must be {wanted}, not {given}"
             raise RpcError(Code.INVALID_PARAMS, message)
+    return checked
+
+
+def _with_integers(value: Any, hint: Any) -> Any:
+    """Turn floats without a fraction into int wherever `hint` has that type, at any depth."""
+    origin = typing.get_origin(hint)
+    inner = typing.get_args(hint)
+    if hint is int and type(value) is float and value.is_integer():
+        return int(value)
+    if origin in (types.UnionType, typing.Union):
+        for alternative in inner:
+            value = _with_integers(value, alternative)
+    elif origin is list and type(value) is list:
+        return [_with_integers(item, inner[0]) for item in value]
+    elif origin is dict and type(value) is dict:
+        return {key: _with_integers(item, inner[1]) for key, item in value.items()}
+    elif typing.is_typeddict(hint) and type(value) is dict:
+        hints = typing.get_type_hints(hint)
+        return {key: _with_integers(item, hints.get(key)) for key, item in value.items()}
+    return value
 
 
 def describe(hint: Any) -> str:

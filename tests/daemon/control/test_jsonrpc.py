@@ -4,6 +4,7 @@ import re
 import subprocess
 import sys
 from functools import partial
+from typing import Annotated, NotRequired, TypedDict
 
 import pytest
 import trio
@@ -244,7 +245,8 @@ def test_an_unknown_method_is_named():
         ("subtract", {"minuend": 1, "subtrahend": 2, "extra": 3}, "extra"),
         ("subtract", ["1", 2], "minuend must be integer, not \"1\""),
         ("subtract", [True, 2], "minuend must be integer, not true"),
-        ("subtract", [1.0, 2], "minuend must be integer, not 1.0"),
+        ("subtract", [2.5, 2], "minuend must be integer, not 2.5"),
+        ("total", [[1.0, 2.5]], "numbers must be array, not [1.0, 2.5]"),
         ("total", ["12"], "numbers must be array"),
         ("total", [[1, "2"]], "numbers must be array"),
         ("total", [[1], None], "scale must be number, not null"),
@@ -258,6 +260,35 @@ def test_wrong_parameters_are_named(method, params, named):
     assert response["error"]["code"] == -32602
     assert response["error"]["data"]["kind"] == "invalid_params"
     assert named in response["error"]["message"]
+
+
+class Span(TypedDict):
+    rounds: Annotated[NotRequired[int | None], "how many"]
+    seconds: float
+
+
+@pytest.mark.parametrize(
+    ("params", "expected"),
+    [
+        ({"count": 2.0}, "2"),
+        ({"count": 1e3}, "1000"),
+        ({"counts": [1.0, 2]}, "[1, 2]"),
+        ({"scale": 2.0}, "2.0"),
+        ({"spans": {"a": {"rounds": 2.0, "seconds": 2.0}}}, "{'a': {'rounds': 2, 'seconds': 2.0}}"),
+    ],
+)
+async def test_a_number_without_a_fraction_is_an_integer_wherever_one_is_wanted(params, expected):
+    async def show(
+        count: int | None = None,
+        counts: list[int] | None = None,
+        scale: float | None = None,
+        spans: dict[str, Span] | None = None,
+    ) -> str:
+        return repr(count or counts or scale or spans)
+
+    request = {"jsonrpc": "2.0", "id": 1, "method": "show", "params": params}
+    response = await answer(json.dumps(request), {"show": Method("show", "", show, True)})
+    assert json.loads(response)["result"] == expected
 
 
 def test_an_integer_passes_for_a_number_and_null_for_nothing():
