@@ -22,6 +22,7 @@ from daemon.control.auditing import Auditor
 from daemon.control.errors import refused
 from daemon.control.refusals import Refusals
 from daemon.control.transfers import Transfers
+from daemon.control.websocket import OpenWebsockets
 from daemon.events import EventLog
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import JobBoard
@@ -46,6 +47,7 @@ class ControlServer:
     transfers: Transfers
     auditor: Auditor
     refusals: Refusals
+    websockets: OpenWebsockets
     nursery: trio.Nursery
 
 

@@ -1,11 +1,14 @@
 """The event log: numbered events, kept for some time and sent to subscribers.
 
+A reader's *cursor* is the number of the last event that it has seen, or 0 before the first one.
+
 Rules kept here:
-- the numbers increase by one from event to event while the process runs;
+- the numbers increase by one from event to event. They begin at the Unix time in microseconds, so
+  that a restart goes on above the old ones, also after a crash or from a backup;
 - the newest KEPT events of each kind are kept, so that a thousand rounds do not remove the one
   crash among them;
-- a subscriber that is too slow loses events. An event of kind `gap` tells it how many. The daemon
-  never waits for a subscriber.
+- a reader with a cursor gets every later event, or an event of kind `gap`. That holds for polls
+  and subscriptions alike: a subscriber is a cursor, and the daemon never waits for it.
 """
 
 from __future__ import annotations
@@ -13,10 +16,12 @@ from __future__ import annotations
 import logging
 import math
 import time
+from bisect import insort
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Any
 
 import trio
@@ -28,8 +33,8 @@ from overlay.identity.ids import is_id, short
 log = logging.getLogger("gossipd.session")
 
 KEPT = 500
-# Overflow rule: if a subscriber has this many waiting events, new ones are lost and become a gap.
-SUBSCRIBER_BUFFER = 256
+# Whatever the clock says, numbers stay below 2**53, so that JavaScript reads them exactly.
+MAX_START_SEQ = 2**52
 # Warnings that are reported at each attempt, as long as their cause lasts. The log has each once,
 # unless it changes or pauses for PAUSE_S.
 LASTING = ("disk.full", "store.failed", "checkpoint.failed")
@@ -38,7 +43,7 @@ PAUSE_S = 600.0
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """`seq` numbers the process's events from 1; `at` is Unix time in seconds."""
+    """`seq` numbers the events of a log; `at` is Unix time in seconds."""
 
     seq: int
     at: float
@@ -51,53 +56,68 @@ class Event:
 
 
 class Subscription:
-    """The events for one subscriber."""
+    """The events for one subscriber, as an endless asynchronous iterator."""
 
-    def __init__(self, matches: Callable[[str], bool]) -> None:
-        self._matches = matches
-        self._send, self._receive = trio.open_memory_channel[Event](SUBSCRIBER_BUFFER)
-        self._lost = 0
-        self._last: Event | None = None
+    def __init__(self, events: EventLog, prefix: str, since: int) -> None:
+        self._events = events
+        self._prefix = prefix
+        self._unread = deque(events.since(since, prefix=prefix, limit=None))
+        self._cursor = events.newest_seq
+        self._added = trio.Event()
 
-    def offer(self, event: Event) -> None:
-        """Queue an event if the subscriber wants it and its queue is not full."""
-        if not self._matches(event.kind):
-            return
-        try:
-            self._send.send_nowait(event)
-        except trio.WouldBlock:
-            self._lost += 1
+    def on_added(self, event: Event) -> None:
+        """Wake the subscriber if it wants this event."""
+        if event.kind.startswith(self._prefix):
+            self._added.set()
 
     def __aiter__(self) -> Subscription:
-        """Iterate over the events; an event of kind `gap` has the number of events lost before."""
         return self
 
     async def __anext__(self) -> Event:
-        if self._lost and self._last and self._receive.statistics().current_buffer_used == 0:
-            lost, self._lost = self._lost, 0
-            return Event(self._last.seq, self._last.at, "gap", {"lost": lost})
-        self._last = await self._receive.receive()
-        return self._last
+        if self._unread:
+            await trio.lowlevel.checkpoint()
+        while not self._unread:
+            await self._added.wait()
+            self._added = trio.Event()
+            self._unread.extend(self._events.since(self._cursor, prefix=self._prefix, limit=None))
+            self._cursor = self._events.newest_seq
+        return self._unread.popleft()
 
 
 class EventLog:
-    """All events of this process, newest last."""
+    """The events of one job in this process. The first job's log also has those of the daemon."""
 
     def __init__(self, clock: Callable[[], float] = time.time, *, job: str = "") -> None:
         """`job`: the id of an added job, which the log names with its events."""
-        self._clock, self._about = clock, {"in_job": job} if job else {}
+        self.start_seq = 1 + int(clock() * 1e6) % MAX_START_SEQ
+        """The cursor before the first event."""
+        self.newest_seq = self.start_seq
+        """The cursor after the newest event."""
+        self._clock = clock
+        self._about = {"in_job": job} if job else {}
         self._events: dict[str, deque[Event]] = {}
+        self._dropped: dict[str, int] = {}  # by kind: the newest number that is no longer kept
         self._subscriptions: set[Subscription] = set()
-        self._seq = 0
         self._logged: dict[str, tuple[str, float]] = {}  # by LASTING kind: the last line, and when
+        self._of_jobs: dict[str, EventLog] = {}
+
+    def of_job(self, job: str) -> EventLog:
+        """Return the log of an added job. It lasts as long as this one, so its subscribers go on
+        when the job is opened anew."""
+        if job not in self._of_jobs:
+            self._of_jobs[job] = EventLog(self._clock, job=job)
+        return self._of_jobs[job]
 
     def add(self, kind: str, data: dict[str, Any] | None = None) -> Event:
         """Record an event and send it to the subscribers."""
-        self._seq += 1
-        event = Event(self._seq, self._clock(), kind, _finite(data or {}))
-        self._events.setdefault(kind, deque(maxlen=KEPT)).append(event)
+        self.newest_seq += 1
+        event = Event(self.newest_seq, self._clock(), kind, _finite(data or {}))
+        kept = self._events.setdefault(kind, deque())
+        kept.append(event)
+        if len(kept) > KEPT:
+            self._dropped[kind] = kept.popleft().seq
         for subscription in self._subscriptions:
-            subscription.offer(event)
+            subscription.on_added(event)
         return event
 
     def report(self, kind: str, data: dict[str, Any]) -> None:
@@ -112,20 +132,49 @@ class EventLog:
         log.log(level, "%s %s", kind, line)
 
     def clear(self) -> None:
-        """Forget all events. Their numbers go on, for the subscribers."""
+        """Forget all events, also those of added jobs. The numbers go on."""
+        self._dropped |= {kind: kept[-1].seq for kind, kept in self._events.items()}
         self._events.clear()
         self._logged.clear()
+        for events in self._of_jobs.values():
+            events.clear()
 
-    def since(self, seq: int, *, prefix: str = "", limit: int = 1000) -> list[Event]:
-        """The kept events with numbers above `seq`; only the newest `limit`."""
-        kinds = (events for kind, events in self._events.items() if kind.startswith(prefix))
-        found = sorted((e for events in kinds for e in events if e.seq > seq), key=_number)
-        return found[-limit:] if limit else []
+    def since(self, cursor: int, *, prefix: str = "", limit: int | None = 1000) -> list[Event]:
+        """Return the newest `limit` kept events after `cursor` whose kind begins with `prefix`.
+
+        Unless `cursor` is 0, gaps stand for the others, whatever `prefix` and `limit` are. A gap
+        has the number of the last event that it stands for, so the next call does not repeat it."""
+        if cursor > 0 and not self.start_seq <= cursor <= self.newest_seq:
+            restart = self._gap(self.start_seq, "restart", lost=0)
+            return [restart, *self.since(self.start_seq, prefix=prefix, limit=limit)]
+        events: list[Event] = []
+        for kind, kept in self._events.items():
+            if kept[-1].seq > cursor and kind.startswith(prefix):
+                events += takewhile(lambda event: event.seq > cursor, reversed(kept))
+        events.sort(key=_number)
+        beyond_limit = [] if limit is None else events[: max(0, len(events) - limit)]
+        events = events[len(beyond_limit) :]
+        if cursor <= 0:
+            return events
+
+        dropped = [
+            seq for kind, seq in self._dropped.items() if seq > cursor and kind.startswith(prefix)
+        ]
+        if missed := [*dropped, *map(_number, beyond_limit)]:
+            # With a prefix, it is not known how many of the dropped events had it.
+            lost = len(missed) if prefix else self.newest_seq - cursor - len(events)
+            gap = self._gap(max(missed), "overflow" if dropped else "limit", lost=lost)
+            insort(events, gap, key=_number)
+        return events
+
+    def _gap(self, seq: int, cause: str, *, lost: int) -> Event:
+        return Event(seq, self._clock(), "gap", {"lost": lost, "cause": cause})
 
     @contextmanager
-    def subscribe(self, prefix: str = "") -> Iterator[Subscription]:
-        """Subscribe to events whose kind begins with `prefix`, until the block ends."""
-        subscription = Subscription(lambda kind: kind.startswith(prefix))
+    def subscribe(self, prefix: str = "", *, since: int | None = None) -> Iterator[Subscription]:
+        """Subscribe to events whose kind begins with `prefix`, until the block ends: those after
+        the cursor `since`, or the new ones."""
+        subscription = Subscription(self, prefix, self.newest_seq if since is None else since)
         self._subscriptions.add(subscription)
         try:
             yield subscription

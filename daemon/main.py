@@ -122,6 +122,7 @@ async def run_node(
                         await _erase(node)
                         store = open_own_store(config.data_dir)
                         credentials = _open_credentials(config)
+                await control.websockets.close()
                 nursery.cancel_scope.cancel()
         finally:
             store.close()

@@ -7,7 +7,7 @@ import json
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from wsproto import ConnectionType, WSConnection
+from wsproto import ConnectionState, ConnectionType, WSConnection
 from wsproto.events import (
     AcceptConnection,
     CloseConnection,
@@ -18,6 +18,7 @@ from wsproto.events import (
     Request,
     TextMessage,
 )
+from wsproto.frame_protocol import CloseReason
 
 from gossipd.client import (
     NOT_ALLOWED,
@@ -32,12 +33,16 @@ from gossipd.client import (
 if TYPE_CHECKING:
     from gossipd.api.events import Event as DaemonEvent
 
+NORMAL_ENDS = (CloseReason.NORMAL_CLOSURE, CloseReason.GOING_AWAY)
 REASON_BYTES = 500
 WAKE_S = 1.0  # Windows handles Ctrl-C only between two reads
 
 
 def follow(target: Target, *, prefix: str, since: int | None) -> Iterator[DaemonEvent]:
-    """Yield events as they happen, until the daemon stops. Raises ControlError."""
+    """Yield the events after the number `since`, and then new ones, until the daemon stops. An
+    event of kind `gap` stands for those that are missing, whatever `prefix` is.
+
+    Raises ControlError, also if the connection breaks or the token is revoked."""
     headers = target.headers()
     host = headers.pop("Host")
     params = {"prefix": prefix, **({} if since is None else {"since": since})}
@@ -88,7 +93,18 @@ class Websocket:
                         yield text
                         text = ""
                 elif isinstance(event, CloseConnection):
+                    self._on_close(event)
                     return
+
+    def _on_close(self, event: CloseConnection) -> None:
+        """Answer a close frame. Raises ControlError unless the events have come to their end."""
+        if self._state.state is ConnectionState.REMOTE_CLOSING:
+            self._send(event.response())
+        if event.code not in NORMAL_ENDS:
+            is_revoked = event.code == CloseReason.POLICY_VIOLATION
+            reason = event.reason or f"websocket code {int(event.code)}"
+            message = f"the daemon ended the event stream: {reason}"
+            raise ControlError(NOT_ALLOWED if is_revoked else UNREACHABLE, message)
 
     def _send(self, event: Event) -> None:
         with contextlib.suppress(OSError):  # the next recv reports a lost connection

@@ -20,7 +20,9 @@ def add_commands(commands: Commands) -> None:
         "gossipctl events --prefix member.", "gossipctl events --follow",
     )  # fmt: skip
     events.add_argument("--follow", action="store_true", help="also show new events as they happen")
-    events.add_argument("--since", type=int, help="only events with a higher number")
+    events.add_argument(
+        "--since", type=int, help="only events after this number; a gap shows missing ones"
+    )
     events.add_argument(
         "--prefix", default="", help="only kinds that start with this, for example member."
     )

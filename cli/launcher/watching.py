@@ -24,6 +24,7 @@ LINES_POLL_S = 2.0
 BRIEF_WAIT_S = 2.0  # each round waits a little for its partners, which would make the bar flicker
 CALL_TIMEOUT_S = 5.0  # the launcher's end waits for a call
 MAX_EVENTS = 5000  # more than a daemon keeps of all frequent kinds
+MISSED_EVENTS = "some of the daemon's events may be missing here; its log has all warnings"
 DEPARTURES = ("member.dead", "member.left", "member.revoked")
 ABSENT_STATES = ("off", "idle", "stopped", "failed", "no script", "paused")
 RUN_BOUNDARIES = ("starting", "finished", "finished alone")  # states
@@ -61,7 +62,6 @@ class Watcher:
         self._display = display
         self._log = log
         self._last_seq = 0
-        self._was_unreachable = False
         self._round_began_at = time.monotonic()
         self._run = ""  # its id
         self._run_name = ""
@@ -71,18 +71,12 @@ class Watcher:
 
     def skip_events(self) -> None:
         """Leave out the events up to now. Raises ControlError."""
-        self._last_seq = self._newest_seq()
-
-    def _newest_seq(self) -> int:
         events = self._daemon.call("events.list", limit=1)["events"]
-        return events[-1]["seq"] if events else 0
+        self._last_seq = events[-1]["seq"] if events else 0
 
     def update(self) -> None:
         """Show what has happened since the last call."""
         try:
-            if self._was_unreachable and self._newest_seq() < self._last_seq:
-                self._last_seq = 0  # a restarted daemon counts anew
-            self._was_unreachable = False
             answer = self._daemon.call("events.list", since=self._last_seq, limit=MAX_EVENTS)
             self._show_log(with_events=False)
             for event in answer["events"]:
@@ -94,7 +88,6 @@ class Watcher:
             self._display.show(progress_of(status, self._name_of_run(status), is_slow=is_slow))
         except ControlError as error:
             if error.exit_code == UNREACHABLE:
-                self._was_unreachable = True
                 self._show_log(with_events=True)
             self._display.show(Progress(wait="the daemon does not answer"))
 
@@ -109,6 +102,8 @@ class Watcher:
         if kind in WARNINGS:
             name = self._name_of(data["peer"]) if "peer" in data else ""
             self._display.warn(warning_of(kind, data, name))
+        elif kind == "gap":
+            self._display.say(MISSED_EVENTS)
         elif kind in DEPARTURES:
             self._departed.add(data["peer"])
         elif kind == "member.returned":

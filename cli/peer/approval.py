@@ -56,7 +56,7 @@ def _until_the_end(watch: Callable[..., None], *arguments: object) -> None:
 
 def _watch_job(target: Target, approves: bool, asks: bool) -> None:
     for event in follow(target, prefix="train.state", since=0):
-        if event["data"]["state"] != "stopped":
+        if event["kind"] != "gap" and event["data"]["state"] != "stopped":
             continue
         with TERMINAL:
             answer = call(target, "job.show")

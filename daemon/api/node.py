@@ -139,13 +139,17 @@ def connections(overlay: Overlay) -> dict[str, Connection]:
 async def list_events(
     job: LocalJob,
     /,
-    since: Annotated[int, "only events with a higher `seq`"] = 0,
+    since: Annotated[int, "the last `cursor` or `seq` that you have got; 0 for all"] = 0,
     prefix: KindPrefix = "",
     limit: Annotated[int, "at most so many, the newest"] = 200,
 ) -> EventList:
-    """The kept events numbered above `since` whose kind begins with `prefix`."""
-    events = job.local.events.since(since, prefix=prefix, limit=max(0, limit))
-    return {"events": [event.to_json() for event in events]}
+    """The kept events numbered above `since` whose kind begins with `prefix`.
+
+    Unless `since` is 0, an event of kind `gap` stands for those that are missing, whatever `prefix`
+    and `limit` are."""
+    log = job.local.events
+    events = log.since(since, prefix=prefix, limit=max(0, limit))
+    return {"events": [event.to_json() for event in events], "cursor": log.newest_seq}
 
 
 @method(
@@ -154,14 +158,14 @@ async def list_events(
 async def subscribe(
     connection: Any,
     prefix: KindPrefix = "",
-    since: Annotated[int | None, "first send the kept events with a higher `seq`"] = None,
+    since: Annotated[int | None, "first send the events after this number, as events.list"] = None,
 ) -> Subscribed:
     """Send events as they happen, as `event` notifications (websocket only)."""
     if connection is None:
         message = "events.subscribe needs the websocket /rpc; over HTTP use events.list"
         raise RpcError(Code.NEEDS_WEBSOCKET, message)
-    connection.follow(prefix, since)
-    return {"subscribed": prefix}
+    cursor = connection.follow(prefix, since)
+    return {"subscribed": prefix, "cursor": cursor}
 
 
 def _membership(node: Node) -> OwnCertificate:

@@ -20,6 +20,7 @@ from daemon.control.named_tokens import NamedTokens
 from daemon.control.refusals import Refusals
 from daemon.control.responses import Receive, Send
 from daemon.control.transfers import Transfers
+from daemon.control.websocket import OpenWebsockets
 from daemon.events import EventLog
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
@@ -36,6 +37,7 @@ class ControlApi:
         self.events = events
         self.application = application
         self.binds: list[str] = []  # the addresses of the listeners
+        self.websockets = OpenWebsockets()
         self._nursery = nursery
         self._node: Node | None = None
         self._transfers = Transfers(config.data_dir)
@@ -43,7 +45,15 @@ class ControlApi:
         self._refusals = Refusals()
         self._replaced = trio.Event()
         application.serve(
-            ControlServer(self, events, self._transfers, self._auditor, self._refusals, nursery)
+            ControlServer(
+                self,
+                events,
+                self._transfers,
+                self._auditor,
+                self._refusals,
+                self.websockets,
+                nursery,
+            )
         )
 
     async def serve(self, node: Node) -> None:
@@ -79,6 +89,7 @@ class ControlApi:
             transfers=self._transfers,
             refusals=self._refusals,
             average=self._average,
+            websockets=self.websockets,
         )
 
     async def _average(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:

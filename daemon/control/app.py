@@ -4,35 +4,31 @@ POST /rpc, websocket /rpc, GET /metrics, GET /healthz, POST /average, and the pa
 `control.transfers`.
 
 /rpc/NAME is about another job than the one that this peer trains. `control.listener` serves it,
-`control.access` decides who may call.
+`control.access` decides who may call, and `control.websocket` has an accepted websocket.
 
 Rules kept here:
 - access is decided by the request's headers;
-- the numbers of websockets, and of subscriptions per websocket, are limited.
+- the number of websockets is limited.
 """
 
 from __future__ import annotations
 
-import json
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Protocol
-
-import trio
 
 from daemon.control.access import HAS_HOME, ONLY_READS, Caller, NotAdmitted, Right, TokenRefused
 from daemon.control.auditing import WHO
 from daemon.control.bodies import RECEIVE_OF_CALL
-from daemon.control.errors import Code, RpcError
+from daemon.control.errors import RpcError
 from daemon.control.jsonrpc import Method, answer
 from daemon.control.listener import Clock
 from daemon.control.refusals import Refusals
 from daemon.control.responses import Receive, Send, read_body, refuse, reply
 from daemon.control.transfers import PATHS, Transfers
+from daemon.control.websocket import Connection, OpenWebsockets
 from daemon.events import EventLog
-from gossipd.api.events import Event
 
 MAX_WEBSOCKETS = 16
-MAX_SUBSCRIPTIONS = 8
 
 # A browser's websocket names the protocols it speaks, and closes if none is accepted.
 SUBPROTOCOL = "gossipd"
@@ -73,6 +69,7 @@ class ControlApp:
         transfers: Transfers | None = None,
         refusals: Refusals | None = None,
         average: Application | None = None,
+        websockets: OpenWebsockets | None = None,
     ) -> None:
         """Without `transfers`, the listener has no paths for models. `average` serves that path."""
         self._average = average
@@ -81,7 +78,8 @@ class ControlApp:
         self._service = service
         self._events = events
         self._access = access
-        self._websockets = 0
+        self._open_websockets = websockets or OpenWebsockets()
+        self._websockets = 0  # of this listener
 
     async def __call__(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
         clock: Clock = scope["state"]["clock"]
@@ -171,9 +169,7 @@ class ControlApp:
             raise NotAdmitted(503, f"{MAX_WEBSOCKETS} websockets are open, which is the limit\n")
         self._websockets += 1
         try:
-            chosen = SUBPROTOCOL if SUBPROTOCOL in scope.get("subprotocols", ()) else None
-            await send({"type": "websocket.accept", "subprotocol": chosen})
-            await self._answer_messages(job, scope, receive, send, right)
+            await self._serve_websocket(job, scope, receive, send, right)
         finally:
             self._websockets -= 1
 
@@ -184,82 +180,33 @@ class ControlApp:
         except RpcError as error:
             raise NotAdmitted(404, f"{error}\n") from None
 
-    async def _answer_messages(
+    async def _serve_websocket(
         self, job: str, scope: dict[str, Any], receive: Receive, send: Send, right: Right
     ) -> None:
-        async def send_if_admitted(message: dict[str, Any]) -> None:
+        async def answer_message(body: str | bytes, connection: Connection) -> str:
             try:
                 self._access.admit(scope)
-            except NotAdmitted:
-                nursery.cancel_scope.cancel()
-            else:
-                await send(message)
+            except NotAdmitted as refusal:
+                self.count(scope, refusal)
+                raise
+            return await answer(
+                body,
+                await self._service.methods(job),
+                connection,
+                read_only=right is Right.READ_ONLY,
+                on_refused=lambda: self._refusals.add(scope, ONLY_READS),
+            )
 
-        async with trio.open_nursery() as nursery:
-            events = await self._service.events_of(job) if job else self._events
-            connection = Connection(events, nursery, send_if_admitted)
-            while (message := await receive())["type"] == "websocket.receive":
-                body = message.get("text") or message.get("bytes") or ""
-                try:
-                    self._access.admit(scope)
-                    methods = await self._methods(job)
-                except NotAdmitted as refusal:  # the token was revoked, or the job removed
-                    self.count(scope, refusal)
-                    break
-                text = await answer(
-                    body,
-                    methods,
-                    connection,
-                    read_only=right is Right.READ_ONLY,
-                    on_refused=lambda: self._refusals.add(scope, ONLY_READS),
-                )
-                if text:
-                    await connection.send(text)
-            nursery.cancel_scope.cancel()
+        events = await self._service.events_of(job) if job else self._events
+        chosen = SUBPROTOCOL if SUBPROTOCOL in scope.get("subprotocols", ()) else None
+        await send({"type": "websocket.accept", "subprotocol": chosen})
+        connection = Connection(
+            events, receive, send, admit=lambda: self._access.admit(scope), answer=answer_message
+        )
+        await connection.serve(self._open_websockets)
 
 
 def _split(path: str) -> tuple[str, str]:
     """The path of the API, and the name of a job in it."""
     first, _, job = path[1:].partition("/")
     return (f"/{first}", job) if job and f"/{first}" in ("/rpc", *PATHS) else (path, "")
-
-
-class Connection:
-    """A websocket client; `follow` streams events to it."""
-
-    def __init__(self, events: EventLog, nursery: trio.Nursery, send: Send) -> None:
-        self._events = events
-        self._nursery = nursery
-        self._send = send
-        self._lock = trio.Lock()
-        self._subscriptions = 0
-
-    async def send(self, text: str) -> None:
-        """Send one text message."""
-        async with self._lock:
-            await self._send({"type": "websocket.send", "text": text})
-
-    def follow(self, prefix: str, since: int | None) -> None:
-        """Send the events with this prefix: first the kept ones above `since`, then the new ones.
-
-        Raises RpcError beyond MAX_SUBSCRIPTIONS.
-        """
-        if self._subscriptions >= MAX_SUBSCRIPTIONS:
-            message = f"a connection can have at most {MAX_SUBSCRIPTIONS} subscriptions"
-            raise RpcError(Code.TOO_MANY_SUBSCRIPTIONS, message)
-        self._subscriptions += 1
-        self._nursery.start_soon(self._follow, prefix, since)
-
-    async def _follow(self, prefix: str, since: int | None) -> None:
-        with self._events.subscribe(prefix) as subscription:
-            seen = since
-            if seen is not None:
-                for event in self._events.since(seen, prefix=prefix):
-                    await self._notify(event.to_json())
-                    seen = event.seq
-            async for event in subscription:
-                if seen is None or event.seq > seen or event.kind == "gap":
-                    await self._notify(event.to_json())
-
-    async def _notify(self, event: Event) -> None:
-        await self.send(json.dumps({"jsonrpc": "2.0", "method": "event", "params": event}))

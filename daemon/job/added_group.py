@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from daemon.events import EventLog
 from daemon.job.posting.participation import JobMembers, Participation, Parts
 from daemon.job.posting.spreading import PERMITTED
 from daemon.job.state.local_peer import LocalPeer
@@ -61,7 +60,7 @@ class AddedPeer(LocalPeer):
         """`first`: this peer in the network's first job."""
         self.group = group
         own_store = PrefixedStore(store, group.job, COMMON)
-        events = EventLog(job=group.job)
+        events = first.events.of_job(group.job)
         super().__init__(group, own_store, events, first.sent, first.planned_steps)
         self.sites = first.sites
         self.notice_turns = first.notice_turns

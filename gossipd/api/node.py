@@ -140,7 +140,7 @@ class Stopping(TypedDict):
 class Event(TypedDict):
     """Something that has happened in the daemon."""
 
-    seq: Annotated[int, "its number, from 1 since the daemon's start"]
+    seq: Annotated[int, "its number, which rises also over restarts, and is below 2**53"]
     at: Annotated[float, "when it happened, Unix time in seconds"]
     kind: Annotated[str, "what has happened"]
     data: Annotated[dict[str, Any], "the details; their type depends on `kind`"]
@@ -150,12 +150,14 @@ class EventList(TypedDict):
     """Events that the daemon has kept."""
 
     events: Annotated[list[Event], "oldest first"]
+    cursor: Annotated[int, "the `since` of the next call"]
 
 
 class Subscribed(TypedDict):
     """Events will arrive as notifications."""
 
     subscribed: Annotated[str, "the prefix of their kinds"]
+    cursor: Annotated[int, "the `since` of the next subscription, until an event has arrived"]
 
 
 OpenRpcDocument = TypedDict(

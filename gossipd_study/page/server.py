@@ -54,6 +54,7 @@ class PageServer:
             control.events,
             access=PageGate(self.sessions),
             refusals=control.refusals,
+            websockets=control.websockets,
         )
         app = DashboardApp(methods, self.sessions, self._transfers)
         address: str = await control.nursery.start(serve, app, f"127.0.0.1:{port}")

@@ -34,6 +34,13 @@ def waiting(daemon, status, data_dir):
     return Target(data_dir / "control.sock")
 
 
+def test_a_gap_in_the_events_does_not_hide_a_job_that_waits(daemon, waiting):
+    gap = {"seq": 1, "at": 0.0, "kind": "gap", "data": {"lost": 1, "cause": "overflow"}}
+    daemon.stream = [{"jsonrpc": "2.0", "method": "event", "params": gap}]
+    _watch_job(waiting, True, False)
+    assert daemon.calls[-1][0] == "job.approve"
+
+
 @pytest.fixture
 def typed(monkeypatch):
     """typed(text): what the owner types."""

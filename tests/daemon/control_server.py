@@ -15,6 +15,8 @@ from daemon.control.access import Access, Tokens, access_over_tcp
 from daemon.control.app import ControlApp
 from daemon.control.jsonrpc import Method
 from daemon.control.listener import serve
+from daemon.control.named_tokens import NamedTokens
+from daemon.control.websocket import OpenWebsockets
 from daemon.events import EventLog
 from gossipd.system import local_connections
 from tests.system.certificates import make_certificate
@@ -64,7 +66,8 @@ class Served:
 class Server:
     """A served ControlApp; `address` is a Unix socket's path or a (host, port)."""
 
-    def __init__(self, events, address, trusted=None):
+    def __init__(self, events, address, trusted=None, websockets=None):
+        self.websockets = websockets
         self.events = events
         self.address = address
         self.trusted = trusted  # an ssl.SSLContext: speak TLS
@@ -128,18 +131,18 @@ def serving(tmp_path):
             "stop": Method("stop", "Changes something.", stop, False),
             "events.subscribe": Method("events.subscribe", "Follow.", follow_events, True),
         }
-        tokens = Tokens(TOKEN, READ_TOKEN)
+        tokens = Tokens(TOKEN, READ_TOKEN, NamedTokens(tmp_path))
         access = access_over_tcp(bound, names=names, tokens=tokens) if tcp else Access()
-        app = ControlApp(Served(methods), events, access=access)
+        websockets = OpenWebsockets()
+        app = ControlApp(Served(methods), events, access=access, websockets=websockets)
         bind = "127.0.0.1:0" if tcp else f"unix:{tmp_path}/control.sock"
         async with trio.open_nursery() as nursery:
             with trio.fail_after(5):
                 where = await nursery.start(serve, app, bind, tls)
             host, _, port = where.rpartition("/")[2].rpartition(":")
             address = (host, int(port)) if tcp else bind.removeprefix("unix:")
-            yield Server(
-                events, address, tls and ssl.create_default_context(cafile=tls.certificate)
-            )
+            trusted = tls and ssl.create_default_context(cafile=tls.certificate)
+            yield Server(events, address, trusted, websockets)
             nursery.cancel_scope.cancel()
 
     return make
@@ -153,7 +156,9 @@ async def read(client):
 async def subscribe(client, **params):
     request = {"jsonrpc": "2.0", "id": 7, "method": "events.subscribe", "params": params}
     await client.send_message(json.dumps(request))
-    assert (await read(client))["id"] == 7
+    response = await read(client)
+    assert response["id"] == 7
+    return response.get("result")
 
 
 async def until_hung_up(stream):

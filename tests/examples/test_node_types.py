@@ -20,7 +20,7 @@ status.rouds;
 status.job.name;
 // @ts-expect-error: the address is required
 const join: Params["overlay.join"] = {};
-const gap: Events["gap"] = { lost: 3 };
+const gap: Events["gap"] = { lost: 3, cause: "overflow" };
 const invalid: Errors["job_invalid"] = { kind: "job_invalid", problems: [] };
 """
 

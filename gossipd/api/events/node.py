@@ -1,7 +1,7 @@
 """The events about the daemon itself: its storage, its settings and its clock."""
 
 from collections.abc import Mapping
-from typing import Annotated, TypedDict
+from typing import Annotated, Literal, TypedDict
 
 
 class ReasonEvent(TypedDict):
@@ -11,9 +11,14 @@ class ReasonEvent(TypedDict):
 
 
 class GapEvent(TypedDict):
-    """The subscriber was too slow, and has lost events."""
+    """The client may have missed events, and should read the state that it needs again."""
 
-    lost: Annotated[int, "how many events"]
+    lost: Annotated[int, "how many events at least; 0 if that is not known"]
+    cause: Annotated[
+        Literal["restart", "overflow", "limit"],
+        "`since` is not of this start of the daemon; the events are no longer kept; or they are"
+        " more than `limit`",
+    ]
 
 
 class OwnerCalledEvent(TypedDict):

@@ -57,6 +57,10 @@ async function loadRounds() {
 }
 
 function follow(event) {
+  if (event.kind === "gap") {
+    begin().catch(() => {}); // a lost connection begins again by itself
+    return;
+  }
   if (event.kind === "train.round") {
     state.rounds.push(point({ at: event.at, ...event.data }));
     if (state.rounds.length > MOST_ROUNDS) state.rounds = state.rounds.filter((_, place) => place % 2);

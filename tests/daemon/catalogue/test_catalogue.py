@@ -108,11 +108,12 @@ async def test_who_leaves_a_job_keeps_its_model_and_can_return(peers):
         await second_job(a, b)
         await b.until(lambda: round_of(b) > 12)
         left_at = round_of(b)
+        events = of(b).local.events  # which a subscriber holds
         await b.catalogue.join(of(b), Terms())
         await a.until(lambda: trainers(a) == [a.id])
         await b.catalogue.join(of(b), Terms(joined=True))
         await b.until(lambda: round_of(b) > left_at)
-        assert of(b).local.events.since(0, prefix="train.resumed")
+        assert events.since(0, prefix="train.resumed")
 
 
 async def test_a_newcomer_hears_of_all_jobs_and_of_removed_ones_too(peers):

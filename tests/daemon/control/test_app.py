@@ -125,14 +125,15 @@ async def test_other_paths_accept_no_websocket(serving):
 
 async def test_a_subscription_sends_kept_events_and_then_new_ones(serving):
     async with serving() as server, server.websocket() as client:
+        start = server.events.start_seq
         for kind in ("link.up", "member.dead", "link.down", "link.up"):
             server.events.add(kind)
-        await subscribe(client, prefix="link.", since=1)
+        await subscribe(client, prefix="link.", since=start + 1)
         seen = [await read(client) for _ in range(2)]
         server.events.add("member.dead")
         server.events.add("link.up", {"peer": "a"})
         seen.append(await read(client))
-        assert [message["params"]["seq"] for message in seen] == [3, 4, 6]
+        assert [message["params"]["seq"] - start for message in seen] == [3, 4, 6]
         assert seen[-1]["method"] == "event"
         assert seen[-1]["params"]["data"] == {"peer": "a"}
         assert "id" not in seen[-1]
@@ -142,9 +143,6 @@ async def test_a_subscription_without_a_number_sends_only_new_events(serving):
     async with serving() as server, server.websocket() as client:
         server.events.add("old")
         await subscribe(client)
-        with trio.fail_after(5):
-            while not server.events._subscriptions:
-                await trio.lowlevel.checkpoint()
         server.events.add("new")
         assert (await read(client))["params"]["kind"] == "new"
 

@@ -10,8 +10,8 @@ import trio.testing
 import trio_websocket
 
 from daemon.control import app, listener, responses
-from daemon.control.app import MAX_SUBSCRIPTIONS
 from daemon.control.listener import MAX_BODY_BYTES, Tls
+from daemon.control.websocket import MAX_SUBSCRIPTIONS
 from tests.daemon.control_server import (
     ADMIN,
     RESULT,
