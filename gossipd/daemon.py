@@ -39,7 +39,8 @@ class Daemon:
 
     def events(self, prefix: str = "", *, since: int | None = None) -> Iterator[Event]:
         """The events whose kind begins with `prefix`, as they happen, until the daemon stops;
-        `since` is the number of the first one wanted. Raises ControlError."""
+        `since` is the `seq` of the last one that you have seen. An event of kind `gap` stands for
+        missing ones. Raises ControlError."""
         from gossipd.events import follow  # needs wsproto, which other environments may lack
 
         return follow(self.target, prefix=prefix, since=since)

@@ -113,6 +113,7 @@ The daemon refuses such a call of [`average`](../average.md) before it reads the
 | `min_peers` | {MAX_MEMBERS} | `invalid` |
 | members of a masked mean | {MIN_MEMBERS} to {MAX_MEMBERS} | `invalid` |
 | open calls at a daemon | {averages.MAX_CALLS}, and one for each key | `busy` |
+| open fetches of a last mean | {averages.MAX_CALLS} | `busy` |
 | members that use `average` within an hour | {MAX_USERS} | `busy` |
 
 One mean has at most {MAX_MEMBERS} members. If more call, the further calls fail; use several keys.
