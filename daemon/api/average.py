@@ -161,10 +161,10 @@ async def _answer(
 
 
 def _header(node: Node, layout: Layout, mean: Mean) -> bytes:
-    name_of = node.catalogue.name_of
-    ids = sorted(mean.weights, key=name_of)
+    names = {peer: node.catalogue.name_of(peer) for peer in mean.weights}
+    ids = sorted(names, key=names.__getitem__)
     metadata = {
-        "peers": [name_of(peer) for peer in ids],
+        "peers": [names[peer] for peer in ids],
         "ids": ids,
         "weights": [mean.weights[peer] for peer in ids],
         "number": mean.number,

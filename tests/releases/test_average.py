@@ -78,6 +78,25 @@ def test_both_versions_get_the_same_bits_of_a_tensor_that_is_large_enough_for_sh
     np.testing.assert_allclose(means[0], np.mean([*values.values()], axis=0), rtol=1e-6)
 
 
+def test_an_older_member_gets_into_a_kept_group(peers, release):
+    old1, new1, old2 = (gossipd.connect(peer.data_dir) for peer in peers.values())
+    x = np.ones(3)
+    for number in (1, 2):
+        assert new1.average(x, key="loop", min_peers=1, grace=0, keep=True).number == number
+    with pytest.raises(gossipd.AverageFailed, match="late"):
+        old1.average(x, key="loop")
+    with ThreadPoolExecutor(1) as threads:
+        for number in (3, 4):
+            theirs = threads.submit(old1.average, 3 * x, key="loop", peers=["new1"])
+            mean = new1.average(x, key="loop", peers=["old1"], after=number - 1, keep=True)
+            assert mean.number == number
+            assert mean.value.tolist() == theirs.result().value.tolist() == [2, 2, 2]
+    assert new1.last_mean(x, key="loop").number == 4
+    if release.protocol == 20:
+        with pytest.raises(gossipd.ControlError, match="upgrade gossipd"):
+            old2.last_mean(x, key="loop")
+
+
 def test_both_know_each_version_and_neither_asks_for_an_upgrade(peers, release):
     job = {"study": {"sites": ["old1", "new1"], "closed": True}}
     run = peers["old1"].call("job.submit", job=job)["run"]

@@ -99,7 +99,8 @@ class Agreement:
 
     def handle_all(self, happened: Sequence[Event], now: float) -> list[Effect]:
         """As `handle`, for events that happen at once. The states between them are not judged."""
-        if all(self._is_report(event, now) for event in happened):
+        happened = [event for event in happened if not self._take_quietly(event, now)]
+        if not happened:
             return []
         self._now = now
         effects = [effect for event in happened for effect in self._apply(event)]
@@ -172,11 +173,15 @@ class Agreement:
 
     # Events.
 
-    def _is_report(self, event: Event, now: float) -> bool:
-        """Whether an event only says that a member is still there. That is recorded."""
-        if not isinstance(event, events.Received) or event.peer not in self._members:
-            return False
-        return self._members[event.peer].take_report(event.note, now)
+    def _take_quietly(self, event: Event, now: float) -> bool:
+        """Record an event from which nothing can follow, and return whether it was one."""
+        match event:
+            case events.Received(peer, note) if peer in self._members:
+                return self._members[peer].take_report(note, now)
+            case events.Arrived():
+                self._apply(event)
+                return True
+        return False
 
     def _apply(self, event: Event) -> list[Effect]:
         """Change the state by one event. Returns the effects that follow directly from it."""
@@ -320,6 +325,8 @@ class Agreement:
 
     def _propose(self) -> None:
         """Renew this peer's terms, and choose again if any member's terms have changed."""
+        if self.joint.round >= self._rounds and not self._takes_part:
+            return  # no sum is left
         approved = self._approved
         now = self._now
         heard = [
