@@ -59,7 +59,7 @@ def said(peer):
     return waiting.reason.format(", ".join(waiting.missing))
 
 
-def test_an_undisturbed_round_takes_three_legs_and_three_notes():
+def test_an_undisturbed_round_takes_three_legs_and_two_notes():
     world = World(4, rounds=4)
     for peer in world.peers.values():
         peer.work_s = 0.0
@@ -67,7 +67,7 @@ def test_an_undisturbed_round_takes_three_legs_and_three_notes():
     began_s, notes = world.now, world.notes
     world.run(until=lambda: len(world.completed) == 3)
     assert world.now - began_s == pytest.approx(3 * LEG_S, abs=1e-3)  # Ready, share, slice
-    assert world.notes - notes <= 4 * 3 * 4
+    assert world.notes - notes <= 4 * 3 * 2
     assert world.run().groups() == [ALL] * 4
     assert not any(peer.given_up for peer in world.running())
 
