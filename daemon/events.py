@@ -23,6 +23,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Any
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -99,14 +100,12 @@ class EventLog:
         self._dropped: dict[str, int] = {}  # by kind: the newest number that is no longer kept
         self._subscriptions: set[Subscription] = set()
         self._logged: dict[str, tuple[str, float]] = {}  # by LASTING kind: the last line, and when
-        self._of_jobs: dict[str, EventLog] = {}
+        self._of_jobs = WeakValueDictionary[str, EventLog]()
 
     def of_job(self, job: str) -> EventLog:
-        """Return the log of an added job. It lasts as long as this one, so its subscribers go on
-        when the job is opened anew."""
-        if job not in self._of_jobs:
-            self._of_jobs[job] = EventLog(self._clock, job=job)
-        return self._of_jobs[job]
+        """Return the log of an added job. It lasts as long as the job or a subscriber, who so goes
+        on when the job is opened anew."""
+        return self._of_jobs.setdefault(job, EventLog(self._clock, job=job))
 
     def add(self, kind: str, data: dict[str, Any] | None = None) -> Event:
         """Record an event and send it to the subscribers."""

@@ -95,7 +95,8 @@ def test_there_is_a_gap_exactly_if_an_event_is_missing(added, prefix, limit, see
 
 def test_an_added_job_keeps_its_log_and_forgets_with_the_daemon():
     log = EventLog()
-    log.of_job("second").add("a")
+    of_job = log.of_job("second")
+    of_job.add("a")
     assert kinds(log.of_job("second").since(0)) == ["a"]
     assert log.since(0) == log.of_job("third").since(0) == []
     log.clear()
