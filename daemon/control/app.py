@@ -16,6 +16,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Protocol
 
+import trio
+
 from daemon.control.access import HAS_HOME, ONLY_READS, Caller, NotAdmitted, Right, TokenRefused
 from daemon.control.auditing import WHO
 from daemon.control.bodies import RECEIVE_OF_CALL
@@ -25,7 +27,7 @@ from daemon.control.listener import Clock
 from daemon.control.refusals import Refusals
 from daemon.control.responses import Receive, Send, read_body, refuse, reply
 from daemon.control.transfers import PATHS, Transfers
-from daemon.control.websocket import Connection, OpenWebsockets
+from daemon.control.websocket import CHECK_S, Connection, OpenWebsockets
 from daemon.events import EventLog
 
 MAX_WEBSOCKETS = 16
@@ -142,7 +144,7 @@ class ControlApp:
                 if verb not in ("POST", "GET"):
                     raise NotAdmitted(405, "POST a safetensors file, or GET the last mean\n")
                 with scope["state"]["large_reads"]():
-                    await self._average(scope, receive_if_admitted, send)
+                    await self._while_admitted(self._average, scope, receive_if_admitted, send)
             case _ if path in PATHS and self._transfers is not None:
                 methods = await self._methods(job)
                 source = receive_if_admitted if scope["method"] == "PUT" else receive
@@ -155,6 +157,27 @@ class ControlApp:
                     404,
                     "the paths are /rpc, /average, /model, /models, /metrics and /healthz\n",
                 )
+
+    async def _while_admitted(
+        self, application: Application, scope: dict[str, Any], receive: Receive, send: Send
+    ) -> None:
+        """Serve a request that waits for long, and watches for its client's end meanwhile. Raises
+        NotAdmitted if the token is revoked before the answer begins."""
+        is_answering = False
+
+        async def receive_and_check() -> Any:
+            while True:
+                with trio.move_on_after(CHECK_S):
+                    return await receive()
+                if not is_answering:
+                    self._access.admit(scope)
+
+        async def send_answer(message: Any) -> None:
+            nonlocal is_answering
+            is_answering = True
+            await send(message)
+
+        await application(scope, receive_and_check, send_answer)
 
     async def _websocket(
         self, scope: dict[str, Any], receive: Receive, send: Send, right: Right

@@ -21,7 +21,7 @@ from daemon.control.responses import Receive, Send
 from daemon.events import EventLog
 
 MAX_SUBSCRIPTIONS = 8
-CHECK_S = 1.0  # so long an idle websocket outlasts its token
+CHECK_S = 1.0  # so long an idle websocket, or a call of `average`, outlasts its token
 CLOSE_S = 1.0  # how long a client may take to read the close frame
 
 

@@ -4,6 +4,7 @@ import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -11,6 +12,8 @@ import torch
 
 import gossipd
 from benchmarks.rounds.network import open_daemons
+from cli.local.daemons import wait_until
+from daemon.storage import audit
 from gossipd.client import NOT_ALLOWED, TIMED_OUT, locate
 from tests.system.documents import ROOT
 
@@ -75,6 +78,36 @@ def test_over_tcp_it_needs_the_admin_token(daemons):
     with pytest.raises(gossipd.ControlError) as refusal:
         call_with("read.token")
     assert refusal.value.exit_code == NOT_ALLOWED
+
+
+def test_an_open_call_ends_with_its_token(daemons, tmp_path):
+    (tmp_path / "token").write_text(daemons[0].call("token.issue", name="eve")["token"])
+    url = daemons[0].call("node.info")["control"][1]
+    eve = gossipd.Daemon(locate(url=url, token_file=str(tmp_path / "token")))
+
+    def is_in_the_audit_log():
+        entries, _ = audit.read(Path(daemons[0].call("node.info")["data_dir"]))
+        return any(entry["action"] == "average" and "eve" in entry["who"] for entry in entries)
+
+    with ThreadPoolExecutor(1) as threads:
+        call = threads.submit(eve.average, np.ones(2), key="revoked")
+        wait_until(is_in_the_audit_log, 30, "the call")
+        daemons[0].call("token.revoke", name="eve")
+        assert call.exception().exit_code == NOT_ALLOWED
+
+
+def test_the_last_mean_takes_the_form_of_its_like(daemons):
+    def make(number):
+        return {"w": torch.full((400_000,), float(number)), "steps": np.int64(number)}
+
+    assert daemons[0].last_mean(make(0), key="unused") is None
+    mean = at_all(daemons, make, keep=True)[0]
+    fetched = daemons[1].last_mean(make(9), key="k")
+    assert (fetched.number, fetched.peers) == (mean.number, NAMES)
+    torch.testing.assert_close(fetched.value, make(1))
+    with pytest.raises(gossipd.AverageFailed, match="'steps' is missing here") as failure:
+        daemons[1].last_mean({"w": torch.zeros(400_000)}, key="k")
+    assert failure.value.why == "shapes"
 
 
 def test_the_program_of_the_manual_prints_what_it_says(tmp_path_factory):
