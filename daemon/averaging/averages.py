@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from daemon.averaging.arithmetic import SCOPE, Arithmetic
-from daemon.averaging.call import Call, outdated
+from daemon.averaging.call import Call, check_values, outdated
 from daemon.averaging.callers import digest
 from daemon.averaging.kept_means import KEPT, KeptMeans
 from daemon.averaging.last_mean import LastMean
@@ -143,10 +143,21 @@ class Averages:
         await trio.sleep_until(self._paced_until - BURST_S)
         began = trio.current_time()
         used = self._use(key, request.peers, is_call=True)
-        if request.after is not None:
-            if request.after < used.number:
-                raise outdated(request, used.number)
-            used.advance(request.after)
+        self._keep_links()
+        deadline = began + request.timeout_s
+        with trio.move_on_at(deadline) as checking:
+            exponents = await check_values(
+                self._arithmetic,
+                self._partners.local,
+                layout=layout,
+                values=values,
+                is_masked=request.is_masked,
+            )
+        if checking.cancelled_caught:
+            text = f"this daemon has not checked the tensors within {request.timeout_s:g} s"
+            raise AverageFailed("timeout", text, "raise the timeout")
+        if request.after is not None and request.after < used.number:
+            raise outdated(request, used.number)
 
         async def on_mean(mean: Mean) -> None:
             if request.keeps_mean:
@@ -160,13 +171,13 @@ class Averages:
             request=request,
             layout=layout,
             values=values,
+            exponents=exponents,
             used=used,
         )
         self._calls[key] = call
         self._call_added.unpark_all()
-        self._keep_links()
         try:
-            return await call.run(began + request.timeout_s, on_mean)
+            return await call.run(deadline, on_mean)
         finally:
             del self._calls[key]
             used.advance(call.last_number, call.mean.weights if call.mean else None)
@@ -181,7 +192,7 @@ class Averages:
             used.peers = peers
         self._used[key] = used
         if len(self._used) > MAX_KEYS:
-            oldest = next(key for key in self._used if key not in self._calls)
+            oldest = next(key for key in self._used if key not in self._open)
             del self._used[oldest]
             self._kept.drop(oldest)
         return used
@@ -207,12 +218,14 @@ class Averages:
         if isinstance(note, AverageQuestion):
             kept = self._kept.number_for(peer, note.key) if used else 0
             number = max(used.number, kept) if used else 0
+            if kept:
+                self._partners.open_data_link(peer)
             self._partners.send(peer, AverageAnswer(note.key, note.question, number, kept))
             return
         if used is None:
             return
         if isinstance(note, AverageStep | AverageAgain):
-            used.on_note(peer, note)
+            used.on_note(peer, note, has_call=note.key in self._calls)
             if note.is_calling and note.number < used.number:
                 self._partners.send(peer, AverageOver(note.key, used.number))
         if note.key in self._calls:

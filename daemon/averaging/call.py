@@ -22,6 +22,7 @@ from daemon.averaging.layout import Layout
 from daemon.averaging.partners import Partners
 from daemon.averaging.request import AverageFailed, Mean, Request
 from daemon.averaging.used_key import UsedKey
+from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.sum_notes import Ready
 from daemon.job.sums import events
 from daemon.job.sums.events import Mask
@@ -41,7 +42,7 @@ BAD_NUMBER = "NaN, an infinity or an integer beyond 2**53"
 
 class Call:
     """This peer's part in the next mean of a key. `last_number` is that of the last mean of which
-    it knows."""
+    it knows, and `exponents` are from `check_values`."""
 
     def __init__(
         self,
@@ -51,6 +52,7 @@ class Call:
         request: Request,
         layout: Layout,
         values: memoryview,
+        exponents: tuple[int, int],
         used: UsedKey,
     ) -> None:
         self._local = partners.local
@@ -58,11 +60,14 @@ class Call:
         self._arithmetic = arithmetic
         self._layout = layout
         self._values = values
+        self._exponents = exponents
         self.request = request
-        self._number = used.number + 1  # of this call's mean
+        # A higher `after` than this peer knows counts only if it leads to a mean: it may be wrong.
+        after = used.number if request.after is None else request.after
+        self._number = after + 1  # of this call's mean
         self.last_number = used.number
-        self.scope = f"{SCOPE}#{digest((request.key, used.number))}"
-        self.callers = Callers(partners, request, layout, used)
+        self.scope = f"{SCOPE}#{digest((request.key, after))}"
+        self.callers = Callers(partners, request, layout, used, after=after)
         self._served = Served()
         self._attempts: dict[str, Mask] = {}  # by the digests of their groups
         self._summed = ""  # the digest of the mean's group
@@ -74,16 +79,15 @@ class Call:
         members hear of it. Raises AverageFailed."""
         callers = self.callers
         try:
+            callers.begin(deadline)
             with trio.move_on_at(deadline):
                 async with open_unwrapping_nursery() as nursery:
-                    exponents = await self._check_values()
-                    callers.begin(deadline)
                     nursery.start_soon(callers.run)
                     while self.mean is None:
                         if callers.is_over:
                             await self._fetch_mean()
                         else:
-                            await self._attempt(exponents, nursery)
+                            await self._attempt(nursery)
                     with trio.CancelScope(shield=True):  # only a copy
                         await on_mean(self.mean)
                     callers.leave(summed=self._summed)
@@ -114,21 +118,7 @@ class Call:
 
     # The steps.
 
-    async def _check_values(self) -> tuple[int, int]:
-        """Refuse values that cannot be averaged. Returns the exponents for `Ready`."""
-        command = means.CheckValues(self._layout.runs, self.request.is_masked)
-        checked, _ = await self._arithmetic.compute(command, self._values)
-        me = [self._local.overlay.my_id]
-        if checked.invalid is not None:
-            name = self._layout.name_at(checked.invalid)[:200]
-            text = f"the tensor {name!r} of this peer, {self._names(me)}, has {BAD_NUMBER}"
-            raise AverageFailed("values", text, "nothing was sent; mend it, or leave it out", me)
-        if checked.problem:
-            remedy = "nothing was sent; leave the largest numbers out, or scale them down"
-            raise AverageFailed("values", checked.problem, remedy, me)
-        return checked.exponents
-
-    async def _attempt(self, exponents: tuple[int, int], nursery: trio.Nursery) -> None:
+    async def _attempt(self, nursery: trio.Nursery) -> None:
         """Agree on a group and sum with it, until there is a mean or the agreement gives up."""
         callers = self.callers
         secret = X25519PrivateKey.generate()  # without masks, its public key only names transfers
@@ -145,7 +135,7 @@ class Call:
         )
         try:
             incoming.ask(callers.kept_group)  # saves a round trip
-            mask = await callers.agree(Ready(key, self.request.weight, exponents))
+            mask = await callers.agree(Ready(key, self.request.weight, self._exponents))
             if mask is None:
                 return
             self._attempts[mask.group] = mask
@@ -294,6 +284,10 @@ class Call:
             if left:
                 reason += f"; {self._names(left)} called, but gave up or lost the connection"
             remedy = f"check the others' key and peers=, and gossipctl members, or {remedy}"
+            if elsewhere := {p: n for p, n in callers.other_numbers.items() if p in peers}:
+                peer, number = max(elsewhere.items(), key=lambda entry: entry[1])
+                reason += f"; {self._names([peer])} called for mean {number}, not {self._number}"
+                remedy = "all must give the same after=; see: gossipd manual average"
             if too_old := [*filter(self._partners.is_too_old, peers)]:
                 remedy = f"gossipd must be upgraded at {self._names(too_old)}"
         else:
@@ -305,6 +299,22 @@ class Call:
 
     def _names(self, peers: Iterable[str]) -> str:
         return self._local.names_of(peers)
+
+
+async def check_values(
+    arithmetic: Arithmetic, local: LocalPeer, *, layout: Layout, values: memoryview, is_masked: bool
+) -> tuple[int, int]:
+    """Return the exponents for `Ready`. Raises AverageFailed if the values cannot be averaged."""
+    checked, _ = await arithmetic.compute(means.CheckValues(layout.runs, is_masked), values)
+    me = [local.overlay.my_id]
+    if checked.invalid is not None:
+        name = layout.name_at(checked.invalid)[:200]
+        text = f"the tensor {name!r} of this peer, {local.names_of(me)}, has {BAD_NUMBER}"
+        raise AverageFailed("values", text, "nothing was sent; mend it, or leave it out", me)
+    if checked.problem:
+        remedy = "nothing was sent; leave the largest numbers out, or scale them down"
+        raise AverageFailed("values", checked.problem, remedy, me)
+    return checked.exponents
 
 
 def outdated(request: Request, last_number: int, peers: Iterable[str] = ()) -> AverageFailed:

@@ -62,13 +62,17 @@ class Callers:
     """One call's view of the others. `mask` and `given_up` are what the agreement has decided about
     the last offer."""
 
-    def __init__(self, partners: Partners, request: Request, layout: Layout, used: UsedKey) -> None:
+    def __init__(
+        self, partners: Partners, request: Request, layout: Layout, used: UsedKey, *, after: int
+    ) -> None:
+        """`after` counts the means before this one, as the `number` of a note does."""
         self._partners = partners
         self._request = request
         self._used = used
         self._me = partners.overlay.my_id
         self._key = digest(request.key)
-        self._number = used.number  # as notes have it: the means before this one
+        self._number = after
+        self._last_group = used.group if after == used.number else None
         self._run = digest((self._key, self._number))
         self._session = secrets.randbits(53)
         self._description = _describe(request, layout)
@@ -81,6 +85,7 @@ class Callers:
         self.mask: events.Mask | None = None
         self.given_up: events.GiveUp | None = None
         self.last_numbers: dict[str, int] = {}  # by the members that say that this mean is over
+        self.other_numbers: dict[str, int] = {}  # by the members that call for another mean
         self.sent_notes = Counter[str]()  # by member
         self.kept_group: tuple[str, ...] = ()  # while this call may sum with it again
         self._offer: AverageAgain | None = None  # to the kept group
@@ -101,7 +106,7 @@ class Callers:
         self._deadline = deadline
         self._is_open = True
         self._linked = self._reachable()
-        group = self._used.group or frozenset()
+        group = self._last_group or frozenset()
         others = group - {self._me}
         can_offer = others <= self._linked and all(map(self._partners.keeps_groups, others))
         has_newcomers = bool((self._used.callers & self._linked) - group)
@@ -197,7 +202,7 @@ class Callers:
                 self._withdraw()
                 return
         offers = self._offers()
-        if len(offers) + 1 < len(group):
+        if {self._me, *offers} != set(group):
             return
         self._approved = replace(self._approved, members=frozenset(group))
         steps: list[events.Event] = [events.Approved(self._approved), events.TakesPart(True)]
@@ -303,9 +308,9 @@ class Callers:
 
     def _awaited(self) -> set[str]:
         """Return the absent members for which the grace period is worth waiting."""
-        if self._used.group is None:
+        if self._last_group is None:
             return self.absent()
-        return self.absent() & (self._used.group | self._used.callers)
+        return self.absent() & (self._last_group | self._used.callers)
 
     def _reachable(self) -> set[str]:
         partners = self._partners
@@ -332,8 +337,9 @@ class Callers:
                 case events.Send(note, None) if self._is_open:
                     for peer in self._linked:
                         self._unsent.setdefault(peer, {})[type(note)] = note
-                case events.Send(note, str(peer)):
-                    self._unsent.setdefault(peer, {})[type(note)] = note
+                case events.Send(note, str(peer)):  # a repeat, whose terms have to come first
+                    self._unsent.setdefault(peer, {}).pop(type(note), None)
+                    self._unsent[peer][type(note)] = note
                 case events.Mask():
                     self.mask = effect
                     self._used.callers.clear()
@@ -343,8 +349,6 @@ class Callers:
 
     def follow(self, relinked: str = "") -> None:
         """Take over changes of links, members and blocks. `relinked` may have missed notes."""
-        if self._deadline == math.inf:
-            return
         partners = self._partners
         before = self._linked - {relinked}
         self._linked = self._reachable()
@@ -366,6 +370,7 @@ class Callers:
             if note.number > self._number:
                 self.last_numbers[peer] = note.number
         elif note.number != self._number:
+            self.other_numbers[peer] = note.number + 1
             if peer in self._used.callers and peer not in self.kept_group:
                 self._withdraw()  # it will call again
         elif isinstance(note, AverageAgain):
@@ -403,19 +408,15 @@ class Callers:
         if note.is_calling and peer in self._uninformed:  # it may have withdrawn its offer
             self._uninformed.remove(peer)
             steps.append(events.Linked(peer))
-        # Peers without learners have no data link by themselves, also after a lost link.
-        self._partners.overlay.links[peer].data_wanted.set()
+        self._partners.open_data_link(peer)
         self.handle(*steps, events.Received(peer, note.note))
 
     def _send_notes(self) -> None:
         """Send only the newest note of each kind, because it replaces the earlier ones."""
         step = partial(AverageStep, self._key, self._number, self._layout)
         for peer in sorted(self._unsent.keys() & self._linked):
-            notes = self._unsent[peer]
-            if GroupTerms in notes:
-                self._send(peer, step(notes[GroupTerms], self._peers))
-            if SumState in notes:
-                self._send(peer, step(notes[SumState]))
+            for kind, note in self._unsent[peer].items():
+                self._send(peer, step(note, self._peers if kind is GroupTerms else None))
         self._unsent.clear()
 
     def _send(self, peer: str, note: CallNote) -> None:

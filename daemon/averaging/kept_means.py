@@ -25,11 +25,12 @@ from daemon.storage import audit
 from overlay.transfer.data_link import Blob, FetchFailed
 
 KEPT = "kept mean"  # the stream, and the name in the record of what was sent
-AUDIT_S = 3600.0  # a member's requests share an entry for so long, as a caller's equal calls do
+AUDIT_S = 3600.0  # a member's requests for a key share an entry for so long
 
 
 @dataclass(frozen=True, slots=True)
 class _Kept:
+    key: str  # as its caller has written it
     file: Blob  # a safetensors file; its version is the mean's number
     audience: frozenset[str] | None
     is_masked: bool
@@ -44,20 +45,21 @@ class KeptMeans:
         self._policy = policy
         self._means: dict[str, _Kept] = {}  # the oldest comes first
         self._size_bytes = 0
-        self._audited_until: dict[str, float] = {}  # by member
+        self._audited_until: dict[tuple[str, str], float] = {}  # by member and key
 
     def __bool__(self) -> bool:
         return bool(self._means)
 
     async def keep(self, key: str, request: Request, layout: Layout, mean: Mean) -> None:
         """Copy a mean, because its parts are in memory that the next call needs."""
-        self.drop(key)
         header = layout.header({"weights": json.dumps(mean.weights)})
         data = await trio.to_thread.run_sync(b"".join, [header, *mean.parts])
+        self.drop(key)  # only now, so that a member always finds one
         while self._means and self._size_bytes + len(data) > self._policy().max_bytes:
             self.drop(next(iter(self._means)))
         file = Blob(mean.number, key, 0, data)
-        self._means[key] = _Kept(file, mean.audience, request.is_masked, request.peers is not None)
+        is_named = request.peers is not None
+        self._means[key] = _Kept(request.key, file, mean.audience, request.is_masked, is_named)
         self._size_bytes += len(data)
 
     def drop(self, key: str) -> None:
@@ -78,7 +80,7 @@ class KeptMeans:
     async def give(self, peer: str, key: str) -> Blob:
         """Return a key's mean for a member. Raises FetchFailed."""
         if self._file_for(peer, key) is not None:
-            await self._audit(peer)
+            await self._audit(peer, self._means[key])
         if (file := self._file_for(peer, key)) is None:  # also if that has changed meanwhile
             raise FetchFailed("this peer keeps no mean with that key for you")
         self._partners.local.sent.add(peer, "", KEPT, round=0, size=len(file.data))
@@ -94,12 +96,14 @@ class KeptMeans:
             return None
         return kept.file
 
-    async def _audit(self, peer: str) -> None:
+    async def _audit(self, peer: str, kept: _Kept) -> None:
         """Raises FetchFailed."""
         now = trio.current_time()
-        if now < self._audited_until.get(peer, now):
+        self._audited_until = {pair: end for pair, end in self._audited_until.items() if end > now}
+        if (peer, kept.key) in self._audited_until:
             return
-        details = {"member": self._partners.local.name_of(peer), "peer": peer}
+        name = self._partners.local.name_of(peer)
+        details = {"member": name, "peer": peer, "key": kept.key, "number": kept.file.version}
         data_dir = self._policy().config.data_dir
         entry = functools.partial(
             audit.append, data_dir, audit.DAEMON, "average.given", "", details
@@ -108,4 +112,4 @@ class KeptMeans:
             await trio.to_thread.run_sync(entry)
         except OSError as error:
             raise FetchFailed(f"its audit log cannot be written ({error.strerror})") from None
-        self._audited_until[peer] = now + AUDIT_S
+        self._audited_until[peer, kept.key] = now + AUDIT_S

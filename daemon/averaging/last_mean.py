@@ -4,7 +4,8 @@ This peer asks the members that it admits for the number of the key's last mean,
 of the mean that they keep. It takes the mean only if no member knows of a later one.
 
 Rules kept here:
-- "the key has no mean yet" is said only after all who could know have answered;
+- "the key has no mean yet" is said only after the neighbours and all known users of `average` have
+  answered twice. A peer that has just started hears of further users meanwhile;
 - a member that does not give its mean, or gives an invalid one, is passed over for the next;
 - the caller's owner limits the size before memory is allocated.
 """
@@ -25,16 +26,17 @@ from daemon.averaging.layout import LENGTH_BYTES, MAX_HEADER_BYTES, METADATA, La
 from daemon.averaging.partners import LINKING_S, Partners
 from daemon.averaging.policy import Policy
 from daemon.averaging.request import AverageFailed, Lookup, Mean
-from daemon.job.state.average_notes import AverageAnswer, AverageQuestion, PeerId
+from daemon.job.state.average_notes import AverageAnswer, AverageQuestion
 from gossipd.printable import printable
 from learner.job.secure_sums import MAX_MEMBERS
 from learner.protocol.means import CheckValues
 from learner.protocol.shared_memory import Payload
+from overlay.identity.ids import is_id
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Offer
 
 Weights = Annotated[
-    dict[PeerId, Annotated[float, msgspec.Meta(ge=0)]],
+    dict[str, Annotated[float, msgspec.Meta(ge=0)]],
     msgspec.Meta(min_length=1, max_length=MAX_MEMBERS),
 ]
 
@@ -56,6 +58,7 @@ class LastMean:
         self._policy = policy
         self._lookup = lookup
         self._key = digest(lookup.key)
+        self._patience_s = min(LINKING_S, lookup.timeout_s / 4)
         self.number = number
         self._question = 0
         self._asked: set[str] = set()
@@ -68,14 +71,16 @@ class LastMean:
         """Return the last mean, or None if the key has had none. `own` is the one that this peer
         keeps. Raises AverageFailed."""
         with trio.move_on_after(self._lookup.timeout_s):
+            await self._await_a_link()
             await self._ask()
-            self.number = max([self.number, *(answer.number for answer in self._answers.values())])
-            if not self.number:
-                return None
+            self.number = self._highest_number()
             if own is not None and own.version >= self.number:
                 return await self._opened(own.data, own.version)
             if not self._keepers():
                 await self._ask()  # a keeper may have answered just before that mean was complete
+                self.number = self.number or self._highest_number()
+            if not self.number:
+                return None
             for peer in self._keepers():
                 try:
                     return await self._fetch(peer)
@@ -97,19 +102,24 @@ class LastMean:
 
     # Asking.
 
+    async def _await_a_link(self) -> None:
+        """Give a daemon that is just joining the time to meet its first member."""
+        with trio.move_on_after(self._patience_s):
+            while not self._partners.overlay.links:
+                await self._changed.park()
+
     async def _ask(self) -> None:
         """Wait for all answers. Once a mean is known, a missing one costs LINKING_S at most."""
         self._question = secrets.randbits(53)
         self._asked = set()
         self._answers = {}
-        now = trio.current_time()
-        enough_at = now + min(LINKING_S, self._lookup.timeout_s / 4)
+        enough_at = trio.current_time() + self._patience_s
         with trio.CancelScope() as scope:
             while silent := self._silent():
                 for peer in sorted((silent & self._partners.overlay.links.keys()) - self._asked):
                     self._asked.add(peer)
                     self._partners.send(peer, AverageQuestion(self._key, self._question))
-                if self.number or any(answer.number for answer in self._answers.values()):
+                if self._highest_number():
                     scope.deadline = enough_at
                 await self._changed.park()
 
@@ -124,9 +134,13 @@ class LastMean:
         older = {peer for peer in overlay.links if not partners.keeps_groups(peer)}
         return partners.admitted(possible, self._lookup.peers) - older - self._answers.keys()
 
+    def _highest_number(self) -> int:
+        return max([self.number, *(answer.number for answer in self._answers.values())])
+
     def _keepers(self) -> list[str]:
         """Return the members that offer the last mean, in a random order to share the load."""
-        keepers = [peer for peer, answer in self._answers.items() if answer.kept >= self.number]
+        number = max(1, self.number)
+        keepers = [peer for peer, answer in self._answers.items() if answer.kept >= number]
         return sorted(keepers, key=lambda peer: digest((self._question, peer)))
 
     # Fetching.
@@ -176,6 +190,8 @@ class LastMean:
             )
         except (msgspec.DecodeError, KeyError, TypeError):
             raise malformed("it has no weights") from None
+        if not all(map(is_id, weights)):
+            raise malformed("its weights are not by members' ids")
         checked, _ = await self._arithmetic.compute(
             CheckValues(layout.runs, is_masked=False), values
         )

@@ -72,6 +72,12 @@ class Partners:
         unlinked = self.admitted(self._wanted_since.keys() - self.overlay.links.keys(), named)
         return max((self._wanted_since[peer] + LINKING_S for peer in unlinked), default=-math.inf)
 
+    def open_data_link(self, peer: str) -> None:
+        """Peers without learners have none by themselves, also after a lost link. Both ends have to
+        ask for it, because only the end that has dialled can open it."""
+        if (link := self.overlay.links.get(peer)) is not None:
+            link.data_wanted.set()
+
     def send(self, peer: str, note: AverageNote) -> None:
         """Send a note. It has no values of a tensor, and passes no job's gate."""
         self.overlay.send_note(peer, NOTES.encode(note, self.overlay.version_of(peer)))

@@ -21,20 +21,22 @@ class UsedKey:
     peers: frozenset[str] | None = None  # whom its last call has admitted
     group: frozenset[str] | None = None
     callers: set[str] = field(default_factory=set)  # since the last group was agreed
-    offers: dict[str, AverageAgain] = field(default_factory=dict)  # by the members of the group
+    offers: dict[str, AverageAgain] = field(default_factory=dict)  # by member
 
     def advance(self, number: int, group: Iterable[str] | None = None) -> None:
         """Record that the key has had `number` means, unless a later one is known."""
         if number > self.number:
             self.number = number
             self.group = None if group is None else frozenset(group)
+            for peer in self.offers.keys() - (self.group or ()):
+                del self.offers[peer]
 
-    def on_note(self, peer: str, note: AverageStep | AverageAgain) -> None:
+    def on_note(self, peer: str, note: AverageStep | AverageAgain, *, has_call: bool) -> None:
         """Record an admitted member's note, which may arrive before this peer calls."""
         if note.is_calling:
             self.callers.add(peer)
         if isinstance(note, AverageAgain):
-            if peer in (self.group or ()):
+            if has_call or peer in (self.group or ()):  # an open call may add it to the group
                 self.offers[peer] = note
         elif isinstance(note.note, SumState):
             self.offers.pop(peer, None)  # it has withdrawn its offer, or has ended its call

@@ -112,6 +112,7 @@ async def test_the_kept_group_obeys_each_calls_limits(peers):
         await all_average([a, b, c])
         errors = await together(average(a, 1), average(b, 1), average(c, torch.zeros(4)))
         assert [error.why for error in errors] == ["shapes"] * 3
+        await trio.sleep(1)
         errors = await all_average([a, b, c], min_peers=4, timeout=3)
         assert [error.why for error in errors] == ["timeout"] * 3
         waited, _ = await all_average([a, b], min_peers=3, timeout=3)
@@ -150,3 +151,57 @@ async def test_programs_carry_their_number_over_a_restart_of_all_daemons(peers):
     async with peers() as start:
         group = await members(start, "ab")
         assert [mean.number for mean in await all_average(group, after=41)] == [42, 42]
+
+
+async def test_a_wrong_number_harms_only_its_caller(peers):
+    async with peers() as start:
+        a, b, c = await members(start, ABC)
+        await all_average([a, b], after=0)
+        error, mean, _ = await together(
+            average(c, 9, after=500, timeout=9),
+            *(average(p, 1, after=1, after_s=1) for p in (a, b)),
+        )
+        assert (error.why, mean.number) == ("timeout", 2)
+        assert "called for mean 2, not 501" in error.message
+        assert (await average(c, 9)).why == "late"
+        assert [mean.number for mean in await all_average([a, b, c])] == [3] * 3
+
+
+async def test_a_refused_tensor_leaves_the_others_offers_open(peers):
+    async def twice(peer):
+        assert (await average(peer, torch.nan, after_s=1)).why == "values"
+        return await average(peer, 3, after_s=1)
+
+    async with peers() as start:
+        a, b = await members(start, "ab")
+        await all_average([a, b])
+        mean, _ = await together(twice(a), average(b, 1))
+    assert (mean.why, mean.took_s < 0.1) == (None, True)
+
+
+async def test_an_offer_may_overtake_the_end_of_the_first_mean(peers, monkeypatch):
+    send = Partners.send
+    put, delayed = trio.open_memory_channel(1000)
+
+    def send_slowly_from_c_to_a(partners, peer, note):
+        if (partners.overlay.my_id, peer) == (c.id, a.id):
+            put.send_nowait((trio.current_time() + 0.1, partners, peer, note))
+        else:
+            send(partners, peer, note)
+
+    async def deliver():
+        async for due, *arguments in delayed:
+            await trio.sleep_until(due)
+            send(*arguments)
+
+    async def loop(peer):
+        return [await average(peer, 1, after_s=0.02, masked=True, peers=ABC) for _ in range(3)]
+
+    async with peers() as start, trio.open_nursery() as nursery:
+        start.network.one_way_s = 0.005
+        a, b, c = await members(start, ABC)
+        nursery.start_soon(deliver)
+        monkeypatch.setattr(Partners, "send", send_slowly_from_c_to_a)
+        loops = await together(*map(loop, (a, b, c)))
+        nursery.cancel_scope.cancel()
+    assert {(mean.why, mean.took_s < 1) for means in loops for mean in means} == {(None, True)}

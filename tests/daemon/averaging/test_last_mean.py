@@ -2,12 +2,14 @@
 
 import dataclasses
 
+import msgspec
 import pytest
 import torch
 import trio
 
 from daemon.storage import audit
-from tests.daemon.averaging.callers import average, last_mean, members, together
+from overlay.wire.records import Record
+from tests.daemon.averaging.callers import average, last_mean, members, together, with_arithmetic
 from tests.daemon.averaging.test_averages import intercept
 
 
@@ -108,9 +110,10 @@ async def test_no_mean_is_given_without_an_entry_in_the_audit_log(peers):
         lambda file: file[:-4] + b"\xff" * 4,
         lambda file: file[:-4],
         lambda file: file.replace(b"weights", b"weighed"),
+        lambda file: file.replace(file.partition(b'{\\"')[2][:8], b"<script>"),
         lambda file: b"\xff" * len(file),
     ],
-    ids=["NaN", "short", "no weights", "no file"],
+    ids=["NaN", "short", "no weights", "no id", "no file"],
 )
 async def test_an_invalid_mean_is_passed_over(peers, spoil):
     async def spoilt(receiver, kind, blob):
@@ -144,3 +147,44 @@ async def test_the_owners_limit_bounds_what_is_kept_and_fetched(peers):
         b = await start("b", control={"average_mb": 0.001})
         await b.until(lambda: a.id in b.overlay.links)
         assert (await last_mean(b, key="3")).why == "too_large"
+
+
+@pytest.mark.parametrize("keeper", [0, 1])
+async def test_peers_without_learners_give_a_mean_to_a_stranger(peers, monkeypatch, keeper):
+    def without_learner(*fields):
+        return msgspec.structs.replace(Record(*fields), learner=False)
+
+    monkeypatch.setattr("tests.daemon.conftest.Record", without_learner)
+    async with peers() as start:
+        group = await members(start, "ab", learner={"enabled": False})
+        assert [link.data for link in group[0].overlay.links.values()] == [None]
+        await average(group[keeper], 1, min_peers=1, keep=True)
+        mean = await last_mean(group[1 - keeper])
+    assert (mean.why, mean.took_s < 1) == (None, True)
+
+
+async def test_a_daemon_that_is_still_joining_finds_the_mean(peers):
+    async with peers() as start:
+        start.network.one_way_s = 0.02
+        _, a = await members(start, "xa")
+        await average(a, 1, min_peers=1, keep=True)
+        late = await start("late", prepare=with_arithmetic)
+        assert (await last_mean(late)).number == 1
+
+
+async def test_the_last_mean_is_there_while_the_next_is_copied(peers, monkeypatch):
+    run_sync = trio.to_thread.run_sync
+
+    async def slowly(function, *arguments, **options):
+        if function == b"".join:
+            await trio.sleep(5)
+        return await run_sync(function, *arguments, **options)
+
+    async with peers() as start:
+        a, b = await members(start, "ab")
+        await average(a, 1, min_peers=1, keep=True)
+        monkeypatch.setattr(trio.to_thread, "run_sync", slowly)
+        second, first = await together(
+            average(a, 2, min_peers=1, keep=True), last_mean(b, after_s=1)
+        )
+    assert (first.number, second.number) == (1, 2)
