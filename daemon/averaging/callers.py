@@ -28,6 +28,7 @@ from functools import partial
 import msgspec
 import trio
 
+from daemon.averaging.description import describe, difference, shortened
 from daemon.averaging.layout import Layout
 from daemon.averaging.partners import LINKING_S, Partners
 from daemon.averaging.request import AverageFailed, Request
@@ -42,15 +43,10 @@ from daemon.job.state.average_notes import (
     CallNote,
     Named,
 )
-from daemon.job.state.messages import MAX_NOTE_BYTES
 from daemon.job.state.sum_notes import GroupTerms, Joint, Ready, SumState
 from daemon.job.sums import events
 from daemon.job.sums.agreement import Agreement
 from daemon.job.sums.members import Member
-from gossipd.printable import printable
-from overlay.identity.ids import short
-
-Description = tuple[tuple[str, str], ...]
 
 
 def digest(value: object) -> str:
@@ -75,7 +71,7 @@ class Callers:
         self._last_group = used.group if after == used.number else None
         self._run = digest((self._key, self._number))
         self._session = secrets.randbits(53)
-        self._description = _describe(request, layout)
+        self._description = describe(request, layout)
         self._layout = digest(self._description)
         self._peers = None if request.peers is None else tuple(sorted(request.peers))[:MAX_NAMED]
         self._approved = ApprovedMembers(frozenset({self._me}), request.min_peers)
@@ -195,10 +191,8 @@ class Callers:
         assert own is not None
         group = self.kept_group
         for offer in self._used.offers.values():
-            if offer.number == own.number and (offer.group, offer.layout) != (
-                own.group,
-                own.layout,
-            ):
+            differs = offer.group != own.group or offer.layout != own.layout
+            if offer.number == own.number and differs:
                 self._withdraw()
                 return
         offers = self._offers()
@@ -392,7 +386,7 @@ class Callers:
             if peer not in self._differences:
                 self._send_description(peer)
             name = self._partners.local.name_of(peer)
-            self._differences[peer] = _difference(self._description, note.description, name)
+            self._differences[peer] = difference(self._description, note.description, name)
             return
         if note.layout != self._layout:
             if note.is_calling:
@@ -424,36 +418,5 @@ class Callers:
         self._partners.send(peer, note)
 
     def _send_description(self, peer: str) -> None:
-        note = AverageDiffers(self._key, self._number, _shortened(self._description))
+        note = AverageDiffers(self._key, self._number, shortened(self._description))
         self._partners.send(peer, note)
-
-
-def _describe(request: Request, layout: Layout) -> Description:
-    """Describe all that must be equal for the callers of one mean."""
-    masking = "off"
-    if request.is_masked:
-        masking = "for the members " + ", ".join(map(short, sorted(request.peers or ())))
-    description = [("masking", masking), ("the number of tensors", str(len(layout.entries)))]
-    for name, entry in sorted(layout.entries.items()):
-        description.append((f"the tensor '{name}'", f"{entry.dtype}{list(entry.shape)}"))
-    return tuple(description)
-
-
-def _shortened(description: Description) -> Description:
-    """Return as many of the first entries as fit into a note."""
-    left_bytes = MAX_NOTE_BYTES - 100  # for the note's other fields
-    for count, entry in enumerate(description):
-        left_bytes -= len(msgspec.msgpack.encode(entry))
-        if left_bytes < 0:
-            return description[:count]
-    return description
-
-
-def _difference(here: Description, there: Description, member: str) -> str:
-    """Name the first difference between this peer's description and a member's shortened one."""
-    for (name, mine), (their_name, theirs) in zip(here, there, strict=False):
-        if name != their_name:
-            return printable(f"{member} has {their_name[:200]} in place of {name[:200]}")
-        if mine != theirs:
-            return printable(f"{name[:200]} is {mine} here and {theirs[:200]} at {member}")
-    return f"{member} has other tensors"

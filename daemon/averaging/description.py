@@ -1,0 +1,44 @@
+"""What must be equal for the callers of one mean, as text, so that a difference can be named."""
+
+from __future__ import annotations
+
+import msgspec
+
+from daemon.averaging.layout import Layout
+from daemon.averaging.request import Request
+from daemon.job.state.messages import MAX_NOTE_BYTES
+from gossipd.printable import printable
+from overlay.identity.ids import short
+
+Description = tuple[tuple[str, str], ...]
+
+
+def describe(request: Request, layout: Layout) -> Description:
+    """Describe all that must be equal for the callers of one mean."""
+    masking = "off"
+    if request.is_masked:
+        masking = "for the members " + ", ".join(map(short, sorted(request.peers or ())))
+    description = [("masking", masking), ("the number of tensors", str(len(layout.entries)))]
+    for name, entry in sorted(layout.entries.items()):
+        description.append((f"the tensor '{name}'", f"{entry.dtype}{list(entry.shape)}"))
+    return tuple(description)
+
+
+def shortened(description: Description) -> Description:
+    """Return as many of the first entries as fit into a note."""
+    left_bytes = MAX_NOTE_BYTES - 100  # for the note's other fields
+    for count, entry in enumerate(description):
+        left_bytes -= len(msgspec.msgpack.encode(entry))
+        if left_bytes < 0:
+            return description[:count]
+    return description
+
+
+def difference(here: Description, there: Description, member: str) -> str:
+    """Name the first difference between this peer's description and a member's shortened one."""
+    for (name, mine), (their_name, theirs) in zip(here, there, strict=False):
+        if name != their_name:
+            return printable(f"{member} has {their_name[:200]} in place of {name[:200]}")
+        if mine != theirs:
+            return printable(f"{name[:200]} is {mine} here and {theirs[:200]} at {member}")
+    return f"{member} has other tensors"
