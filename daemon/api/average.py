@@ -40,7 +40,6 @@ MAX_KEY_LENGTH = 256  # characters; a daemon remembers thousands of keys
 WEEK_S = 7 * 86400
 MAX_AFTER = 2**52  # leaves room to count on, in the integers that all languages have
 
-
 Key = Annotated[str, msgspec.Meta(min_length=1, max_length=MAX_KEY_LENGTH)]
 Timeout = Annotated[float, msgspec.Meta(gt=0, le=WEEK_S)]
 P = TypeVar("P")
@@ -83,7 +82,7 @@ async def serve(
         parameters = _parameters(scope["query_string"], Parameters)
         shown = {"members": parameters.peers, "masked": parameters.masked, "keep": parameters.keep}
         async with auditor.recorded("average", "", shown, AUDIT):
-            parts = await _answer(node, parameters, body, body.size_bytes, receive)
+            parts = await _answer(node, parameters, body, receive)
     except RpcError as error:
         if not body.has_ended:
             raise NotAdmitted(REFUSED, _refusal(error), is_json=True) from None
@@ -138,7 +137,7 @@ def _parameters(query: bytes, kind: type[P]) -> P:
 
 
 async def _answer(
-    node: Node, parameters: Parameters, body: TensorBody, size_bytes: int, receive: Receive
+    node: Node, parameters: Parameters, body: TensorBody, receive: Receive
 ) -> list[Payload]:
     """Return the parts of the response, or none if the client has gone. Raises RpcError."""
     parts: list[Payload] = []
@@ -150,9 +149,9 @@ async def _answer(
     with _reported(node, parameters.key):
         policy = node.catalogue.averages.policy()
         policy.check_sending(is_masked=parameters.masked, is_named=parameters.peers is not None)
-        policy.check_size(size_bytes)
+        policy.check_size(body.size_bytes)
         request = await _request(node, parameters)
-        layout = await _read_layout(body, size_bytes)
+        layout = await _read_layout(body)
         async with open_unwrapping_nursery() as nursery:
             mean = await node.catalogue.averages.average(request, layout, fill)
             parts = [_header(node, layout, mean), *mean.parts]
@@ -246,8 +245,9 @@ async def _ids(
     raise AverageFailed("invalid", reason, remedy, candidates)
 
 
-async def _read_layout(body: TensorBody, size_bytes: int) -> Layout:
-    """Read the header of a body of `size_bytes`. Raises AverageFailed, NotAdmitted."""
+async def _read_layout(body: TensorBody) -> Layout:
+    """Read the header of a body. Raises AverageFailed, NotAdmitted."""
+    size_bytes = body.size_bytes
     if size_bytes < LENGTH_BYTES:
         raise malformed(f"it has only {size_bytes} bytes")
     length = bytearray(LENGTH_BYTES)
