@@ -42,7 +42,8 @@ def run_with_a_kill(partner, victim):
         finally:
             first.kill()
     assert first.returncode == 0, theirs
-    assert rounds(theirs) == list(range(1, 31))
+    assert rounds(theirs)[-1] == 30
+    assert len(set(rounds(theirs))) >= 29  # it may fetch the mean that the kill has interrupted
     assert min(rounds(output), default=30) > 10  # on a busy machine, the kill may come at the end
     return theirs.splitlines()[-1], output.splitlines()[-1]
 
