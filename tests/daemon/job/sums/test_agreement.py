@@ -80,6 +80,7 @@ def test_a_failure_costs_the_others_at_most_one_round_and_the_member_returns(fau
     at(failing, step, lambda: FAULTS[fault](world, failing, 28.0))
     for peer in world.peers.values():
         peer.work_s = 8.0
+    failing.work_s = 7.0  # the slowest member masks at once, and is never just ready
     (model,) = world.start().run().models()
     assert model.round == 6
     assert all(peer.trained <= 6 + 1 for peer in others)

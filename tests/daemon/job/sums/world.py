@@ -171,7 +171,7 @@ class Peer:
         group = self.mask.group
         self.served.add(group)
         self.inbox[group].add((kind, self.name))
-        for name in self.mask.members.keys() - {self.name}:
+        for name in sorted(self.mask.members.keys() - {self.name}):
             self._transfer(self.world.peers[name], group, kind)
         self._collect()
 
