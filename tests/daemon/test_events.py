@@ -1,3 +1,4 @@
+import itertools
 import json
 import math
 
@@ -101,6 +102,13 @@ def test_an_added_job_keeps_its_log_and_forgets_with_the_daemon():
     assert log.since(0) == log.of_job("third").since(0) == []
     log.clear()
     assert log.of_job("second").since(0) == []
+
+
+def test_a_cursor_of_another_job_gives_a_gap():
+    first = EventLog(itertools.count(1000).__next__)
+    second = first.of_job("second")
+    cursors = [log.add("a").seq for log in (first, second)]
+    assert kinds(second.since(cursors[0])) == kinds(first.since(cursors[1])) == ["gap", "a"]
 
 
 def test_only_the_newest_events_are_kept_and_numbers_continue():

@@ -153,6 +153,17 @@ async def test_programs_carry_their_number_over_a_restart_of_all_daemons(peers):
         assert [mean.number for mean in await all_average(group, after=41)] == [42, 42]
 
 
+async def test_a_program_with_an_older_checkpoint_is_told_and_can_follow(peers):
+    async with peers() as start:
+        a, b = await members(start, "ab")
+        _, error = await together(
+            average(a, 5, after=41, timeout=9), average(b, 4, after=40, timeout=8, after_s=0.5)
+        )
+        assert "a called for mean 42, not 41" in error.message
+        _, mean = await together(average(a, 5, after=41), average(b, 4, after=41, weight=0))
+    assert (mean.number, mean.value[0]) == (42, 5)
+
+
 async def test_a_wrong_number_harms_only_its_caller(peers):
     async with peers() as start:
         a, b, c = await members(start, ABC)
