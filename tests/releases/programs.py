@@ -47,6 +47,7 @@ RELEASES = (
     Release("f1725ee7", "0.2.0", 18),
     Release("eed4b687", "0.3.0", 19),
     Release("20fd53d9", "0.4.0", 20),
+    Release("e15a8e4d", "0.5.0", 21),
 )
 COMMITS = tuple(release.commit for release in RELEASES)
 
