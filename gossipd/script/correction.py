@@ -7,7 +7,6 @@ Rules kept here:
 - the sum has the script's own gradients, without the correction. A step that GradScaler skips
   counts for nothing, and fused optimizers, which unscale within their step, need no wait for the
   device;
-- a closure computes the gradients within the step, so they are corrected when it returns;
 - a weight without a gradient at this owner gets the correction alone, as it would get the partners'
   gradients in pooled training. If there is none, or the weight is frozen, it stays without one;
 - the outer momentum's *lookahead* is added to the weights within a turn's first step. So code that
@@ -18,12 +17,12 @@ Rules kept here:
 
 from __future__ import annotations
 
-import weakref
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from gossipd.script.optimizers import Optimizers, listen_to_steps, runs_hooks
+from gossipd.script.gradient_hooks import GradientHooks
+from gossipd.script.optimizers import Optimizers, runs_hooks
 from gossipd.script.ranks import Ranks
 from gossipd.script.tensors import local_part
 from gossipd.system.machine import usable_memory_bytes
@@ -37,8 +36,6 @@ LEARNER_BYTES = 44
 # It may take so much of a machine's or a GPU's memory. A guess: training needs the rest.
 MAX_MEMORY_SHARE = 0.25
 
-Arguments = tuple[tuple[Any, ...], dict[str, Any]]
-
 
 def why_not_corrected(optimizers: Optimizers | None, parameters: Sequence[Tensor]) -> str:
     """Say why a script's gradients cannot be corrected, or return ''."""
@@ -46,11 +43,15 @@ def why_not_corrected(optimizers: Optimizers | None, parameters: Sequence[Tensor
         return "attach was given no optimizer"
     for optimizer in optimizers.all:
         name = type(optimizer).__name__
-        if any("line_search_fn" in group for group in optimizer.param_groups):
+        if _searches_line(optimizer):
             return f"{name} needs gradients that belong to its loss"
         if not runs_hooks(optimizer):
             return f"{name} runs no hooks before its step"
     return _why_too_little_memory(parameters)
+
+
+def _searches_line(optimizer: Any) -> bool:
+    return any("line_search_fn" in group for group in optimizer.param_groups)
 
 
 def _why_too_little_memory(parameters: Sequence[Tensor]) -> str:
@@ -97,10 +98,8 @@ class GradientCorrection:
         self._parameters = parameters
         self._ranks = ranks
         self._slots: dict[int, _Slot] = {}  # by the id of the weight; empty without a turn
-        self._hooked: weakref.WeakSet[Any] = weakref.WeakSet()
-        self._stepping: set[int] = set()  # the ids of the optimizers whose `step` is running
         self._skipped: dict[Any, Tensor] = {}  # steps of this turn, by fused optimizer
-        listen_to_steps(self)
+        self._hooks = GradientHooks(optimizers, self._correct)
 
     def begin_turn(self, shared: memoryview | None) -> None:
         """Begin a new sum. `shared` has the correction and then the lookahead, in bfloat16; None is
@@ -151,47 +150,12 @@ class GradientCorrection:
         """Leave the gradients as they are until the next turn, and free the memory."""
         self._slots = {}
 
-    def before_step(self, optimizer: Any) -> None:
-        """Hook into one of the script's optimizers at its first step. This runs before the
-        optimizer's own hooks."""
-        if optimizer in self._hooked or not any(
-            optimizer is known for known in self._optimizers.all
-        ):
-            return
-        self._hooked.add(optimizer)
-        if not why_not_corrected(Optimizers(optimizer), ()):  # the script may have made a new one
-            self._optimizers.hooks.append(optimizer.register_step_pre_hook(self._open_step))
-            self._optimizers.hooks.append(optimizer.register_step_post_hook(self._close_step))
-
-    def _open_step(
-        self, optimizer: Any, arguments: tuple[Any, ...], options: dict[str, Any]
-    ) -> Arguments | None:
-        # Hooks run twice if `step` calls that of a base class.
-        if not self._slots or id(optimizer) in self._stepping:
-            return None
-        self._stepping.add(id(optimizer))
-        if callable(closure := options.get("closure")):
-            return arguments, options | {"closure": self._correcting(optimizer, closure)}
-        if len(arguments) > 1 and callable(arguments[1]):
-            return (optimizer, self._correcting(optimizer, arguments[1]), *arguments[2:]), options
-        self._correct(optimizer)
-        return None
-
-    def _close_step(self, optimizer: Any, *_: Any) -> None:
-        self._stepping.discard(id(optimizer))
-
-    def _correcting(self, optimizer: Any, closure: Callable[..., Any]) -> Callable[..., Any]:
-        def corrected_closure(*arguments: Any, **options: Any) -> Any:
-            loss = closure(*arguments, **options)
-            self._correct(optimizer)
-            return loss
-
-        return corrected_closure
-
     def _correct(self, optimizer: Any) -> None:
         """Add the optimizer's gradients to their sums, and then the correction to the gradients."""
         import torch
 
+        if not self._slots or _searches_line(optimizer):  # the script may have made a new one
+            return
         trained = list(self._slots_of(optimizer))
         if all(slot.weight.grad is None for slot, _ in trained):
             return
