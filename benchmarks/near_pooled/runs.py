@@ -42,9 +42,11 @@ class Stress:
 
 
 STRESSES = {
+    "30-steps": Stress(local_steps=30),
     "50-steps": Stress(local_steps=50),
     "200-steps": Stress(local_steps=200),
     "10x-rate": Stress(rate_factor=10.0),
+    "30-steps-10x-rate": Stress(local_steps=30, rate_factor=10.0),
     "quarter-gone": Stress(leaving_share=0.25),
 }
 
@@ -60,6 +62,21 @@ class Run:
     seed: int
     steps: int
     stress: str = ""
+
+    @property
+    def conditions(self) -> Stress:
+        """What `stress` names."""
+        return STRESSES[self.stress] if self.stress else Stress()
+
+    @property
+    def local_steps(self) -> int:
+        """The steps of a round."""
+        return min(self.conditions.local_steps, self.steps)
+
+    @property
+    def rounds(self) -> int:
+        """How many whole rounds the steps give."""
+        return self.steps // self.local_steps
 
 
 Figures = dict[str, Any]

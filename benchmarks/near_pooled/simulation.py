@@ -8,16 +8,14 @@ daemons, and no guard.
 from __future__ import annotations
 
 import random
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import numpy
 import torch
 from torch import Tensor
 
-from benchmarks.near_pooled.runs import METHODS, STRESSES, Run, Stress
-from benchmarks.near_pooled.tasks import TASKS, Script
+from benchmarks.near_pooled.runs import METHODS, Run
+from benchmarks.near_pooled.scripts import AnyScript, script_of
 from gossipd.script.correction import GradientCorrection
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.ranks import Ranks
@@ -34,24 +32,21 @@ from learner.training.local_training import Correction, Progress
 
 
 class ScriptTraining:
-    """What the algorithms need of `LocalTraining`, for one script in this process. The script's
-    tensors are views of `x`."""
+    """What the algorithms need of `LocalTraining`, for one script in this process."""
 
-    def __init__(self, script: Script, round_steps: int) -> None:
+    def __init__(self, script: AnyScript, round_steps: int) -> None:
         model = script.model
         frozen = [name for name, weight in model.named_parameters() if not weight.requires_grad]
         self.layout = Layout.of(model, constant=frozen)
         self.x = self.layout.flatten(model)[None]
-        self.samples = (len(script.rows),)
+        self.samples = (script.samples,)
         self.round_steps = round_steps
         self.steps_done = 0
         self._script = script
         self._hook: GradientCorrection | None = None
 
         tensors = model.state_dict(keep_vars=True)
-        pieces = self.x[0].split_with_sizes([entry.values for entry in self.layout.entries])
-        for entry, piece in zip(self.layout.entries, pieces, strict=True):
-            tensors[entry.name].data = piece.view(entry.shape)
+        self._tensors = [tensors[entry.name] for entry in self.layout.entries]
 
     def __len__(self) -> int:
         return 1
@@ -65,8 +60,8 @@ class ScriptTraining:
 
     def correct_by(self, correction: Correction | None) -> None:
         if self._hook is None:  # as in a script, the other algorithms get none
-            weights = self._script.weights
-            optimizers = Optimizers(self._script.optimizer)
+            weights = self._tensors[: self.layout.parameters]
+            optimizers = Optimizers(self._script.optimizers)
             self._hook = GradientCorrection(optimizers, lambda: weights, Ranks())
         memory = None
         if correction is not None:
@@ -78,6 +73,8 @@ class ScriptTraining:
         for _ in range(steps):
             self._script.step()
         self.steps_done += steps
+        for tensor, part in zip(self._tensors, self.layout.parts(self.x[0]), strict=True):
+            part.copy_(tensor.detach().view_as(part))
 
     def take_mean_gradient(self) -> Tensor | None:
         assert self._hook is not None
@@ -86,6 +83,8 @@ class ScriptTraining:
 
     def put(self, x: Tensor, ranges: Ranges | None = None) -> None:
         put(self.x, ranges or (slice(0, self.layout.dimension),), x)
+        for tensor, part in zip(self._tensors, self.layout.parts(self.x[0]), strict=True):
+            tensor.detach().copy_(part.view_as(tensor))
 
     def take_progress(self) -> Progress:
         return Progress(None, self.steps_done)
@@ -101,24 +100,12 @@ def _memory_of(tensor: Tensor) -> memoryview:
 
 def simulate(run: Run, data: Path) -> float | None:
     """Train, and return the score of the final model; None if training has diverged."""
-    task = TASKS[run.task]
-    records = task.load(data, run.owners, run.seed)
-    if run.method == "pooled":
-        task = replace(task, batch=task.batch * run.owners)
-        records = replace(records, parts=[numpy.concatenate(records.parts)])
-    stress = STRESSES[run.stress] if run.stress else Stress()
-    scripts = [
-        Script(task, records, owner, steps=run.steps, seed=run.seed, rate_factor=stress.rate_factor)
-        for owner in range(len(records.parts))
-    ]
-
-    local_steps = min(stress.local_steps, run.steps)
-    training = {"rounds": run.steps // local_steps, "local_steps": local_steps}
+    count = 1 if run.method == "pooled" else run.owners
+    scripts = [script_of(run, data, owner) for owner in range(count)]
+    training = {"rounds": run.rounds, "local_steps": run.local_steps}
     table = {"model": {"name": "script"}, "seed": run.seed, "training": training}
     job = job_from_table(table | METHODS[run.method], source=run.method)
-    leaving = random.Random(run.seed).sample(
-        range(len(scripts)), int(stress.leaving_share * len(scripts))
-    )
+    leaving = random.Random(run.seed).sample(range(count), int(run.conditions.leaving_share * count))
     leaves = tuple((job.training.rounds // 5 + 1, owner) for owner in leaving)
 
     peers = _lockstep(job, scripts, Conditions(leaves=leaves))
@@ -134,10 +121,10 @@ def simulate(run: Run, data: Path) -> float | None:
     return scripts[peers.present[0]].score()
 
 
-def _lockstep(job: Job, scripts: list[Script], conditions: Conditions) -> rounds.Lockstep:
+def _lockstep(job: Job, scripts: list[AnyScript], conditions: Conditions) -> rounds.Lockstep:
     """The laboratory's peers, with the scripts in the place of its built-in trainers."""
     trainers: list[Any] = [ScriptTraining(script, job.training.local_steps) for script in scripts]
-    parts = [torch.from_numpy(script.rows) for script in scripts]
+    parts = [torch.arange(script.samples) for script in scripts]
     weights = Weights(job, len(scripts), seed=str(job.seed))
     empty = torch.empty(0)
     no_records = Dataset(empty, empty, empty, empty, classes=0)

@@ -176,7 +176,9 @@ class Script:
         self.model = task.model().train()
         self.weights = [weight for weight in self.model.parameters() if weight.requires_grad]
         self.optimizer = task.optimizer(self.model, task.rate)
+        self.optimizers = [self.optimizer]
         self.rows = data.parts[owner]
+        self.samples = len(self.rows)
         self._schedule = torch.optim.lr_scheduler.LambdaLR(
             self.optimizer, lambda step: rate_factor * task.schedule(step / steps)
         )
