@@ -18,7 +18,7 @@ from gossipd.script.comparison import write_metrics
 from gossipd.script.connecting import connect_in_first_process, connect_to_learner
 from gossipd.script.connection import Attachment
 from gossipd.script.correction import why_not_corrected
-from gossipd.script.evaluations import Metrics, in_evaluation_mode
+from gossipd.script.evaluations import Evaluations, Metrics, in_evaluation_mode
 from gossipd.script.first_model import check_first_model
 from gossipd.script.handshake import Hello, to_properties
 from gossipd.script.momentum import has_nesterov_momentum
@@ -136,7 +136,7 @@ def attach(
     )
     if request.follows_other_run:
         end_previous(target.socket_path)
-    place = take_place(target.socket_path, optimizers)
+    place = take_place(target.socket_path)
     peer = Peer(
         trained,
         ranks,
@@ -169,7 +169,8 @@ def _peer_without_daemon(
     if (metrics_file := os.environ.get("GOSSIPD_FIGURES")) and ranks.is_first:  # gossipctl compare
         # Other weights cannot be put into a model without the script's other processes.
         weights = trained.weights if ranks.count == 1 else None
-        atexit.register(write_metrics, Path(metrics_file), peer.evaluated, weights)
+        evaluations = Evaluations(evaluate, trained.modules)
+        atexit.register(write_metrics, Path(metrics_file), evaluations.answer, weights)
     return peer
 
 
@@ -192,8 +193,11 @@ class _Script:
 
     def connect(self, target: Target) -> Attachment:
         """Attach to the daemon's learner. Raises NotRunning or Refused."""
-        hello = self._hello()
         weights = self.trained.weights
+        self.ranks.check_same_model(
+            [*weights.parameters, *weights.buffers], self.trained.exchanged()
+        )
+        hello = self._hello()
         attachment = connect_in_first_process(
             self.ranks, lambda: connect_to_learner(target, weights, hello, self.request)
         )

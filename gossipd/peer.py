@@ -6,7 +6,8 @@ Rules kept here:
 - with the optimizer known, its steps count. Otherwise, the calls of `step` do;
 - an exchange follows a turn's last step at once. But if the script calls `step` after its steps,
   the exchange waits for this call, which has the loss;
-- a private script asks `may_step` before each step.
+- a private script asks `may_step` before each step;
+- a peer that has left its job keeps only numbers, so a model is freed when the script drops it.
 """
 
 from __future__ import annotations
@@ -14,16 +15,21 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Any
 
+from gossipd.script.compiler import hide_methods, is_capturing
 from gossipd.script.connection import Attachment, Connection
 from gossipd.script.end_warnings import EndWarnings
 from gossipd.script.evaluations import Evaluations, Metrics
 from gossipd.script.handover import Handover
+from gossipd.script.later_steps import claim_steps, watch_later_steps
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.private_steps import PrivateTraining
+from gossipd.script.process_peers import forget
 from gossipd.script.protocol import Refused
 from gossipd.script.ranks import Ranks
+from gossipd.script.step_hooks import listen_to_steps, runs_hooks
 from gossipd.script.terminal import say
 from gossipd.script.turns import Turns
 from gossipd.script.unfreezing import TrainedModel
@@ -39,6 +45,27 @@ REPLACED = (
     "a later call of gossipd.attach in this process has replaced this peer. To train several"
     " models, attach them together: gossipd.attach([a, b])"
 )
+GRAPH_REMEDY = "Call attach without the optimizer, and peer.step() after each replay of the graph"
+CAPTURED = (
+    "this step is recorded in a CUDA graph, whose replays gossipd cannot see, so nothing would be"
+    f" exchanged. {GRAPH_REMEDY}. Or record only the forward and backward passes"
+)
+MAY_BE_CAPTURED = (
+    "this optimizer is capturable. If its step is in a CUDA graph already, gossipd cannot see it,"
+    f" and nothing is exchanged. {GRAPH_REMEDY}"
+)
+
+
+@dataclass(frozen=True)
+class _Training:
+    """All parts of a peer that refer to the script's tensors, optimizers or processes."""
+
+    trained: TrainedModel
+    optimizers: Optimizers | None
+    handover: Handover
+    connection: Connection
+    evaluations: Evaluations
+    turns: Turns
 
 
 class Peer:
@@ -75,33 +102,45 @@ class Peer:
         `training.local_steps`, however many this script takes."""
         self.part, self.parts = _part_from_environment()
         """This peer's part of a shared data set, from 0, and the number of parts."""
-        self._handover = Handover(trained, optimizers, ranks)
-        self._connection = Connection(attach, ranks)
-        self._evaluations = Evaluations(evaluate, trained.modules)
-        self._optimizers = optimizers
-        self._turns = Turns(
+        self._is_alone = attach is None
+        self._end_warnings = EndWarnings(is_enabled=not in_trainer)
+        handover = Handover(trained, optimizers, ranks)
+        connection = Connection(attach, ranks)
+        evaluations = Evaluations(evaluate, trained.modules, ranks)
+        turns = Turns(
             self,
-            self._connection,
-            handover=self._handover,
+            connection,
+            handover=handover,
             ranks=ranks,
             optimizers=optimizers,
             privately=privately,
-            end_warnings=EndWarnings(is_enabled=not in_trainer),
+            end_warnings=self._end_warnings,
         )
+        self._training: _Training | None = _Training(
+            trained, optimizers, handover, connection, evaluations, turns
+        )
+        # These two stand in for `turns` after the peer has left.
+        self._final_steps = 0
+        self._sees_later_steps = False
         # Whether the script has called `step` since the last optimizer step. For a private script's
         # first step this is assumed: if it is wrong, `may_step` does the exchange.
         self._was_step_called = privately is not None
         self._is_replaced = False
-        self._seen_version = self._turns.weights_version  # at the last call of `step`
         self._idle_calls = 0  # calls of `step` since the last optimizer step
+        hide_methods(Peer, "step", "report")
+        if optimizers is None and trained.exchanged():
+            listen_to_steps(self)
+        claim_steps([] if optimizers is None else optimizers.with_wrappers)
         if attach is not None:
-            self._turns.connect(attach())
-            self._seen_version = self._turns.weights_version
-            self._turns.warn_if_plan_is_longer(steps)
+            turns.connect(attach())
+            turns.warn_if_plan_is_longer(steps)
+        self._seen_version = turns.weights_version  # at the last call of `step`
         if optimizers is not None:
             optimizers.on_step(self._on_optimizer_step)
             if privately is None:  # another optimizer would add no noise
                 optimizers.follow(trained.tensors)
+            if self.is_in_job and optimizers.may_be_captured:
+                say(MAY_BE_CAPTURED)
 
     def step(self, loss: Any = None) -> bool:
         """Call this after each optimizer step, unless `attach` was given the optimizer; then the
@@ -110,26 +149,31 @@ class Peer:
         the weights since the last call.
 
         Raises TypeError for another loss, and Refused if another `attach` has replaced this
-        one."""
+        one, or within the capture of a CUDA graph."""
         self._refuse_if_replaced()
-        if self._optimizers is None:
-            self._turns.steps.taken += 1
-            self._turns.warn_if_finished()
-        if self.finished or self._connection.attach is None:
+        if (training := self._training) is None:
+            if not self._sees_later_steps:
+                self._on_later_step()
+            return False
+        self._refuse_if_captured()
+        turns = training.turns
+        if training.optimizers is None:
+            turns.steps.taken += 1
+        if self._is_alone:
             return False
         if loss is not None:
-            self._turns.losses.add(loss)
+            turns.losses.add(loss)
         # Inside a closure, or between SAM's two passes, the weights are those of a trial.
-        if self._optimizers is None or not self._optimizers.is_in_step:
+        if training.optimizers is None or not training.optimizers.is_in_step:
             self._was_step_called = True
-            self._turns.after_step()
-        if self._optimizers is not None:
+            turns.after_step()
+        if training.optimizers is not None:
             self._idle_calls += 1
-            self._handover.check_idling(self._idle_calls)
-            if self._idle_calls == SKIPPED_CALLS and not self._turns.losses.is_finite():
+            training.handover.check_idling(self._idle_calls)
+            if self._idle_calls == SKIPPED_CALLS and not turns.losses.is_finite():
                 say(ALL_SKIPPED)
-        has_changed = self._turns.weights_version != self._seen_version
-        self._seen_version = self._turns.weights_version
+        has_changed = turns.weights_version != self._seen_version
+        self._seen_version = turns.weights_version
         return has_changed
 
     def end_turn(self, *, loss: float | None, samples: int) -> None:
@@ -145,24 +189,39 @@ class Peer:
         """For `gossipd.flower`: show the daemon that a long turn without single steps is still
         running. The daemon takes any change in the number of steps as progress. Another thread may
         call this while no other method runs."""
-        self._turns.steps.taken = 0 if self._turns.steps.taken else 1
-        self._connection.send("step", steps=self._turns.steps.taken)
+        if self._training is not None:
+            steps = self._turns.steps
+            steps.taken = 0 if steps.taken else 1
+            self._training.connection.send("step", steps=steps.taken)
+
+    @property
+    def _turns(self) -> Turns:
+        assert self._training is not None
+        return self._training.turns
+
+    def before_step(self, optimizer: Any) -> None:
+        """For `listen_to_steps`: the script may have loaded the compiler only after `attach`."""
+        hide_methods(Peer, "step", "report")
 
     def _on_optimizer_step(self, steps: int) -> None:
-        self._refuse_if_replaced()
+        if self._training is None:
+            return
+        self._refuse_if_captured()
         self._turns.steps.taken += steps
         self._idle_calls = 0
-        self._turns.warn_if_finished()
-        if self.finished or self._connection.attach is None:
-            return
-        if not self._was_step_called:
+        if self.is_in_job and not self._was_step_called:
             self._turns.after_step()
         self._was_step_called = False
+
+    def _on_later_step(self) -> None:
+        self._refuse_if_replaced()
+        if self.finished:
+            self._end_warnings.on_step_after_end()
 
     @property
     def is_in_job(self) -> bool:
         """Whether the steps of this script still reach the network."""
-        return self._connection.attach is not None and not self.finished
+        return self._training is not None and not self._is_alone and not self.finished
 
     def may_step(self) -> bool:
         """For `gossipd.private`, before a step: whether it belongs to a turn. An exchange that
@@ -172,13 +231,26 @@ class Peer:
             self._turns.after_step()
         return self.is_in_job
 
-    def on_replaced(self, by: object) -> None:
-        """Leave the network, because another `attach` takes this peer's place. `by` are its
-        optimizers (`gossipd.script.process_peers`)."""
+    def on_replaced(self) -> None:
+        """Leave the network, because another `attach` takes this peer's place."""
         self.close()
         self._is_replaced = True
-        if self._optimizers is not None and self._optimizers.overlap(by):
-            self._optimizers.release()
+
+    def on_left(self) -> None:
+        """For `Turns`: let go of the script's model, because no further turn comes."""
+        if (training := self._training) is None:
+            return
+        self._final_steps = training.turns.steps_done
+        self._training = None
+        forget(self)
+        if training.optimizers is not None:
+            optimizers = training.optimizers.all
+            self._sees_later_steps = runs_hooks(optimizers[-1])
+            watch_later_steps(optimizers, training.trained.modules, self._on_later_step)
+
+    def _refuse_if_captured(self) -> None:
+        if not self._is_alone and is_capturing():
+            raise Refused(CAPTURED)
 
     def _refuse_if_replaced(self) -> None:
         if self._is_replaced:
@@ -186,13 +258,13 @@ class Peer:
 
     def has_done_turn(self) -> bool:
         """Whether the next `step` exchanges the weights, unless the guard needs further steps."""
-        return self._turns.has_done_turn()
+        return self._training is not None and self._turns.has_done_turn()
 
     @property
     def steps_done(self) -> int:
         """How many of `steps` are done. For a peer that joins late, these include the rounds that
         the others have trained without it."""
-        return self._turns.steps_done
+        return self._final_steps if self._training is None else self._turns.steps_done
 
     @property
     def progress(self) -> float:
@@ -201,22 +273,25 @@ class Peer:
 
     def report(self, **figures: float) -> None:
         """Add metrics of this round to the network's metrics, beside loss and accuracy."""
-        self._turns.metrics.add(figures)
+        if self._training is not None:
+            self._turns.metrics.add(figures)
 
     def wait(self) -> None:
         """Train no further, and return when the job is finished, with the network's final model.
         Until then, this peer's last model is mixed with those of the others."""
-        self._turns.wait()
+        if self.is_in_job:
+            self._turns.wait()
 
     def end(self) -> None:
         """Train no further, and leave the last model to the daemon, which mixes it with those of
         the others until the job is finished. A script that ends without an error does this."""
-        if self._turns.end_training():
+        if self.is_in_job and self._turns.end_training():
             self.close()
 
     def close(self) -> None:
         """Leave before the job is finished; the daemon waits for another script then."""
-        self._turns.close()
+        if self.is_in_job:
+            self._turns.close()
 
     def state_dict(self) -> dict[str, int]:
         """For frameworks that save everything with the model. The network keeps a peer's round and
@@ -228,7 +303,7 @@ class Peer:
 
     def evaluated(self) -> dict[str, Any]:
         """Call the script's `evaluate` with the current weights; see `Evaluations.answer`."""
-        return self._evaluations.answer()
+        return {"figures": {}} if self._training is None else self._training.evaluations.answer()
 
 
 def _part_from_environment() -> tuple[int, int]:

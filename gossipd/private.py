@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import math
 import os
+import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -31,6 +32,7 @@ from gossipd.attaching import attach as attach_plain
 from gossipd.peer import Peer
 from gossipd.script.private_steps import PrivateSteps, PrivateTraining, UnusedBatches
 from gossipd.script.protocol import Message, Refused
+from gossipd.script.step_hooks import weakly
 
 # Normal numbers that are made at a time: 16 MB.
 PORTION = 1 << 21
@@ -152,19 +154,18 @@ def attach(
     )  # fmt: skip
     module.forbid_grad_accumulation()
     steps = PrivateSteps(model, private, batches.unused)
-    add_opacus_noise = private.add_noise
+    add_opacus_noise = weakly(private.add_noise)
+    noisy = weakref.proxy(private)  # which keeps the next function
 
     def add_secret_noise() -> None:
         # opacus adds none. Afterwards the multiplier is the true one again, for its accountants.
-        multiplier, private.noise_multiplier = private.noise_multiplier, 0.0
+        multiplier, noisy.noise_multiplier = noisy.noise_multiplier, 0.0
         try:
             add_opacus_noise()
         finally:
-            private.noise_multiplier = multiplier
-        deviation = torch.tensor(
-            multiplier * private.max_grad_norm, dtype=torch.float64, device=CPU
-        )
-        for weight in private.params:
+            noisy.noise_multiplier = multiplier
+        deviation = torch.tensor(multiplier * noisy.max_grad_norm, dtype=torch.float64, device=CPU)
+        for weight in noisy.params:
             weight.grad = weight.grad.clone(memory_format=torch.contiguous_format)
             add_noise(weight.grad.view(1, weight.numel()), secret.normal, deviation)
 

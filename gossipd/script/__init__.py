@@ -3,9 +3,11 @@
 Start with `protocol` and `turns`. The modules by subject:
 - the connection to the learner: `protocol`, `handshake`, `connecting`, `connection`, `segments`;
 - a turn: `turns`, `step_counter`, `by_clock`, `handover`;
-- a model as one vector: `weights`, `tensors`, `arrays`, `declarations`, `unfreezing`, `unshared`;
+- a model as one vector: `weights`, `tensors`, `arrays`, `declarations`, `unfreezing`, `unshared`,
+  `subclasses`;
 - what must be equal at all peers: `agreement`, `frozen`, `meaning`;
 - the script's optimizers: `optimizers`, `slow_weights`, `momentum`, `correction`, `private_steps`;
+- hooks into PyTorch: `step_hooks`, `gradient_hooks`, `later_steps`, `compiler`;
 - its losses and metrics: `losses`, `evaluations`, `record_count`, `comparison`;
 - the guard against bad updates: `outliers`, `evidence`, `recovery`, `running_statistics`;
 - its processes and its job: `ranks`, `process_peers`, `preemption`, `plan`.

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.script import frozen
 from gossipd.script.meaning import meaning_of
+from gossipd.script.subclasses import comparable
 from gossipd.script.tensors import compared_name, unwrapped_name
 from gossipd.script.weights import modules_of
 
@@ -89,7 +90,8 @@ def _frozen_weights(
     for module in modules_of(model):
         for name, weight in module.named_parameters():
             if not weight.requires_grad and id(weight) not in excluded:
-                yield compared_name(unwrapped_name(module, name)), ranks.whole(weight)
+                values = comparable(ranks.gathered(weight))
+                yield compared_name(unwrapped_name(module, name)), values
 
 
 def _sample_hash(weight: torch.Tensor) -> str:

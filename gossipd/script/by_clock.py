@@ -21,6 +21,7 @@ from typing import Any
 
 from gossipd.script.optimizers import Optimizers, weights_in
 from gossipd.script.ranks import Ranks
+from gossipd.script.step_hooks import hook_steps
 
 # Until the next check, processes take at most this multiple of the steps that were timed. A GPU
 # queues its work, so the first steps of a turn can look much faster than they are.
@@ -84,9 +85,7 @@ class RateScaler:
             return
         self._factor = factor
         for optimizer in optimizers.all:
-            if optimizer not in self._hooked:
-                optimizers.hooks.append(optimizer.register_step_pre_hook(self._scale))
-                optimizers.hooks.append(optimizer.register_step_post_hook(self._restore))
+            hook_steps(optimizer, self._scale, self._restore)
         self._hooked = optimizers.all
 
     def end_turn(self) -> float:

@@ -17,7 +17,9 @@ from array import array
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from gossipd.script.ranks import Ranks
 from gossipd.script.record_count import CountedMetrics, RecordCounter
+from gossipd.script.subclasses import plain
 from gossipd.script.terminal import say
 from gossipd.script.weights import modules_of
 
@@ -37,9 +39,15 @@ MIN_PROBABILITY = 1e-7  # a probability of 0 or 1 has no logit
 class Evaluations:
     """Calls a script's `evaluate`."""
 
-    def __init__(self, evaluate: Callable[[], Metrics] | None, models: Sequence[Any] = ()) -> None:
+    def __init__(
+        self,
+        evaluate: Callable[[], Metrics] | None,
+        models: Sequence[Any] = (),
+        ranks: Ranks | None = None,
+    ) -> None:
         """`models`: the torch modules that it evaluates."""
         self._evaluate = evaluate
+        self._ranks = ranks or Ranks()
         self._record_counter = RecordCounter(models)
 
     def answer(self) -> dict[str, Any]:
@@ -47,9 +55,16 @@ class Evaluations:
 
         `figures` has the metrics, and `predictions` the outputs if the script returns any.
         Otherwise, `counted` is a lower bound on the records behind the accuracy, if one is known.
-        After an unreadable result, `evaluate` is not called again."""
+        After an unreadable result, `evaluate` is not called again. All processes call this, and
+        only the result of the first one counts."""
         with self._record_counter.watching():
             result: Any = self._evaluate() if self._evaluate is not None else {}
+        answer = self._read(result if self._ranks.is_first else {})
+        if self._ranks.share(self._evaluate is None):
+            self._evaluate = None
+        return answer
+
+    def _read(self, result: Any) -> dict[str, Any]:
         try:
             arrays = {
                 name: value
@@ -154,6 +169,10 @@ def pack_predictions(arrays: Mapping[str, Any]) -> dict[str, Any]:
 def _rows(name: str, values: Any) -> list[Any]:
     if getattr(values, "ndim", 1) > 2:
         raise ValueError(f"{name} must be [records] or [records, k], not {tuple(values.shape)}")
+    if hasattr(values, "to_local"):
+        raise ValueError(f"{name} is a DTensor: return its full_tensor()")
+    if hasattr(values, "__torch_dispatch__"):
+        values = plain(values)
     if hasattr(values, "tolist"):
         return list(values.tolist())
     return [row.tolist() if hasattr(row, "tolist") else row for row in values]

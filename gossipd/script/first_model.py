@@ -39,7 +39,7 @@ class _Attached(threading.local):
 
     def __init__(self) -> None:
         self.runs: set[tuple[str, str]] = set()
-        self.last_model: Callable[[], object] = lambda: None
+        self.is_last_model: Callable[[object], bool] = lambda _: False
 
 
 _attached = _Attached()
@@ -52,9 +52,9 @@ def check_first_model(
     its run has. Raises Refused for a second `model` of a run that `is_finished`."""
     assert request.welcome is not None
     key = (request.socket, request.welcome.run)
-    is_second_model = key in _attached.runs and _attached.last_model() is not model
+    is_second_model = key in _attached.runs and not _attached.is_last_model(model)
     _attached.runs.add(key)
-    _attached.last_model = _reference_to(model)
+    _attached.is_last_model = _recognizer_of(model)
     differences = _differences(request.welcome.optimizer, optimizer)
     if not is_finished:
         if is_second_model:
@@ -68,12 +68,19 @@ def check_first_model(
         say(template.format(run=request, differences=differences))
 
 
-def _reference_to(model: object) -> Callable[[], object]:
-    """Refer to a model without keeping its memory, if Python can: not for a dictionary."""
+def _recognizer_of(model: object) -> Callable[[object], bool]:
+    """Make a test for this very model, which does not keep its memory if Python can avoid that."""
     try:
-        return weakref.ref(model)
-    except TypeError:
-        return lambda: model
+        reference = weakref.ref(_lasting_part(model))
+    except TypeError:  # a dictionary whose values the script may replace in each step
+        return lambda other: other is model
+    return lambda other: _lasting_part(other) is reference()
+
+
+def _lasting_part(model: object) -> object:
+    """A dictionary has no weak references, so a tensor that is trained in place stands for it."""
+    values = model.values() if isinstance(model, Mapping) else ()
+    return next((value for value in values if getattr(value, "requires_grad", False)), model)
 
 
 def _differences(of_run: Mapping[str, str], own: Mapping[str, str]) -> str:

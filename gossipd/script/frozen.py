@@ -3,7 +3,7 @@
 Rules kept here:
 - every value counts. Tensors of the same dtype are equal if all their bits are. Other tensors are
   compared as bfloat16, so that each owner may choose between that and float32;
-- a tensor is read in chunks, on any device: no copy of it is made;
+- a tensor is read in chunks, on any device: only a wrapper (`subclasses`) is copied;
 - only `hash_tensor` needs torch. The daemon compares the hashes and names the difference.
 """
 
@@ -17,6 +17,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING
+
+from gossipd.script.subclasses import comparable
 
 if TYPE_CHECKING:
     import torch
@@ -77,7 +79,7 @@ def hash_tensor(name: str, tensor: torch.Tensor) -> str:
     import torch
 
     precision = str(tensor.dtype).removeprefix("torch.")
-    flat = _flat_values(tensor.detach())
+    flat = _flat_values(comparable(tensor))
     # Everything else is exact in bfloat16, or is compared as it is.
     is_rounded = flat.dtype in (torch.float64, torch.float32, torch.float16) or (
         flat.is_floating_point() and flat.element_size() == 1

@@ -11,7 +11,9 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
-from gossipd.script.optimizers import Optimizers, listen_to_steps, runs_hooks
+from gossipd.script.compiler import is_capturing, passed_over, uncompiled
+from gossipd.script.optimizers import Optimizers
+from gossipd.script.step_hooks import hook_steps, listen_to_steps, runs_hooks, weakly
 
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 
@@ -20,9 +22,10 @@ class GradientHooks:
     """Follows all of a script's optimizers that run hooks, also those that it makes later."""
 
     def __init__(self, optimizers: Optimizers, on_gradients: Callable[[Any], None]) -> None:
-        """`on_gradients` gets the optimizer."""
+        """`on_gradients` gets the optimizer. Its object has to keep this one, and is not kept alive
+        by it."""
         self._optimizers = optimizers
-        self._on_gradients = on_gradients
+        self._on_gradients = weakly(on_gradients)
         self._hooked: weakref.WeakSet[Any] = weakref.WeakSet()
         self._stepping: set[int] = set()  # the ids of the optimizers whose `step` is running
         listen_to_steps(self)
@@ -36,13 +39,14 @@ class GradientHooks:
             return
         self._hooked.add(optimizer)
         if runs_hooks(optimizer):
-            self._optimizers.hooks.append(optimizer.register_step_pre_hook(self._open_step))
-            self._optimizers.hooks.append(optimizer.register_step_post_hook(self._close_step))
+            hook_steps(optimizer, self._open_step, self._close_step)
 
     def _open_step(
         self, optimizer: Any, arguments: tuple[Any, ...], options: dict[str, Any]
     ) -> Arguments | None:
         if id(optimizer) in self._stepping:  # hooks run twice if `step` calls that of a base class
+            return None
+        if is_capturing():  # the step is only recorded
             return None
         self._stepping.add(id(optimizer))
         if callable(closure := options.get("closure")):
@@ -56,9 +60,11 @@ class GradientHooks:
         self._stepping.discard(id(optimizer))
 
     def _followed(self, optimizer: Any, closure: Callable[..., Any]) -> Callable[..., Any]:
+        on_gradients = uncompiled(self._on_gradients)
+
         def followed_closure(*arguments: Any, **options: Any) -> Any:
             loss = closure(*arguments, **options)
-            self._on_gradients(optimizer)
+            on_gradients(optimizer)
             return loss
 
-        return followed_closure
+        return passed_over(followed_closure)

@@ -12,6 +12,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from gossipd.script.step_hooks import hook_steps
+from gossipd.script.subclasses import add_to, plain
 from gossipd.script.tensors import local_part
 from gossipd.script.terminal import say
 
@@ -26,7 +28,6 @@ class QuasiGlobalMomentum:
 
     def __init__(self, optimizers: Optimizers) -> None:
         self._script_optimizers = optimizers
-        self._hooks: list[Any] = []
         self._not_yet_stepped: set[int] = (
             set()
         )  # the indices of optimizers without a step in this round
@@ -34,8 +35,6 @@ class QuasiGlobalMomentum:
 
     def _hook_optimizers(self) -> None:
         """Start anew with the optimizers that the script has now."""
-        for hook in self._hooks:
-            hook.remove()
         self._optimizers = self._script_optimizers.all
         self._is_nesterov = has_nesterov_momentum(self._script_optimizers)
         if not self._is_nesterov:
@@ -51,11 +50,8 @@ class QuasiGlobalMomentum:
         self._round_start: dict[torch.Tensor, torch.Tensor] = {}
         self._momentum: dict[torch.Tensor, torch.Tensor] = {}
         # Before a step, because the round may end right after it.
-        self._hooks = [
-            optimizer.register_step_pre_hook(self._rate_hook(index))
-            for index, optimizer in enumerate(self._optimizers)
-        ]
-        self._script_optimizers.hooks += self._hooks
+        for optimizer in self._optimizers:
+            hook_steps(optimizer, self._add_rates)
 
     def forget(self) -> None:
         """Drop the momentum, because the weights were replaced by another model."""
@@ -94,15 +90,17 @@ class QuasiGlobalMomentum:
                 for weight in group["params"]:
                     if carry and weight in self._momentum:
                         momentum = self._momentum[weight].to(weight.device)
-                        local_part(weight).sub_(momentum, alpha=carry * float(rate))
+                        add_to(local_part(weight), momentum, alpha=-carry * float(rate))
             rates[:] = [rate * counts for rate in rates]
 
     def _replace_momentum(
         self, weight: torch.Tensor, state: dict[str, Any], rate: float, mu: float
     ) -> None:
+        import torch
+
         momentum = self._momentum.get(weight)
         before = self._round_start.get(weight)
-        current = local_part(weight).to("cpu", copy=True)
+        current = plain(local_part(weight)).to("cpu", copy=True)
         if momentum is None or before is None:
             momentum = current * 0
             before = current
@@ -112,23 +110,21 @@ class QuasiGlobalMomentum:
         self._momentum[weight] = momentum
         self._round_start[weight] = before
         if state.get("momentum_buffer") is None:
-            state["momentum_buffer"] = weight.detach().clone()
+            state["momentum_buffer"] = torch.zeros_like(weight)
         local_part(state["momentum_buffer"]).copy_(momentum)
 
-    def _rate_hook(self, index: int) -> Any:
-        """Make the hook that adds up the learning rates of the optimizer with this index."""
-
-        def add(optimizer: torch.optim.Optimizer, *_: Any) -> None:
-            if index in self._not_yet_stepped:
-                self._not_yet_stepped.remove(index)
-                _move_momentum(optimizer)
-            rates = self._rate_sums[index]
-            groups = optimizer.param_groups
-            rates += [0.0] * (len(groups) - len(rates))
-            for number, group in enumerate(groups):
-                rates[number] = rates[number] + group["lr"]
-
-        return add
+    def _add_rates(self, optimizer: torch.optim.Optimizer, *_: Any) -> None:
+        if optimizer not in self._optimizers:  # the script has replaced it
+            return
+        index = self._optimizers.index(optimizer)
+        if index in self._not_yet_stepped:
+            self._not_yet_stepped.remove(index)
+            _move_momentum(optimizer)
+        rates = self._rate_sums[index]
+        groups = optimizer.param_groups
+        rates += [0.0] * (len(groups) - len(rates))
+        for number, group in enumerate(groups):
+            rates[number] = rates[number] + group["lr"]
 
 
 def _move_momentum(optimizer: torch.optim.Optimizer) -> None:

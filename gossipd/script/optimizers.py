@@ -18,12 +18,17 @@ Rules kept here:
 
 from __future__ import annotations
 
-import functools
-import types
 import weakref
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
+from gossipd.script.step_hooks import (
+    hook_method,
+    hook_steps,
+    weakly,
+)
+from gossipd.script.step_hooks import listen_to_steps as listen_to_steps
+from gossipd.script.step_hooks import runs_hooks as runs_hooks
 from gossipd.script.terminal import say
 
 if TYPE_CHECKING:
@@ -62,8 +67,6 @@ class Optimizers:
         self._nests = [nest_of(optimizer) for optimizer in optimizers]
         if not self._nests:
             raise TypeError("attach got an empty list of optimizers")
-        self.hooks: list[Any] = []
-        """The handles of all hooks that were registered for this peer."""
         self._skipped: torch.Tensor | None = None
         self._callback: Callable[[int], None] | None = None
         self._weights: Callable[[], Iterable[torch.Tensor]] = tuple
@@ -96,6 +99,14 @@ class Optimizers:
         """Whether their state has momentum, which shows an earlier step."""
         return bool(self._momenta())
 
+    @property
+    def may_be_captured(self) -> bool:
+        """Whether one is made for CUDA graphs and has taken steps, perhaps in such a graph."""
+        used = (optimizer for optimizer in self.all if getattr(optimizer, "state", None))
+        return any(
+            group.get("capturable") for optimizer in used for group in optimizer.param_groups
+        )
+
     def settings(self) -> dict[str, str]:
         """Describe the optimizers: their classes, and each hyperparameter that is a number or a
         truth value. A learning rate is given as it was before its schedule."""
@@ -122,26 +133,15 @@ class Optimizers:
         return [momentum for momentum in values if isinstance(momentum, torch.Tensor)]
 
     def on_step(self, callback: Callable[[int], None]) -> None:
-        """Call `callback` after each step, with the number of steps since its last call."""
-        self._callback = callback
+        """Call `callback` after each step, with the number of steps since its last call. This does
+        not keep the object of a bound method alive."""
+        self._callback = weakly(callback)
         self._watch(self._nests[-1])
 
     def follow(self, weights: Callable[[], Iterable[torch.Tensor]]) -> None:
         """From now on, notice new optimizers for the model that has these `weights`."""
         self._weights = weights
         listen_to_steps(self)
-
-    def overlap(self, other: object) -> bool:
-        """Check whether `other` has one of these optimizers."""
-        known = other.all if isinstance(other, Optimizers) else []
-        return any(mine is theirs for mine in self.all for theirs in known)
-
-    def release(self) -> None:
-        """Remove all hooks, and report no further steps."""
-        self._callback = None
-        self._weights = tuple
-        for hook in self.hooks:
-            hook.remove()
 
     def take_skipped(self) -> int:
         """Return how many steps GradScaler has skipped since the last call. Waits for the
@@ -189,13 +189,12 @@ class Optimizers:
         for optimizer in nest:
             after = self._after_real_step if optimizer is nest[-1] else self._after_step
             if runs_hooks(optimizer):
-                self.hooks.append(optimizer.register_step_pre_hook(self._open_step))
-                self.hooks.append(optimizer.register_step_post_hook(after))
+                hook_steps(optimizer, self._open_step, after)
             elif hasattr(optimizer, "step"):
-                _wrap_method(optimizer, "step", self._open_step, after)
+                hook_method(optimizer, "step", self._open_step, after)
             for name in PERTURBING_METHODS:
                 if optimizer is not nest[-1] and hasattr(optimizer, name):
-                    _wrap_method(optimizer, name, self._perturb, lambda _: None)
+                    hook_method(optimizer, name, self._perturb)
 
     def _perturb(self, _: Any) -> None:
         self._is_perturbed = True
@@ -263,57 +262,3 @@ def weights_in(optimizers: Iterable[Any]) -> set[int]:
     """The ids of the tensors that these optimizers train."""
     groups = (group for optimizer in optimizers for group in getattr(optimizer, "param_groups", ()))
     return {id(weight) for group in groups for weight in group["params"]}
-
-
-def runs_hooks(optimizer: Any) -> bool:
-    """torch makes `step` run hooks in `Optimizer.__init__`, which wrappers often do not call."""
-    is_hooked = getattr(getattr(type(optimizer), "step", None), "hooked", False)
-    return is_hooked and "_optimizer_step_post_hooks" in vars(optimizer)
-
-
-def _wrap_method(
-    optimizer: Any, name: str, before: Callable[[Any], None], after: Callable[[Any], None]
-) -> None:
-    """Call `before` and `after` around a method that has no hooks. It stays a bound method, as
-    torch's schedulers need."""
-    method = getattr(optimizer, name)
-
-    @functools.wraps(getattr(method, "__func__", method))
-    def surrounded(_: Any, *arguments: Any, **options: Any) -> Any:
-        before(optimizer)
-        result = method(*arguments, **options)
-        after(optimizer)
-        return result
-
-    setattr(optimizer, name, types.MethodType(surrounded, optimizer))
-
-
-class StepListener(Protocol):
-    """Is notified of the steps of all optimizers in the process."""
-
-    def before_step(self, optimizer: torch.optim.Optimizer) -> None:
-        """Called when an optimizer begins a step."""
-
-
-_listeners: dict[int, weakref.ref[StepListener]] = {}
-
-
-def listen_to_steps(listener: StepListener) -> None:
-    """Tell `listener` of each step, for as long as it lives."""
-    _hook_all_optimizers()
-    key = id(listener)
-    remove = _listeners.pop
-    _listeners[key] = weakref.ref(listener, lambda _: remove(key, None))
-
-
-@functools.cache
-def _hook_all_optimizers() -> None:
-    """The hook is never removed: torch fails if its hooks change while another thread steps."""
-    from torch.optim.optimizer import register_optimizer_step_pre_hook
-
-    def notify_listeners(optimizer: torch.optim.Optimizer, *_: Any) -> None:
-        for reference in _listeners.copy().values():
-            if (listener := reference()) is not None:
-                listener.before_step(optimizer)
-
-    register_optimizer_step_pre_hook(notify_listeners)

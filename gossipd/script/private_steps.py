@@ -12,13 +12,17 @@ These are checks against mistakes. A script can bypass them on purpose.
 
 from __future__ import annotations
 
+import weakref
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
+from gossipd.script.compiler import uncompiled
 from gossipd.script.optimizers import nest_of
 from gossipd.script.protocol import Message, Refused
+from gossipd.script.step_hooks import weakly
+from gossipd.script.subclasses import comparable
 from gossipd.script.terminal import say
 
 if TYPE_CHECKING:
@@ -99,7 +103,7 @@ class PrivateSteps:
     def __init__(self, model: nn.Module, optimizer: Any, batches: UnusedBatches) -> None:
         """Raises Refused for a layer that cannot be private."""
         self._model = model
-        self._optimizer = optimizer
+        self._optimizer = weakref.proxy(optimizer)  # which keeps this object
         self._batches = batches
         self._records = 0  # in the parts of the current batch so far
         self._is_noisy = False  # whether the gradients are those of a noisy step
@@ -112,7 +116,7 @@ class PrivateSteps:
     def guard(self, peer: CountingPeer) -> None:
         """From now on, the optimizer takes only the steps that `peer` counts."""
         optimizer = self._optimizer
-        prepare = self._optimizer.pre_step
+        prepare = weakly(optimizer.pre_step)
 
         def pre_step(*arguments: Any) -> bool:
             if not peer.may_step():
@@ -134,8 +138,9 @@ class PrivateSteps:
                 raise Refused(WITHOUT_NOISE)
 
         if peer.is_in_job or peer.finished:  # a script that trains alone sends nothing
-            optimizer.pre_step = pre_step
-            nest_of(optimizer)[-1].register_step_pre_hook(before_update)
+            optimizer.pre_step = uncompiled(pre_step)
+            innermost = nest_of(optimizer.original_optimizer)[-1]
+            innermost.register_step_pre_hook(uncompiled(before_update))
 
     def begin_turn(self) -> None:
         """Remember the tensors that the optimizer does not train, as the network has mixed them."""
@@ -153,7 +158,7 @@ class PrivateSteps:
             ),
         ]
         self._untrained_copies = [
-            (name, tensor, tensor.detach().clone())
+            (name, tensor, comparable(tensor).clone())
             for name, tensor in tensors
             if id(tensor) not in trained
         ]
@@ -161,7 +166,7 @@ class PrivateSteps:
     def check(self) -> None:
         """Raises Refused if one of these tensors has changed since the turn began."""
         for name, tensor, copy in self._untrained_copies:
-            if not tensor.equal(copy.to(tensor.device)):
+            if not comparable(tensor).equal(copy.to(tensor.device)):
                 raise Refused(CHANGED.format(name))
 
     def _fix_statistics(self) -> None:

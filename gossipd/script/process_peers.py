@@ -23,8 +23,8 @@ class AttachedPeer(Protocol):
     def end(self) -> None:
         """Train no further."""
 
-    def on_replaced(self, by: object) -> None:
-        """Another `attach`, with the optimizers `by`, takes its place."""
+    def on_replaced(self) -> None:
+        """Another `attach` takes its place."""
 
 
 PeerKey = tuple[int, str]  # the thread, and the daemon's socket
@@ -46,11 +46,11 @@ def end_previous(socket_path: object) -> None:
         previous.end()
 
 
-def take_place(socket_path: object, optimizers: object) -> PeerKey:
+def take_place(socket_path: object) -> PeerKey:
     """Return the key for a new peer of this thread. An earlier peer with it leaves the network."""
     key = threading.get_ident(), str(socket_path)
     if (previous := _peers.pop(key, None)) is not None:
-        previous.on_replaced(optimizers)
+        previous.on_replaced()
     return key
 
 

@@ -3,7 +3,11 @@
 Rules kept here:
 - the first process has the connection to the learner. What it receives, it shares with the others,
   so that all of them do the same collective operations in the same order;
-- messages use a gloo group of their own without a time limit, because a peer may wait for hours;
+- messages use a gloo group of their own without a time limit, because a peer may wait for hours.
+  Tensors on the CPU use it too, because NCCL takes none. All peers of a process share this group,
+  and it ends with the script's default group;
+- every process gets each whole tensor, and cuts out its own shard: with tensor parallelism, the
+  mesh of a tensor need not contain the first process;
 - tensors of DDP are equal in all processes, tensors of FSDP2 (DTensor) are distributed. FSDP1
   gives flat shards without the names of their tensors, so it is refused.
 """
@@ -11,18 +15,31 @@ Rules kept here:
 from __future__ import annotations
 
 import datetime
+import inspect
+import itertools
 import math
 import sys
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+import weakref
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from gossipd.script.protocol import NotRunning, Refused
+from gossipd.script.subclasses import is_wrapper, plain
+from gossipd.script.terminal import is_first_process
 
 if TYPE_CHECKING:
     import torch
 
 T = TypeVar("T")
 FOREVER = datetime.timedelta(days=365)
+SPLIT_MODEL = (
+    "this script's processes have different parts of the model, as in pipeline parallelism: {} is"
+    " not in all of them with the same shape, so they cannot all get the joint weights. Attach the"
+    " whole model in each process, with DDP, FSDP2 or DTensor's tensor parallelism"
+)
+
+# gossipd's group for each default group. torch keeps both until `destroy_process_group`.
+_groups: weakref.WeakKeyDictionary[Any, weakref.ref[Any]] = weakref.WeakKeyDictionary()
 
 
 class Ranks:
@@ -46,19 +63,40 @@ class Ranks:
     def check(self, tensors: Iterable[torch.Tensor]) -> None:
         """Raise Refused if `whole` and `spread` cannot work with a model's tensors."""
 
-    def whole(self, tensor: torch.Tensor) -> torch.Tensor:
+    def check_same_model(
+        self, shapes: Sequence[tuple[str, tuple[int, ...]]], tensors: Sequence[torch.Tensor]
+    ) -> None:
+        """Raise Refused in all processes unless each has its part of all exchanged tensors."""
+
+    def gathered(self, tensor: torch.Tensor) -> torch.Tensor:
         """Return the complete tensor, which is gathered if it is sharded."""
-        return tensor.detach()
+        complete: Any = tensor.detach()
+        if (mesh := _mesh_of(tensor)) is not None:
+            if is_wrapper(shard := complete.to_local()):  # which may have no collectives
+                complete = type(complete).from_local(
+                    plain(shard),
+                    mesh,
+                    complete.placements,
+                    shape=tensor.shape,
+                    stride=tensor.stride(),
+                )
+            # FSDP2 may have offloaded the shards to the CPU, where the mesh cannot send them.
+            complete = complete.to(mesh.device_type).full_tensor()
+        return cast("torch.Tensor", complete)
+
+    def whole(self, tensor: torch.Tensor) -> torch.Tensor:
+        """Return all values as a plain tensor, to be read only."""
+        return plain(self.gathered(tensor))
 
     def mean(self, total: torch.Tensor, count: int) -> torch.Tensor:
         """Average over all processes. Each has summed `count` tensors in its `total`. Returns zeros
         if there are none."""
-        return total / max(1, count)
+        return self.whole(total) / max(1, count)
 
     def spread(self, value: torch.Tensor | None, like: torch.Tensor) -> torch.Tensor:
         """Broadcast the first process's `value`, with the device and the sharding of `like`."""
         assert value is not None
-        return value.to(like.device)
+        return _sharded_like(like, value.to(like.device))
 
 
 class DistributedRanks(Ranks):
@@ -68,8 +106,11 @@ class DistributedRanks(Ranks):
         from torch import distributed
 
         self._distributed = distributed
-        self._group = distributed.new_group(backend="gloo", timeout=FOREVER)
-        self.is_first = distributed.get_rank() == 0
+        world = distributed.group.WORLD
+        if world not in _groups:
+            _groups[world] = weakref.ref(distributed.new_group(backend="gloo", timeout=FOREVER))
+        self._group = _groups[world]()
+        self.is_first = is_first_process()
         self.count = distributed.get_world_size()
 
     def share(self, message: Any) -> Any:
@@ -78,13 +119,10 @@ class DistributedRanks(Ranks):
         return shared[0]
 
     def all(self, is_true: bool) -> bool:
-        answers = [is_true] * self.count
-        self._distributed.all_gather_object(answers, is_true, group=self._group)
-        return False not in answers
+        return False not in self._from_all(is_true)
 
     def largest(self, values: list[float]) -> list[float]:
-        answers = [values] * self.count
-        self._distributed.all_gather_object(answers, super().largest(values), group=self._group)
+        answers = self._from_all(super().largest(values))
         return [max(column) for column in zip(*answers, strict=True)]
 
     def check(self, tensors: Iterable[torch.Tensor]) -> None:
@@ -95,11 +133,20 @@ class DistributedRanks(Ranks):
                 " FullyShardedDataParallel"
             )
 
-    def whole(self, tensor: torch.Tensor) -> torch.Tensor:
-        from torch.distributed.tensor import DTensor
-
-        complete: torch.Tensor = tensor.full_tensor() if isinstance(tensor, DTensor) else tensor
-        return complete.detach()
+    def check_same_model(
+        self, shapes: Sequence[tuple[str, tuple[int, ...]]], tensors: Sequence[torch.Tensor]
+    ) -> None:
+        differing = [
+            (own or first)[0]
+            for own, first in itertools.zip_longest(shapes, self.share(shapes))
+            if own != first
+        ]
+        for (name, _), tensor in zip(shapes, tensors, strict=False):  # arrays have no tensors
+            if (mesh := _mesh_of(tensor)) is not None and mesh.get_coordinate() is None:
+                differing.append(name)
+        for names in self._from_all(differing[:1]):
+            if names:
+                raise Refused(SPLIT_MODEL.format(names[0]))
 
     def mean(self, total: torch.Tensor, count: int) -> torch.Tensor:
         import torch
@@ -107,8 +154,9 @@ class DistributedRanks(Ranks):
         if hasattr(total, "to_local"):
             return self.whole(total) / max(1, count)
         # With ZeRO, only one process steps each weight.
-        total_and_count = torch.cat([total.flatten(), total.new_tensor([count])])
-        self._distributed.all_reduce(total_and_count)
+        values = plain(total)
+        total_and_count = torch.cat([values.flatten(), values.new_tensor([count])])
+        self._distributed.all_reduce(total_and_count, group=self._group_for(total))
         return (total_and_count[:-1] / total_and_count[-1].clamp(min=1)).view(total.shape)
 
     def spread(self, value: torch.Tensor | None, like: torch.Tensor) -> torch.Tensor:
@@ -117,13 +165,33 @@ class DistributedRanks(Ranks):
         whole: torch.Tensor = torch.empty(like.shape, dtype=torch.float32, device=like.device)
         if value is not None:
             whole.copy_(value)
-        from torch.distributed.tensor import DTensor, distribute_tensor
+        self._distributed.broadcast(whole, src=0, group=self._group_for(whole))
+        return _sharded_like(like, whole)
 
-        if isinstance(like, DTensor):
-            spread: torch.Tensor = distribute_tensor(whole, like.device_mesh, like.placements)
-            return spread
-        self._distributed.broadcast(whole, src=0)
+    def _from_all(self, answer: T) -> list[T]:
+        answers = [answer] * self.count
+        self._distributed.all_gather_object(answers, answer, group=self._group)
+        return answers
+
+    def _group_for(self, tensor: torch.Tensor) -> Any:
+        return self._group if tensor.is_cpu else None
+
+
+def _mesh_of(tensor: torch.Tensor) -> Any:
+    """Return the device mesh of a DTensor, and None for other tensors."""
+    return getattr(tensor, "device_mesh", None) if hasattr(tensor, "to_local") else None
+
+
+def _sharded_like(like: Any, whole: torch.Tensor) -> torch.Tensor:
+    """Shard a tensor that is equal in all processes, if `like` is a DTensor."""
+    if (mesh := _mesh_of(like)) is None:
         return whole
+    from torch.distributed.tensor import distribute_tensor
+
+    # PyTorch 2.6 lacks this option, and sends the shards once more.
+    can_stay_local = "src_data_rank" in inspect.signature(distribute_tensor).parameters
+    options = {"src_data_rank": None} if can_stay_local else {}
+    return distribute_tensor(whole, mesh, like.placements, **options).to(like.device)
 
 
 def in_first_process(ranks: Ranks, work: Callable[[], T]) -> T:

@@ -21,12 +21,12 @@ extra rows: then the count is too high.
 from __future__ import annotations
 
 import contextlib
-import warnings
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from gossipd.script.compiler import watching_calls
+
 MAX_ROUNDING_ERROR = 2e-7  # of a fraction that was computed in float32
-COMPILED_WITH_HOOKS = r"Using `torch.compile\(module\)` when there are global hooks"
 
 
 class CountedMetrics(dict[str, float]):
@@ -46,8 +46,6 @@ class RecordCounter:
         self._rows = 0  # that passed through the model in the last evaluation
         self._records = 0  # that these rows surely have
         self._max_denominator = 0  # the highest count with this number of rows
-        if models:  # the hook counts only these modules, so it may fire for others too
-            warnings.filterwarnings("ignore", COMPILED_WITH_HOOKS, UserWarning)
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
@@ -55,20 +53,15 @@ class RecordCounter:
         if not self._models:
             yield
             return
-        from torch.nn.modules.module import register_module_forward_hook
-
-        # A hook on the model itself would get into the copies and TorchScript that a script saves.
-        counter = _BatchCounter(self._models)
+        counters = [_BatchCounter() for _ in self._models]
         with contextlib.ExitStack() as stack:
-            with contextlib.suppress(TypeError):  # earlier PyTorch has none with keyword arguments
-                stack.enter_context(register_module_forward_hook(counter, with_kwargs=True))
+            for model, counter in zip(self._models, counters, strict=True):
+                stack.enter_context(watching_calls(model, counter.add))
             yield
-        rows, self._records = max(zip(counter.rows, counter.records, strict=True))
+        rows, self._records = max((counter.rows, counter.records) for counter in counters)
         if rows != self._rows:
             self._rows = rows
             self._max_denominator = 0
-        if not rows:  # each new hook inside a compiled model would compile it again
-            self.stop()
 
     def stop(self) -> None:
         """Leave the models alone from now on."""
@@ -91,27 +84,16 @@ def _is_fraction(value: float, denominator: int) -> bool:
 
 
 class _BatchCounter:
-    """A forward hook for all modules. For each of the `models`, it adds up the `rows` of its
-    batches, and the `records` that these surely have."""
+    """Adds up the `rows` of a model's batches, and the `records` that these surely have."""
 
-    def __init__(self, models: Sequence[Any]) -> None:
-        import torch
+    def __init__(self) -> None:
+        self.rows = 0
+        self.records = 0
 
-        self._models = models
-        self.rows = [0] * len(models)
-        self.records = [0] * len(models)
-        self._is_compiling = getattr(getattr(torch, "compiler", None), "is_compiling", bool)
-
-    def __call__(
-        self, module: Any, arguments: Sequence[Any], options: Mapping[str, Any], output: Any
-    ) -> None:
-        if self._is_compiling():
-            return
-        for index, model in enumerate(self._models):
-            if module is model:
-                rows, records = _batch_size([*arguments, *options.values()])
-                self.rows[index] += rows
-                self.records[index] += records
+    def add(self, inputs: Iterable[Any]) -> None:
+        rows, records = _batch_size(inputs)
+        self.rows += rows
+        self.records += records
 
 
 def _batch_size(inputs: Iterable[Any]) -> tuple[int, int]:

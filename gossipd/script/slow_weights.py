@@ -12,6 +12,9 @@ import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from gossipd.script.subclasses import add_to, assign, plain
+from gossipd.script.tensors import local_part
+
 if TYPE_CHECKING:
     from torch import Tensor
 
@@ -33,21 +36,21 @@ SCHEDULE_FREE_KEYS = ("x", "y", "z")
 
 @contextlib.contextmanager
 def moving_along(optimizers: Optimizers | None) -> Iterator[None]:
-    """Move the copies by as much as the block moves their weights. Allocates no memory."""
+    """Move the copies by as much as the block moves their weights. This works in place."""
     pairs = _copies(optimizers)
     for weight, copy in pairs:
-        copy.sub_(weight.detach().to(copy.device))
+        add_to(copy, plain(weight).to(copy.device), alpha=-1)
     try:
         yield
     finally:
         for weight, copy in pairs:
-            copy.add_(weight.detach().to(copy.device))
+            add_to(copy, plain(weight).to(copy.device))
 
 
 def make_equal(optimizers: Optimizers | None) -> None:
     """Set the copies to the values of their weights."""
     for weight, copy in _copies(optimizers):
-        copy.copy_(weight.detach())
+        assign(copy, plain(weight).to(copy.device))
 
 
 def _copies(optimizers: Optimizers | None) -> list[tuple[Tensor, Tensor]]:
@@ -62,5 +65,5 @@ def _copies(optimizers: Optimizers | None) -> list[tuple[Tensor, Tensor]]:
             for key in keys & state.keys():
                 copy = state[key]
                 if getattr(copy, "shape", None) == weight.shape and copy is not weight:
-                    pairs[id(copy)] = weight, copy.detach()
+                    pairs[id(copy)] = local_part(weight), local_part(copy)
     return list(pairs.values())

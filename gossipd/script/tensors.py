@@ -19,6 +19,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from typing import TYPE_CHECKING, Any, Protocol
 
 from gossipd.script.protocol import Refused
+from gossipd.script.subclasses import add_to, assign, is_quantized, is_wrapper, plain
 
 if TYPE_CHECKING:
     import torch
@@ -164,7 +165,7 @@ class Tensors:
 
         with torch.no_grad():
             for tensor, part in self._parts(source, buffers, ranges):
-                tensor.copy_(_for_rounding(self._ranks.spread(part, tensor), tensor))
+                assign(local_part(tensor), _for_rounding(self._own_part(part, tensor), tensor))
 
     def add(
         self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
@@ -175,15 +176,16 @@ class Tensors:
         new_parts, old_parts = (self._parts(vector, buffers, ranges) for vector in (source, sent))
         with torch.no_grad():
             for (tensor, new), (_, old) in zip(new_parts, old_parts, strict=True):
+                local = local_part(tensor)
                 if id(tensor) in averaged:
-                    tensor.copy_(self._ranks.spread(new, tensor))
+                    assign(local, self._own_part(new, tensor))
                 else:
                     change = None if new is None or old is None else new - old
-                    tensor.add_(self._ranks.spread(change, tensor))
+                    add_to(local, self._own_part(change, tensor))
 
     def are_finite(self, *, buffers: bool) -> bool:
         for tensor, _ in self._parts(None, buffers):
-            local = local_part(tensor)
+            local = plain(local_part(tensor))
             # The sum needs no memory, but it can overflow without an infinite value.
             if not (bool(local.sum().isfinite()) or bool(local.isfinite().all())):
                 return False
@@ -199,7 +201,7 @@ class Tensors:
 
     def sample(self) -> list[float]:
         local = local_part(max(self._current_parameters(), key=lambda tensor: tensor.numel()))
-        values: list[float] = local.flatten()[:64].float().tolist()
+        values: list[float] = plain(local).flatten()[:64].float().tolist()
         return values
 
     def tensors(self) -> list[torch.Tensor]:
@@ -208,6 +210,9 @@ class Tensors:
         return [
             current for name in known if (current := self._current(name, known[name])) is not None
         ]
+
+    def _own_part(self, value: torch.Tensor | None, like: torch.Tensor) -> torch.Tensor:
+        return local_part(self._ranks.spread(value, like))
 
     def _current_parameters(self) -> list[torch.Tensor]:
         """The parameters as the model has them now. Raises Refused if one no longer fits."""
@@ -318,7 +323,7 @@ def _for_rounding(value: torch.Tensor, target: torch.Tensor) -> torch.Tensor:
     lies halfway between two of them, and all peers must round it in the same direction."""
     import torch
 
-    if target.dtype.itemsize >= 4 or hasattr(value, "to_local"):
+    if target.dtype.itemsize >= 4:
         return value
     unit = 1 << NOISY_BITS
     return (value.view(torch.int32) + unit // 2).bitwise_and_(-unit).view(torch.float32)
@@ -369,8 +374,13 @@ def _averaged_buffers(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tenso
     kept = model.state_dict().keys()
     for name, buffer in model.named_buffers():
         is_float = buffer.dtype.is_floating_point and is_ordinary(buffer)
-        if name in kept and is_float and bool(buffer.isfinite().all()):
+        if name in kept and is_float and not is_quantized(buffer) and _is_finite(buffer):
             yield name, buffer
+
+
+def _is_finite(tensor: torch.Tensor) -> bool:
+    values = tensor if hasattr(tensor, "to_local") else plain(tensor)
+    return bool(values.isfinite().all())
 
 
 def is_ordinary(tensor: torch.Tensor) -> bool:
@@ -388,7 +398,7 @@ def _state_extras(model: torch.nn.Module, exchanged: Mapping[str, torch.Tensor])
     buffers = {
         id(buffer)
         for buffer in model.buffers()
-        if buffer.numel() <= MAX_CONSTANT_VALUES and is_ordinary(buffer)
+        if buffer.numel() <= MAX_CONSTANT_VALUES and is_ordinary(buffer) and not is_wrapper(buffer)
     }
     extras: StateExtras = {"tied": {}, "constants": {}}
     for name, tensor in model.state_dict(keep_vars=True).items():

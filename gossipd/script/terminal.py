@@ -11,10 +11,24 @@ FIRST_POLL_S = 0.02
 MAX_POLL_S = 0.3
 QUIET_S = 1.0  # a shorter wait is not worth a line
 
+_is_first_process = True
+
+
+def is_first_process() -> bool:
+    """Whether this is the first process of torch.distributed, or the only one. After the script
+    has destroyed its process group, the last answer holds."""
+    global _is_first_process
+    distributed = getattr(sys.modules.get("torch"), "distributed", None)
+    if distributed is not None and distributed.is_available() and distributed.is_initialized():
+        _is_first_process = distributed.get_rank() == 0
+    return _is_first_process
+
 
 def say(text: str) -> None:
-    """Print a line for the script's owner to standard error."""
-    print(f"gossipd: {text}", file=sys.stderr, flush=True)
+    """Print a line for the script's owner to standard error. Of several processes, which all take
+    the same steps, only the first one does."""
+    if is_first_process():
+        print(f"gossipd: {text}", file=sys.stderr, flush=True)
 
 
 class Waiting:

@@ -17,6 +17,7 @@ Rules kept here:
 from __future__ import annotations
 
 import time
+import weakref
 from typing import Any, Protocol
 
 from gossipd.script.by_clock import RateScaler, StepScaler
@@ -28,7 +29,6 @@ from gossipd.script.momentum import QuasiGlobalMomentum
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.preemption import is_preempted
 from gossipd.script.private_steps import PrivateTraining
-from gossipd.script.process_peers import AttachedPeer, forget
 from gossipd.script.protocol import Message, Refused, RunRefused
 from gossipd.script.ranks import Ranks
 from gossipd.script.step_counter import StepCounter
@@ -39,7 +39,7 @@ from gossipd.script.terminal import say
 POLL_S = 0.001
 
 
-class ScriptPeer(AttachedPeer, Protocol):
+class ScriptPeer(Protocol):
     """The attributes of `gossipd.Peer` that `Turns` sets from the learner's messages."""
 
     finished: bool
@@ -53,6 +53,9 @@ class ScriptPeer(AttachedPeer, Protocol):
 
     def evaluated(self) -> dict[str, Any]:
         """Evaluate the current weights."""
+
+    def on_left(self) -> None:
+        """The job is finished, or the script has left it for good."""
 
 
 class Turns:
@@ -73,7 +76,7 @@ class Turns:
         self.losses = Losses()
         self.metrics = ReportedMetrics()
         self.model_version = -1  # of the learner's model that these weights come from
-        self._peer = peer
+        self._peer: ScriptPeer = weakref.proxy(peer)  # which owns this object
         self._connection = connection
         self._handover = handover
         self._guard = handover.guard
@@ -193,13 +196,8 @@ class Turns:
         """Leave the learner, and do not attach again."""
         self._connection.attach = None
         self._disconnect()
-        forget(self._peer)
+        self._peer.on_left()
         self._handover.leave()
-
-    def warn_if_finished(self) -> None:
-        """Say once that the script trains on after the job's end."""
-        if self._peer.finished:
-            self._end_warnings.on_step_after_end()
 
     def warn_if_plan_is_longer(self, planned_steps: int) -> None:
         """Tell the owner at the beginning if the job ends before the script's own plan."""
@@ -341,7 +339,7 @@ class Turns:
                 self._peer.reason = message["reason"]
                 say(f"finished: {self._peer.reason}")
                 self._disconnect()
-                forget(self._peer)
+                self._peer.on_left()
             case "closed":
                 self._disconnect()
 
@@ -442,6 +440,7 @@ class Turns:
             self._peer.finished = True
             self._peer.reason = str(error)
             say(f"finished: {error}")
+            self.close()
 
     def _disconnect(self) -> None:
         self._connection.drop()

@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.declarations import Declarations
-from gossipd.script.optimizers import listen_to_steps
+from gossipd.script.step_hooks import listen_to_steps
 from gossipd.script.tensors import Tensors
 from gossipd.script.terminal import say
 from gossipd.script.weights import modules_of, weights_of

@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.script.declarations import named_tensors
 from gossipd.script.frozen import CHUNK, TensorHash, hash_tensor
-from gossipd.script.optimizers import Optimizers, listen_to_steps, weights_in
+from gossipd.script.optimizers import Optimizers, weights_in
+from gossipd.script.step_hooks import listen_to_steps
 from gossipd.script.tensors import is_ordinary, local_part
 from gossipd.script.terminal import say
 from gossipd.script.unfreezing import TrainedModel

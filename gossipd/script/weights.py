@@ -88,4 +88,4 @@ def _describe_types(model: Any) -> str:
 
 
 def _is_torch(value: Any) -> bool:
-    return type(value).__module__.partition(".")[0] == "torch"
+    return any(base.__module__.partition(".")[0] == "torch" for base in type(value).__mro__)

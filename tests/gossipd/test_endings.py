@@ -184,7 +184,7 @@ class Peer:
     def end(self):
         print("ended")
 
-remember(take_place("socket", None), Peer())
+remember(take_place("socket"), Peer())
 {last}
 """
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)

@@ -175,7 +175,8 @@ def test_zero_redundancy_reports_a_step_when_the_processes_have_the_same_weights
     try:
         optimizer, events = ZeroRedundancyOptimizer(model_at(0).parameters(), SGD, lr=1), []
         optimizer._sync_params = lambda: events.append("same weights")
-        Optimizers(optimizer).on_step(events.append)
+        followed = Optimizers(optimizer)
+        followed.on_step(events.append)
         optimizer.step()
     finally:
         torch.distributed.destroy_process_group()

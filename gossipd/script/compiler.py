@@ -1,0 +1,117 @@
+"""Keep gossipd's code out of a script's compiled graphs and CUDA graphs.
+
+`torch.compile` traces every Python function that compiled code calls, hooks included, and compiles
+again when a value changes that it has read. So the ways from a step into gossipd are `uncompiled`.
+
+This module alone uses undocumented parts of the compiler: `skip_code`, `_disable_dynamo` and
+`Module._compiled_call_impl`. The documented forward hooks cannot replace the last: the compiler
+notices a hook for all modules, and one for a single module gets into the copies and the TorchScript
+that a script saves.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import sys
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterator
+from typing import Any, TypeVar
+
+F = TypeVar("F", bound=Callable[..., Any])
+OnCall = Callable[[list[Any]], None]
+CALL_ATTRIBUTE = "_compiled_call_impl"  # if a module has it, `__call__` calls only this
+
+_lock = threading.Lock()
+_watched_classes = Counter[type]()
+_watchers: dict[int, OnCall] = {}  # by the id of the module
+
+
+def _is_loaded() -> bool:
+    """Importing the compiler takes seconds. `torch.compile` and every torch optimizer do it."""
+    return "torch._dynamo" in sys.modules
+
+
+def uncompiled(function: F) -> F:
+    """Hide a function, and all that it calls, from the compiler, if that is loaded."""
+    hidden: F = sys.modules["torch"].compiler.disable(function) if _is_loaded() else function
+    return hidden
+
+
+def uncompiled_lazily(function: F) -> F:
+    """Like `uncompiled`, but the function's first call loads the compiler."""
+    hidden: F = sys.modules["torch"]._disable_dynamo(function)  # noqa: SLF001
+    return hidden
+
+
+def passed_over(function: F) -> F:
+    """Let the compiler begin no graph in a function, but still in the code that it calls."""
+    if _is_loaded():
+        sys.modules["torch._dynamo"].eval_frame.skip_code(function.__code__)
+    return function
+
+
+def hide_methods(owner: type, *names: str) -> None:
+    """Make methods `uncompiled`. A decorator cannot: scripts may import gossipd before torch."""
+    for name in names:
+        if not hasattr(method := getattr(owner, name), "__wrapped__"):
+            setattr(owner, name, uncompiled(method))
+
+
+def is_capturing() -> bool:
+    """Whether this thread records a CUDA graph, whose replays run no Python."""
+    torch = sys.modules.get("torch")
+    return bool(torch and torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing())
+
+
+@contextlib.contextmanager
+def watching_calls(module: Any, on_call: OnCall) -> Iterator[None]:
+    """During the block, pass the arguments of each call of a torch module to `on_call`. This misses
+    calls from within a compiled graph."""
+    passed_over(_report_and_call)
+    is_compiled_in_place = vars(module).get(CALL_ATTRIBUTE) is not None  # by `module.compile()`
+    _watchers[id(module)] = uncompiled(on_call)
+    try:
+        with _divert_instance(module) if is_compiled_in_place else _divert_class(type(module)):
+            yield
+    finally:
+        _watchers.pop(id(module), None)
+
+
+@contextlib.contextmanager
+def _divert_instance(module: Any) -> Iterator[None]:
+    compiled = vars(module)[CALL_ATTRIBUTE]
+    vars(module)[CALL_ATTRIBUTE] = functools.partial(_report_and_call, module, _compiled=compiled)
+    try:
+        yield
+    finally:
+        vars(module)[CALL_ATTRIBUTE] = compiled
+
+
+@contextlib.contextmanager
+def _divert_class(module_class: type) -> Iterator[None]:
+    """An attribute of the instance would make its copies, as of DataParallel, call the original."""
+    if vars(module_class).get(CALL_ATTRIBUTE, _report_and_call) is not _report_and_call:
+        yield  # a bare `nn.Module`, which only contains others
+        return
+    with _lock:
+        _watched_classes[module_class] += 1
+        setattr(module_class, CALL_ATTRIBUTE, _report_and_call)
+    try:
+        yield
+    finally:
+        with _lock:
+            _watched_classes[module_class] -= 1
+            if not _watched_classes[module_class]:
+                del _watched_classes[module_class]
+                delattr(module_class, CALL_ATTRIBUTE)
+
+
+def _report_and_call(module: Any, /, *arguments: Any, _compiled: Any = None, **options: Any) -> Any:
+    import torch
+
+    if not torch.compiler.is_dynamo_compiling() and id(module) in _watchers:
+        _watchers[id(module)]([*arguments, *options.values()])
+    call = module._call_impl if _compiled is None else _compiled  # noqa: SLF001
+    return call(*arguments, **options)

@@ -1,0 +1,140 @@
+"""gossipd's hooks on the steps of torch optimizers.
+
+Rules kept here:
+- a hook is a bound method, and works for as long as its object lives. The optimizer does not keep
+  that object alive, so no cycle of references keeps a model in a GPU's memory;
+- the compiler sees no hook (`gossipd.script.compiler`);
+- torch fails if an optimizer's hooks change while it runs them, and exchanges happen in a hook. So
+  hooks are registered and removed when the optimizer's next step begins, in their order.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import types
+import weakref
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Protocol
+
+from gossipd.script.compiler import passed_over, uncompiled, uncompiled_lazily
+
+if TYPE_CHECKING:
+    from torch.optim import Optimizer
+    from torch.utils.hooks import RemovableHandle
+
+Method = Callable[..., Any]
+
+
+class StepListener(Protocol):
+    """Is notified of the steps of all optimizers in the process."""
+
+    def before_step(self, optimizer: Optimizer) -> None:
+        """Called when an optimizer begins a step, before its own hooks."""
+
+
+@dataclass
+class _Hook:
+    method: weakref.WeakMethod[Method]
+    is_before: bool
+    handle: RemovableHandle | None = None  # once it is registered
+
+
+_listeners: dict[int, weakref.ref[StepListener]] = {}
+_hooks: weakref.WeakKeyDictionary[Any, list[_Hook]] = weakref.WeakKeyDictionary()
+
+
+def listen_to_steps(listener: StepListener) -> None:
+    """Tell `listener` of each step, for as long as it lives."""
+    _hook_all_optimizers()
+    key = id(listener)
+    remove = _listeners.pop
+    _listeners[key] = weakref.ref(listener, lambda _: remove(key, None))
+
+
+def runs_hooks(optimizer: Any) -> bool:
+    """torch makes `step` run hooks in `Optimizer.__init__`, which wrappers often do not call."""
+    is_hooked = getattr(getattr(type(optimizer), "step", None), "hooked", False)
+    return is_hooked and "_optimizer_step_post_hooks" in vars(optimizer)
+
+
+def hook_steps(optimizer: Any, before: Method, after: Method | None = None) -> None:
+    """Add a pre-hook and a post-hook with torch's arguments, unless the optimizer has them."""
+    _hook_all_optimizers()
+    hooks = _hooks.setdefault(optimizer, [])
+    for method, is_before in ((before, True), (after, False)):
+        if method is not None and all(hook.method() != method for hook in hooks):
+            hooks.append(_Hook(weakref.WeakMethod(method), is_before))
+
+
+def hook_method(optimizer: Any, name: str, before: Method, after: Method | None = None) -> None:
+    """Call `before` and `after` with the optimizer around a method that runs no hooks. It stays a
+    bound method, as torch's schedulers need."""
+    original = getattr(optimizer, name)
+    is_bound = getattr(original, "__self__", None) is optimizer
+    is_of_class = name not in vars(optimizer)
+    function = original.__func__ if is_bound else original
+    call_before = uncompiled(weakly(before))
+    call_after = None if after is None else uncompiled(weakly(after))
+    reference = weakref.ref(optimizer)
+
+    @functools.wraps(function)
+    def surrounded(self: Any, *arguments: Any, **options: Any) -> Any:
+        call_before(self)
+        result = function(*((self, *arguments) if is_bound else arguments), **options)
+        if call_after is not None:
+            call_after(self)
+        return result
+
+    def restore() -> None:
+        hooked = reference()
+        if getattr(getattr(hooked, name, None), "__func__", None) is not surrounded:
+            return  # the optimizer is gone, or a scheduler has wrapped the method again
+        if is_of_class:
+            delattr(hooked, name)
+        else:
+            setattr(hooked, name, types.MethodType(function, hooked) if is_bound else function)
+
+    setattr(optimizer, name, types.MethodType(passed_over(surrounded), optimizer))
+    assert inspect.ismethod(before)
+    weakref.finalize(before.__self__, restore)
+
+
+def weakly(method: Method) -> Method:
+    """Make a function that calls a bound method while its object lives, and then does nothing.
+    Other functions are returned as they are."""
+    if not inspect.ismethod(method):
+        return method
+    reference = weakref.WeakMethod(method)
+
+    def call_if_alive(*arguments: Any) -> Any:
+        alive = reference()
+        return None if alive is None else alive(*arguments)
+
+    return call_if_alive
+
+
+@functools.cache
+def _hook_all_optimizers() -> None:
+    """The hook is never removed: torch fails if its hooks change while another thread steps."""
+    from torch.optim.optimizer import register_optimizer_step_pre_hook
+
+    register_optimizer_step_pre_hook(uncompiled_lazily(_begin_step))
+
+
+def _begin_step(optimizer: Optimizer, *_: Any) -> None:
+    for reference in _listeners.copy().values():
+        if (listener := reference()) is not None:
+            listener.before_step(optimizer)
+    hooks = _hooks.get(optimizer, [])
+    for hook in hooks.copy():
+        method = hook.method()
+        if method is None:
+            hooks.remove(hook)
+            if hook.handle is not None:
+                hook.handle.remove()
+        elif hook.handle is None and hook.is_before:
+            hook.handle = optimizer.register_step_pre_hook(uncompiled(weakly(method)))
+        elif hook.handle is None:
+            hook.handle = optimizer.register_step_post_hook(uncompiled(weakly(method)))
