@@ -16,18 +16,26 @@ from __future__ import annotations
 
 import math
 import weakref
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.connection import Attachment
 from gossipd.script.evidence import JUMP, MIN_SCALE
+from gossipd.script.optimizer_state import (
+    ExactCopy,
+    WeightState,
+    dense_tensors,
+    drop_momentum,
+    editing,
+    values_of,
+    weight_states,
+)
 from gossipd.script.optimizers import Optimizers, listen_to_steps, weights_in
 from gossipd.script.protocol import Message
 from gossipd.script.ranks import Ranks
 from gossipd.script.running_statistics import running_statistics
 from gossipd.script.slow_weights import make_equal
-from gossipd.script.tensors import is_ordinary, local_part
+from gossipd.script.tensors import local_part
 from gossipd.script.unfreezing import TrainedModel
 
 if TYPE_CHECKING:
@@ -47,8 +55,9 @@ class SuspectedModel:
     """A model that was set aside. Only the first of several processes has the `vector`."""
 
     vector: memoryview | None
-    unshared: list[tuple[Tensor, Tensor]]
-    state: list[tuple[dict[str, Any], str, Tensor]]  # copies, after their state and key
+    unshared: list[tuple[Tensor, ExactCopy]]
+    state: list[tuple[dict[str, Any], str, ExactCopy]]  # copies, after their state and key
+    steps: list[tuple[dict[str, Any], int]]  # of the states that count them in a plain number
 
 
 class Recovery:
@@ -61,7 +70,7 @@ class Recovery:
         self._rate_sums: dict[int, Any] = {}  # this turn's learning rates, by group
         self._rate_terms = 0  # the number of steps in each sum
         self._mixed_statistics = 0.0
-        self._copies: list[tuple[Tensor, Tensor]] = []
+        self._copies: list[tuple[Tensor, ExactCopy]] = []
         # The largest second moments, by a weight's id and the key in its state: at the last
         # measurement, and after the last good turn.
         self._moments: dict[tuple[int, str], float] = {}
@@ -149,7 +158,7 @@ class Recovery:
         self._has_first_step = False
         self._copies.clear()
         self._copies += [
-            (tensor, _copy_of(tensor)) for tensor in self._unshared_tensors(attachment)
+            (tensor, ExactCopy(tensor)) for tensor in self._unshared_tensors(attachment)
         ]
 
     def measure_first_step(self) -> None:
@@ -170,9 +179,18 @@ class Recovery:
         model = _shared_model(attachment)
         vector = None if model is None else memoryview(bytearray(model.nbytes))
         self._trained.weights.write(vector, buffers=attachment.welcome.exchanges_buffers)
-        unshared = [(tensor, _copy_of(tensor)) for tensor, _ in self._copies]
-        state = [(state, key, _copy_of(values)) for _, state, key, values in self._state_tensors()]
-        return SuspectedModel(vector, unshared, state)
+        unshared = [(tensor, ExactCopy(tensor)) for tensor, _ in self._copies]
+        copies = [
+            (state.entries, key, ExactCopy(tensor))
+            for state in weight_states(self._all_optimizers())
+            for key, tensor in dense_tensors(state.entries).items()
+        ]
+        steps = [
+            (state.entries, state.entries["step"])
+            for state in weight_states(self._all_optimizers())
+            if isinstance(state.entries.get("step"), int)
+        ]
+        return SuspectedModel(vector, unshared, copies, steps)
 
     def bring_back(self, attachment: Attachment, suspect: SuspectedModel) -> None:
         """Continue from a model that was set aside. All processes call this."""
@@ -180,6 +198,8 @@ class Recovery:
         self._change = None
         _put_back(suspect.unshared)
         _put_back([(state[key], copy) for state, key, copy in suspect.state])
+        for state, steps in suspect.steps:
+            state["step"] = steps
 
     def return_to_good(self, attachment: Attachment) -> None:
         """Continue from the learner's model. All processes call this."""
@@ -201,15 +221,14 @@ class Recovery:
         if not self._good_moments:
             self._repair_optimizers()
             return True
-        for weight, state, key, values in self._state_tensors():
-            if key == "grad_avg":
-                values.zero_()
-            elif key in SECOND_MOMENTS and (id(weight), key) in self._good_moments:
-                limit = max(self._moment_limit((id(weight), key)), MIN_MOMENT)
-                if key in ("exp_avg_sq", "exp_inf") and "exp_avg" in state:
-                    share = (limit / values.float()).clamp_(max=1)
-                    local_part(state["exp_avg"]).mul_(share if key == "exp_inf" else share.sqrt())
-                values.clamp_(max=limit)
+        for state in weight_states(self._all_optimizers()):
+            for key, tensor in state.floats.items():
+                if key == "grad_avg":
+                    with editing(tensor) as values:
+                        values.zero_()
+                elif (id(state.weight), key) in self._good_moments:
+                    limit = self._moment_limit((id(state.weight), key))
+                    _cut_moment(state, key, max(limit, MIN_MOMENT))
         return True
 
     def undo(self) -> None:
@@ -220,21 +239,26 @@ class Recovery:
     def _repair_optimizers(self) -> None:
         if self._optimizers is None:
             return
-        self._optimizers.drop_momentum()
-        for weight, state, key, values in self._state_tensors():
-            if key == "grad_avg":  # centred RMSprop subtracts its square from the second moment
-                values.zero_()
-            elif key not in SECOND_MOMENTS:
-                values.nan_to_num_(0.0, 0.0, 0.0)
-            elif limit := self._moment_limit((id(weight), key)):
-                values.nan_to_num_(limit).clamp_(max=limit)
-            else:  # it had no good step yet
-                values.zero_()
-                if "step" in state:
-                    state["step"] = state["step"] * 0
+        drop_momentum(self._optimizers.all)
+        for state in weight_states(self._all_optimizers()):
+            for key, tensor in state.floats.items():
+                with editing(tensor) as values:
+                    self._repair(state, key, values)
         for optimizer in self._all_optimizers():
             if type(optimizer).__name__ == "LBFGS":  # its state is a history of the steps
                 optimizer.state.clear()
+
+    def _repair(self, state: WeightState, key: str, values: Tensor) -> None:
+        if key == "grad_avg":  # centred RMSprop subtracts its square from the second moment
+            values.zero_()
+        elif key not in SECOND_MOMENTS:
+            values.nan_to_num_(0.0, 0.0, 0.0)
+        elif limit := self._moment_limit((id(state.weight), key)):
+            values.nan_to_num_(limit).clamp_(max=limit)
+        else:  # it had no good step yet
+            values.zero_()
+            if "step" in state.entries:
+                state.entries["step"] = state.entries["step"] * 0
 
     def _moment_limit(self, key: tuple[int, str]) -> float:
         """Return the largest good second moment of a tensor. In a new optimizer they grow with the
@@ -263,8 +287,9 @@ class Recovery:
 
     def _measure_moments(self) -> None:
         self._moments = {
-            (id(weight), key): abs(float(values.max()))
-            for weight, _, key, values in self._state_tensors()
+            (id(state.weight), key): abs(float(values_of(tensor).max()))
+            for state in weight_states(self._all_optimizers())
+            for key, tensor in state.floats.items()
             if key in SECOND_MOMENTS
         }
 
@@ -285,15 +310,6 @@ class Recovery:
         ids = set(map(id, exchanged))
         return list({id(tensor): tensor for tensor in tensors if id(tensor) not in ids}.values())
 
-    def _state_tensors(self) -> Iterator[tuple[Tensor, dict[str, Any], str, Tensor]]:
-        """Yield each float tensor of the optimizers' state, after its weight, state and key."""
-        for optimizer in self._all_optimizers():
-            for weight, state in optimizer.state.items():
-                for key, value in state.items() if isinstance(state, dict) else ():
-                    is_float = hasattr(value, "is_floating_point") and value.is_floating_point()
-                    if is_float and is_ordinary(value) and (values := local_part(value)).numel():
-                        yield weight, state, key, values
-
     def _groups(self) -> list[dict[str, Any]]:
         return [group for optimizer in self._all_optimizers() for group in optimizer.param_groups]
 
@@ -305,11 +321,16 @@ def _shared_model(attachment: Attachment) -> memoryview | None:
     return attachment.segments.model if attachment.segments else None
 
 
-def _copy_of(tensor: Tensor) -> Tensor:
-    return local_part(tensor).to("cpu", copy=True)
-
-
-def _put_back(copies: list[tuple[Tensor, Tensor]]) -> None:
+def _put_back(copies: list[tuple[Tensor, ExactCopy]]) -> None:
     for tensor, copy in copies:
-        if local_part(tensor).shape == copy.shape:
-            local_part(tensor).copy_(copy)
+        copy.write_to(tensor)
+
+
+def _cut_moment(state: WeightState, key: str, limit: float) -> None:
+    """Cut a tensor of second moments, and the momentum that it divides."""
+    with editing(state.floats[key]) as values:
+        if key in ("exp_avg_sq", "exp_inf") and "exp_avg" in state.floats:
+            share = (limit / values.float()).clamp_(max=1)
+            with editing(state.floats["exp_avg"]) as momentum:
+                momentum.mul_(share if key == "exp_inf" else share.sqrt())
+        values.clamp_(max=limit)

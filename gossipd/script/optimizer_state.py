@@ -1,0 +1,117 @@
+"""Read, change and copy the state of a script's optimizers, however they store it.
+
+Rules kept here:
+- a subclass of Tensor may have only the operations that its library needs, as torchao's have. So it
+  is read with `dequantize` and written with `copy_`, one tensor at a time;
+- bitsandbytes keeps 8-bit codes, and the largest magnitude of each block beside them. These scales
+  stand for the values: changing one scales its whole block;
+- a copy has the stored bits, because quantizing again could change them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from gossipd.script.optimizers import MOMENTUM_KEYS
+from gossipd.script.tensors import is_ordinary, local_part
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+# What bitsandbytes' first state is, by its `optimizer_name`. In all others, it is the momentum.
+BITSANDBYTES_FIRST_STATES = {"rmsprop": "square_avg", "adagrad": "sum"}
+
+
+@dataclass(frozen=True)
+class WeightState:
+    """An optimizer's state for one weight."""
+
+    weight: Tensor
+    entries: dict[str, Any]  # the optimizer's own dictionary
+    floats: dict[str, Tensor]  # this process's parts of its float tensors, by torch's names
+
+
+def weight_states(optimizers: Iterable[Any]) -> Iterator[WeightState]:
+    """Yield the optimizers' state for each weight."""
+    for optimizer in optimizers:
+        names = _torch_names(optimizer)
+        for weight, entries in optimizer.state.items():
+            if not isinstance(entries, dict):
+                continue
+            floats = {
+                names.get(key, key): tensor
+                for key, tensor in dense_tensors(entries).items()
+                if tensor.is_floating_point()
+            }
+            yield WeightState(weight, entries, floats)
+
+
+def dense_tensors(entries: dict[str, Any]) -> dict[str, Tensor]:
+    """Return this process's parts of the dense tensors in a state, without the empty ones."""
+    import torch
+
+    parts = {
+        key: local_part(value)
+        for key, value in entries.items()
+        if isinstance(value, torch.Tensor) and is_ordinary(value)
+    }
+    return {key: part for key, part in parts.items() if part.numel()}
+
+
+def drop_momentum(optimizers: Iterable[Any]) -> None:
+    """Set the optimizers' momentum to zero."""
+    for state in weight_states(optimizers):
+        for name in state.floats.keys() & MOMENTUM_KEYS:
+            with editing(state.floats[name]) as values:
+                values.zero_()
+
+
+def values_of(tensor: Tensor) -> Tensor:
+    """Return a tensor itself, or its values if it is of a quantized subclass."""
+    import torch
+
+    is_quantized = type(tensor).dequantize is not torch.Tensor.dequantize
+    return tensor.dequantize() if is_quantized else tensor
+
+
+@contextlib.contextmanager
+def editing(tensor: Tensor) -> Iterator[Tensor]:
+    """Yield a tensor's values, to be changed in place."""
+    values = values_of(tensor)
+    yield values
+    if values is not tensor:
+        tensor.copy_(values)
+
+
+class ExactCopy:
+    """The bits of this process's part of a tensor, on the CPU."""
+
+    def __init__(self, tensor: Tensor) -> None:
+        self._parts = [part.to("cpu", copy=True) for part in _stored_parts(tensor)]
+
+    def write_to(self, tensor: Tensor) -> None:
+        """Put the bits into a tensor, unless its shape has changed."""
+        parts = _stored_parts(tensor)
+        if [part.shape for part in parts] == [copy.shape for copy in self._parts]:
+            for part, copy in zip(parts, self._parts, strict=True):
+                part.copy_(copy)
+
+
+def _stored_parts(tensor: Tensor) -> list[Tensor]:
+    """List the plain tensors in which a tensor has its values."""
+    local = local_part(tensor)
+    if not hasattr(local, "__tensor_flatten__"):
+        return [local]
+    names, _ = local.__tensor_flatten__()
+    return [part for name in names for part in _stored_parts(getattr(local, name))]
+
+
+def _torch_names(optimizer: Any) -> dict[str, str]:
+    """Map the keys of bitsandbytes' state to those that torch has for the same thing."""
+    if not hasattr(optimizer, "optimizer_name"):
+        return {}
+    first = BITSANDBYTES_FIRST_STATES.get(optimizer.optimizer_name, "exp_avg")
+    return {"state1": first, "absmax1": first, "state2": "exp_avg_sq", "absmax2": "exp_avg_sq"}
