@@ -22,7 +22,8 @@ from gossipd.script.evaluations import Evaluations, Metrics, in_evaluation_mode
 from gossipd.script.first_model import check_first_model
 from gossipd.script.handshake import Hello, to_properties
 from gossipd.script.momentum import has_nesterov_momentum
-from gossipd.script.optimizers import Optimizers
+from gossipd.script.optimizer_state import weight_states
+from gossipd.script.optimizers import MOMENTUM_KEYS, Optimizers
 from gossipd.script.plan import IS_FLOWER, JobTable, Planner
 from gossipd.script.private_steps import PrivateTraining
 from gossipd.script.process_peers import end_previous, is_alone, remember, take_place
@@ -248,4 +249,5 @@ class _Script:
 def _has_trained_already(trained: TrainedModel, optimizers: Optimizers | None) -> bool:
     """Whether gradients or an optimizer's state show that the script has trained already."""
     has_gradients = any(weight.grad is not None for weight in trained.parameters().values())
-    return has_gradients or (optimizers is not None and optimizers.have_momentum)
+    states = weight_states([] if optimizers is None else optimizers.all)
+    return has_gradients or any(state.floats.keys() & MOMENTUM_KEYS for state in states)

@@ -95,11 +95,6 @@ class Optimizers:
         return self._is_perturbed or bool(self._stepping)
 
     @property
-    def have_momentum(self) -> bool:
-        """Whether their state has momentum, which shows an earlier step."""
-        return bool(self._momenta())
-
-    @property
     def may_be_captured(self) -> bool:
         """Whether one is made for CUDA graphs and has taken steps, perhaps in such a graph."""
         used = (optimizer for optimizer in self.all if getattr(optimizer, "state", None))
@@ -117,20 +112,6 @@ class Optimizers:
                 if name != "initial_lr" and all(isinstance(n, int | float) for n in numbers):
                     values.setdefault(name, []).append(str(value))
         return {name: ", ".join(dict.fromkeys(texts)) for name, texts in values.items()}
-
-    def drop_momentum(self) -> None:
-        """Forget the direction of the earlier steps. Adam keeps the scale of its gradients."""
-        for momentum in self._momenta():
-            momentum.zero_()
-
-    def _momenta(self) -> list[torch.Tensor]:
-        import torch
-
-        states = [state for optimizer in self.all for state in optimizer.state.values()]
-        values = (
-            state.get(key) for state in states if isinstance(state, dict) for key in MOMENTUM_KEYS
-        )
-        return [momentum for momentum in values if isinstance(momentum, torch.Tensor)]
 
     def on_step(self, callback: Callable[[int], None]) -> None:
         """Call `callback` after each step, with the number of steps since its last call. This does

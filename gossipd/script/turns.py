@@ -26,6 +26,7 @@ from gossipd.script.end_warnings import EndWarnings
 from gossipd.script.handover import Handover
 from gossipd.script.losses import Losses, ReportedMetrics
 from gossipd.script.momentum import QuasiGlobalMomentum
+from gossipd.script.optimizer_state import drop_momentum
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.preemption import is_preempted
 from gossipd.script.private_steps import PrivateTraining
@@ -353,7 +354,7 @@ class Turns:
         if self._peer.round == self._peer.rounds > 1:
             self._end_warnings.on_last_round(steps=self.steps.per_turn, seconds=self._peer.round_s)
         if message.get("discards") and self._optimizers is not None:
-            self._optimizers.drop_momentum()
+            drop_momentum(self._optimizers.all)
         self._begin_momentum(message.get("mu", 0.0))
         assert self._attachment is not None
         self._handover.take_correction(self._attachment, is_zero=not message.get("corrected"))

@@ -443,3 +443,28 @@ def test_several_processes_are_one_peer(learner, folder, wait_for_learner, kind,
     idle = [number for number, loss in enumerate(learner.losses, 1) if loss is None]
     assert idle == ([2] if round_s else [2, 4, 5, 6])
     assert weights.abs().max() < 1
+
+
+@pytest.mark.parametrize("library", ["transformers", "lightning"])
+@pytest.mark.posix("the script forks")
+def test_a_trainer_with_two_processes_is_one_peer(learner, folder, wait_for_learner, library):
+    pytest.importorskip(library)
+
+    def train():
+        wait_for_learner()
+        return subprocess.run(
+            [sys.executable, "-m", "tests.gossipd.trainer_processes", library, str(folder)],
+            capture_output=True,
+            text=True,
+            timeout=2 * LIMIT_S,
+            check=False,
+            env={**os.environ, "OMP_NUM_THREADS": "1"},
+        )
+
+    done, weights = beside(learner, train)
+    assert done.returncode == 0, done.stderr[-3000:]
+    for rank in (0, 1):
+        assert torch.equal(torch.load(folder / f"weights-{rank}"), weights)
+    assert None not in learner.losses
+    assert done.stderr.count("gossipd: finished") == 1
+    assert done.stderr.count("gossipd: the run ends after 6") == 1

@@ -1,6 +1,9 @@
 """Several processes as one peer: which tensors can be put together."""
 
+import subprocess
+import sys
 import warnings
+import weakref
 
 import pytest
 import torch
@@ -8,7 +11,7 @@ from torch import distributed, nn
 from torch.distributed.fsdp import FullyShardedDataParallel
 
 from gossipd.script.protocol import Refused
-from gossipd.script.ranks import DistributedRanks
+from gossipd.script.ranks import DistributedRanks, Ranks
 from gossipd.script.weights import weights_of
 
 
@@ -37,3 +40,40 @@ def test_a_model_in_flat_parts_is_refused(ranks, original):
 def test_a_model_with_whole_tensors_is_accepted(ranks):
     model = nn.parallel.DistributedDataParallel(nn.Linear(4, 2))
     assert weights_of(model, ranks).parameters == [("weight", (2, 4)), ("bias", (2,))]
+
+
+@pytest.mark.posix("PyTorch has no HashStore on Windows")
+def test_all_peers_share_one_group_which_ends_with_the_default_one():
+    for _ in range(2):
+        distributed.init_process_group("gloo", store=distributed.HashStore(), rank=0, world_size=1)
+        try:
+            group = weakref.ref(DistributedRanks()._group)
+            assert DistributedRanks()._group is group()
+        finally:
+            distributed.destroy_process_group()
+        assert group() is None
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("ranks")
+@pytest.mark.posix("PyTorch has no HashStore on Windows")
+def test_a_single_process_may_shard_its_model():
+    from torch.distributed.tensor import Shard, distribute_tensor
+
+    mesh = distributed.init_device_mesh("cpu", (1,))
+    weights = weights_of({"w": distribute_tensor(torch.zeros(3), mesh, [Shard(0)])}, Ranks())
+    weights.replace(torch.ones(3).numpy().data, buffers=False)
+    written = torch.zeros(3)
+    weights.write(written.numpy().data, buffers=False)
+    assert written.tolist() == [1, 1, 1]
+
+
+@pytest.mark.long
+@pytest.mark.posix("the script forks")
+@pytest.mark.skipif(torch.__version__ < "2.7", reason="FSDP2 does not run on the CPU")
+def test_every_process_gets_the_weights_or_all_refuse(tmp_path):
+    command = [sys.executable, "-m", "tests.gossipd.script.sharded_processes", str(tmp_path)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stderr[-3000:]
+    assert "evaluate has to return" not in done.stderr
+    assert done.stderr.count("gossipd: the end") == 1

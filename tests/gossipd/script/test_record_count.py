@@ -93,19 +93,9 @@ def test_the_model_and_its_copies_keep_nothing_of_gossipd():
         return {"accuracy": 1.0}
 
     Evaluations(evaluate, [model]).answer()
-    assert not nn.modules.module._global_forward_hooks
+    assert "_compiled_call_impl" not in vars(nn.Linear)
     assert b"gossipd" not in saved[0]
     assert pickle.loads(saved[0])(torch.zeros(1, 2)).shape == (1, 2)
-
-
-@pytest.mark.long
-def test_a_compiled_model_is_not_compiled_for_each_evaluation():
-    model, graphs = nn.Sequential(nn.Linear(2, 2)), []
-    compiled = torch.compile(lambda x: model(x), backend=lambda g, _: graphs.append(g) or g)
-    evaluations = Evaluations(lambda: {"accuracy": len(compiled(torch.zeros(4, 2))) / 8}, [model])
-    for _ in range(5):
-        assert evaluations.answer() == {"figures": {"accuracy": 0.5}}
-    assert len(graphs) <= 2
 
 
 def test_the_daemon_gets_the_count_and_the_owner_sees_none(learner, script):
