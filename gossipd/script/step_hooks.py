@@ -120,10 +120,11 @@ def _hook_all_optimizers() -> None:
     """The hook is never removed: torch fails if its hooks change while another thread steps."""
     from torch.optim.optimizer import register_optimizer_step_pre_hook
 
-    register_optimizer_step_pre_hook(uncompiled_lazily(_begin_step))
+    register_optimizer_step_pre_hook(uncompiled_lazily(_gossipd_hook_needs_fullgraph_false))
 
 
-def _begin_step(optimizer: Optimizer, *_: Any) -> None:
+def _gossipd_hook_needs_fullgraph_false(optimizer: Optimizer, *_: Any) -> None:
+    """An optimizer begins a step. If that must be one graph, PyTorch's error shows this name."""
     for reference in _listeners.copy().values():
         if (listener := reference()) is not None:
             listener.before_step(optimizer)

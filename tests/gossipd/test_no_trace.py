@@ -170,6 +170,23 @@ def test_the_hooks_end_with_their_peer():
     assert not optimizer._optimizer_step_post_hooks
 
 
+@pytest.mark.long
+@pytest.mark.filterwarnings("ignore")
+@pytest.mark.usefixtures("training", "without_collector")
+def test_a_private_optimizer_ends_with_its_script():
+    pytest.importorskip("opacus")
+    from gossipd import private
+
+    model = nn.Linear(3, 1)
+    records = torch.utils.data.TensorDataset(torch.ones(4, 3))
+    attached = private.attach(
+        model, nesterov(model), torch.utils.data.DataLoader(records), alone=True
+    )
+    optimizer = weakref.ref(attached[2])
+    del attached
+    assert optimizer() is None
+
+
 @pytest.mark.parametrize(("then", "warnings"), [("same", 1), ("new optimizer", 1), ("new peer", 0)])
 def test_steps_after_the_end_are_noticed_without_the_peer(
     learner, training, capsys, then, warnings
