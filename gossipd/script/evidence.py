@@ -34,6 +34,8 @@ JUMP = 10.0
 MAX_RATIO = 30.0
 # The usual norm for clipping, and about the loss of an untrained model.
 MIN_SCALE = 1.0
+# An update of this share of the weights' norm can ruin a model.
+GROSS_CHANGE = 0.1
 # Enough to know the noise of a loss, and too few to remember the beginning of a run for long.
 RECENT_STEPS = 20
 # Momentum spreads one gradient over about ten steps. After three, a third of the harm shows.
@@ -73,6 +75,9 @@ class LossHistory:
     def begin_turn(self) -> None:
         """The next loss is that of a mixed model."""
         self._is_turn_start = True
+
+    def forget_turn(self) -> None:
+        """The turn's steps are discarded. No-op: its losses soon leave the history anyway."""
 
     def add(self, loss: float) -> None:
         """Remember a loss, if it is finite."""
@@ -128,6 +133,11 @@ class Inquiry:
         usual = max(map(abs, self._earlier_losses), default=0.0)
         return self.jump is not None and is_extreme(self.jump, usual)
 
+    @property
+    def accepted(self) -> list[float]:
+        """The losses that count as usual if the steps are kept."""
+        return self.watched if self.jump is None else [self.jump, *self.watched]
+
     def add(self, loss: float, *, steps_left: int, is_latest: bool, is_due: bool) -> None:
         """Take the loss that `stage` has asked for; infinity stands for NaN.
 
@@ -141,7 +151,7 @@ class Inquiry:
                 self._good_losses = [loss]
                 if not self._is_worse(self.watched[-1]):
                     self._compare_again(steps_left)
-                elif self.is_single_batch or self._has_bad_momentum:
+                elif self._is_rate_ruled_out():
                     self.stage = Stage.CONFIRM
                 else:
                     self.stage = Stage.GOOD_AFTER_STEP
@@ -175,6 +185,10 @@ class Inquiry:
         elif is_latest and steps_left and (has_waited or steps_left == 1):
             self._comparisons = 1
             self.stage = Stage.GOOD
+
+    def _is_rate_ruled_out(self) -> bool:
+        """Check whether a second step of the good model could prove nothing about the rate."""
+        return self.is_single_batch or self._has_bad_momentum
 
     def _compare_again(self, steps_left: int) -> None:
         self._good_losses = []

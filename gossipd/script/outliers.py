@@ -1,7 +1,8 @@
 """The guard against accidents (`training.guard`) in a training script.
 
 A suspicion only delays an update. Steps are discarded on evidence that they have made the model
-worse (`gossipd.script.evidence`), or by the learner if a value is not finite.
+worse (`gossipd.script.evidence`), or by the learner if a value is not finite. A script that
+reports no losses is judged by its gradients or its steps (`gossipd.script.evidence_without_loss`).
 
 Theory of operation. The learner's model does not change during a turn, so it is the last good one.
 An inquiry puts it into the script for a step or two, and keeps the suspected model aside meanwhile.
@@ -9,7 +10,7 @@ A turn is not handed in while an inquiry is open. The next one is shorter by the
 
 Rules kept here:
 - without a suspicion, nothing is changed, and no step is moved to another turn;
-- losses on a device, or of several processes, are read at the end of a turn. Only an open inquiry
+- values on a device, or of several processes, are read at the end of a turn. Only an open inquiry
   and the last steps of the run read each one;
 - all processes decide on the same numbers, so they do the same collective operations;
 - a script may plan for exactly the run's steps. It is asked for more only if its very last steps
@@ -19,26 +20,26 @@ Rules kept here:
 from __future__ import annotations
 
 import math
-from collections import deque
 from dataclasses import dataclass
 from typing import Any
 
 from gossipd.script.connection import Attachment
-from gossipd.script.evidence import JUMP, MIN_SCALE, Inquiry, LossHistory, Stage
-from gossipd.script.losses import is_on_host
+from gossipd.script.evidence import GROSS_CHANGE, MIN_SCALE, Inquiry, LossHistory, Stage
+from gossipd.script.evidence_without_loss import (
+    ChangeHistory,
+    GradientHistory,
+    GradientInquiry,
+    Movement,
+    StepInquiry,
+)
 from gossipd.script.ranks import Ranks
 from gossipd.script.recovery import Recovery, SuspectedModel
 from gossipd.script.running_statistics import RunningStatistics
+from gossipd.script.signals import StepSignals
 from gossipd.script.unfreezing import TrainedModel
 
 # A turn is extended by at most so many steps, which the longest inquiry needs.
 MAX_EXTRA_STEPS = 12
-# A turn's change is compared with those of so many earlier ones.
-RECENT_TURNS = 5
-# A smaller change counts as this share of the weights' norm.
-MIN_CHANGE = 0.001
-# An update of this share of the weights' norm is worth steps beyond the run's end.
-GROSS_CHANGE = 0.1
 # In so many steps, a momentum of 0.9 falls to a billionth.
 BAD_MOMENTUM_STEPS = 200
 
@@ -77,9 +78,9 @@ class ScriptGuard:
         self._recovery = recovery
         self._ranks = ranks
         self._turn: _Turn | None = None
-        self._unread_losses: list[Any] = []
+        self._signals = StepSignals(recovery.gradient_norms, ranks)
         self._history = LossHistory()
-        self._recent_changes: deque[float] = deque(maxlen=RECENT_TURNS)
+        self._turn_changes = ChangeHistory()
         self._inquiry: Inquiry | None = None
         self._suspect: SuspectedModel | None = None  # while the script has the good model
         self._bad_momentum_steps = 0  # for how long an unknown optimizer may repeat an accident
@@ -101,23 +102,24 @@ class ScriptGuard:
         statistics = RunningStatistics(self._trained.modules, self._ranks)
         self._turn = _Turn(attachment, norm, statistics, self._history.losses)
         self._history.begin_turn()
+        self._signals.begin_turn()
         self._recovery.find_optimizers()
 
     def end_turn(self, change: float | None = None) -> None:
         """The turn is over: handed in with this `change` of the parameters, or dropped."""
-        if change is not None and math.isfinite(change):
-            self._recent_changes.append(change)
+        if change is not None:
+            self._turn_changes.add(change)
         self._turn = None
         self._inquiry = None
         self._suspect = None
-        self._unread_losses.clear()
+        self._signals.end_turn(goes_on=change is not None or self.discarded > 0)
         self.discarded = 0
         self.finding = ""
         self.has_interfered = False
 
     def add(self, loss: Any) -> None:
         """Note a step's loss, without reading it."""
-        self._unread_losses.append(loss)
+        self._signals.add_loss(loss)
 
     def after_step(self, steps: int, *, turn_left: int, run_left: float) -> None:
         """Look at the turn after so many `steps`. The turn and the run plan for `turn_left` and
@@ -125,19 +127,21 @@ class ScriptGuard:
         turn = self._turn
         if turn is None or not turn.is_finite or steps == turn.checked_steps:
             return
+        # The count falls when the steps that GradScaler has skipped become known.
+        self._signals.add_steps(max(1, steps - turn.checked_steps))
         turn.checked_steps = steps
         self._recovery.measure_first_step()
+        if self._turn_changes.first_step is None:
+            self._turn_changes.first_step = self._change(turn)
         needs_check = self.is_waiting or turn_left <= 0 or run_left <= MAX_EXTRA_STEPS
-        if not needs_check and (
-            self._ranks.count > 1 or not all(map(is_on_host, self._unread_losses))
-        ):
+        if not needs_check and not self._signals.is_free_to_read:
             return
         steps_left = self._steps_left(turn, turn_left, run_left)
-        losses = self._read_losses()
-        for number, loss in enumerate(losses, 1):
-            is_latest = number == len(losses)
+        values = self._read(turn)
+        for number, value in enumerate(values, 1):
+            is_latest = number == len(values)
             is_due = is_latest and turn_left <= 0
-            self._judge(turn, loss, steps_left, is_latest=is_latest, is_due=is_due)
+            self._judge(turn, value, steps_left, is_latest=is_latest, is_due=is_due)
         if turn.is_finite and turn_left <= 0 and not turn.is_size_judged:
             self._judge_size(turn)
         if turn.is_finite and needs_check and self._inquiry is None and turn.statistics.check():
@@ -162,48 +166,64 @@ class ScriptGuard:
         steps = turn_left + MAX_EXTRA_STEPS
         return max(0, steps if may_pass_end else int(min(steps, run_left)))
 
-    def _read_losses(self) -> list[float]:
-        """Read the new losses. Of several processes, the largest one counts."""
-        losses = [float(loss) for loss in self._unread_losses]
-        self._unread_losses.clear()
-        if self._ranks.count > 1:
-            (count,) = self._ranks.largest([len(losses)])
-            losses += [-math.inf] * (int(count) - len(losses))
-        return self._ranks.largest(losses)
+    def _read(self, turn: _Turn) -> list[float]:
+        """Return the new steps' losses, or what takes their place."""
+        readings = self._signals.read()
+        if readings.losses:
+            turn.has_loss = True
+        if isinstance(self._inquiry, StepInquiry):
+            return [self._inquiry.step_to(self._change(turn))]
+        needs_gradients = self._signals.lacks_losses and self._recovery.gradient_norms.can_measure
+        if self._inquiry is None and needs_gradients != self._uses_gradients:
+            self._history = GradientHistory() if needs_gradients else LossHistory()
+            turn.earlier_losses = []
+        return readings.gradients if self._uses_gradients else readings.losses
+
+    @property
+    def _uses_gradients(self) -> bool:
+        return isinstance(self._history, GradientHistory)
+
+    def _change(self, turn: _Turn) -> float:
+        return self._ranks.largest([self._recovery.change(turn.attachment)])[0]
+
+    def _movement(self, turn: _Turn) -> Movement:
+        return self._turn_changes.movement(self._change(turn), turn.norm)
 
     def _judge(
-        self, turn: _Turn, loss: float, steps_left: int, *, is_latest: bool, is_due: bool
+        self, turn: _Turn, value: float, steps_left: int, *, is_latest: bool, is_due: bool
     ) -> None:
-        turn.has_loss = True
         self._bad_momentum_steps = max(0, self._bad_momentum_steps - 1)
-        if loss == math.inf and turn.is_finite and self._suspect is None:
+        if value == math.inf and turn.is_finite and self._suspect is None:
             turn.is_finite = self._recovery.are_finite(turn.attachment)
         if not turn.is_finite:  # the learner needs no further evidence
             self._inquiry = None
+            self._history.forget_turn()
             return
         if self._inquiry is None:
-            if self._history.was_first_a_jump(loss):
+            if self._history.was_first_a_jump(value):
                 self._open_inquiry(turn, [], self._history.first)
-                self._history = LossHistory()
+                self._history = type(self._history)()
                 self._recovery.distrust_first_step()
-            elif self._history.is_jump(loss):
-                self._open_inquiry(turn, self._history.losses, loss)
+            elif self._history.is_jump(value):
+                self._open_inquiry(turn, self._history.losses, value)
                 return
             else:
-                self._history.add(loss)
+                self._history.add(value)
                 return
-        assert self._inquiry is not None
-        self._inquiry.add(loss, steps_left=steps_left, is_latest=is_latest, is_due=is_due)
-        self._apply_stage(turn, self._inquiry)
+        inquiry = self._inquiry
+        assert inquiry is not None
+        if type(inquiry) is GradientInquiry and inquiry.stage is Stage.WATCH:
+            inquiry.movement = self._movement(turn)
+        inquiry.add(value, steps_left=steps_left, is_latest=is_latest, is_due=is_due)
+        self._apply_stage(turn, inquiry)
 
     def _judge_size(self, turn: _Turn) -> None:
         """Suspect a turn whose change is large. A bad record need not have a large loss itself."""
         if self._suspect is not None or self.discarded:
             return
         turn.is_size_judged = True
-        (change,) = self._ranks.largest([self._recovery.change(turn.attachment)])
-        usual = max(self._recent_changes, default=max(turn.norm, MIN_SCALE))
-        is_large = change > JUMP * max(usual, MIN_CHANGE * turn.norm)
+        change = self._change(turn)
+        is_large = self._turn_changes.is_large(change, turn.norm)
         inquiry = self._inquiry
         if inquiry is None:
             is_undecided = is_large
@@ -212,9 +232,16 @@ class ScriptGuard:
                 is_large or inquiry.is_extreme
             )
         turn.is_gross = is_undecided and change > GROSS_CHANGE * turn.norm
-        if inquiry is not None or self.has_interfered or not turn.has_loss:
+        if inquiry is not None or self.has_interfered:
             return
         if not is_large or change == math.inf:  # the learner holds back what is not finite
+            return
+        if self._signals.lacks_losses or not turn.has_loss:
+            self._inquiry = self._turn_changes.inquiry_into(
+                change, turn.norm, steps=turn.checked_steps, has_gradients=self._uses_gradients
+            )
+            if self._inquiry is not None:
+                turn.statistics.drop_suspicion()
             return
         # A higher learning rate may raise the loss slowly, but not beyond an untrained model's.
         good_losses = [MIN_SCALE, *turn.earlier_losses]
@@ -224,8 +251,11 @@ class ScriptGuard:
             self._recovery.distrust_first_step()
         self._open_inquiry(turn, good_losses, None)
 
-    def _open_inquiry(self, turn: _Turn, good_losses: list[float], jump: float | None) -> None:
-        self._inquiry = Inquiry(good_losses, jump, has_bad_momentum=self._bad_momentum_steps > 0)
+    def _open_inquiry(self, turn: _Turn, earlier: list[float], jump: float | None) -> None:
+        if self._uses_gradients and jump is not None:
+            self._inquiry = GradientInquiry(earlier, jump, self._movement(turn))
+        else:
+            self._inquiry = Inquiry(earlier, jump, has_bad_momentum=self._bad_momentum_steps > 0)
         turn.statistics.drop_suspicion()
 
     def _apply_stage(self, turn: _Turn, inquiry: Inquiry) -> None:
@@ -252,10 +282,11 @@ class ScriptGuard:
     def _discard(self, turn: _Turn, inquiry: Inquiry) -> None:
         self.discarded = turn.checked_steps
         self.finding = "worse"
-        if (
-            not turn.earlier_losses and inquiry.jump is None
-        ):  # all losses may be those of a spoilt model
-            self._history = LossHistory()
+        self._turn_changes.on_discard()
+        self._history.forget_turn()
+        was_found_by_size = inquiry.jump is None or isinstance(inquiry, StepInquiry)
+        if not turn.earlier_losses and was_found_by_size:  # all values may be a spoilt model's
+            self._history = type(self._history)()
         if inquiry.is_single_batch and not self._recovery.knows_optimizers:
             self._bad_momentum_steps = BAD_MOMENTUM_STEPS
 
@@ -267,7 +298,5 @@ class ScriptGuard:
             self.has_interfered = True
             self._history.add(inquiry.watched[-1])  # so that the batch is noticed again
             return
-        if inquiry.jump is not None:
-            self._history.add(inquiry.jump)
-        for loss in inquiry.watched:
-            self._history.add(loss)
+        for value in inquiry.accepted:
+            self._history.add(value)

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.script.connection import Attachment
 from gossipd.script.evidence import JUMP, MIN_SCALE
+from gossipd.script.gradient_norms import GradientNorms
 from gossipd.script.optimizer_state import (
     ExactCopy,
     WeightState,
@@ -64,6 +65,9 @@ class Recovery:
     """Measures a script's turns, and keeps what the learner's model cannot bring back."""
 
     def __init__(self, trained: TrainedModel, optimizers: Optimizers | None, ranks: Ranks) -> None:
+        self.gradient_norms = GradientNorms()
+        if optimizers is not None:
+            self.gradient_norms.follow(optimizers)
         self._trained = trained
         self._optimizers = optimizers
         self._ranks = ranks
@@ -101,7 +105,10 @@ class Recovery:
         if weights.isdisjoint(map(id, self._trained.exchanged())):
             return
         others = [known for known in self._all_optimizers() if not weights & weights_in([known])]
+        if self._optimizers is not None:
+            self._optimizers.release()
         self._optimizers = Optimizers([*others, optimizer])
+        self.gradient_norms.follow(self._optimizers, stepping=optimizer)
 
     def on_mixed(self, attachment: Attachment) -> None:
         """Measure the statistics after the mixing, whose change is not this script's accident."""

@@ -1,12 +1,12 @@
 """The learner's part in the guard against accidents (`training.guard`) for a training script.
 
-The script judges its steps by their losses (`gossipd.script.outliers`). The learner tells the owner
-what it has found, and holds back the turns that can be judged without losses. Such a round has no
-steps.
+The script judges its steps by their losses or gradients (`gossipd.script.outliers`). The learner
+tells the owner what it has found, and holds back the turns that it can judge by itself. Such a
+round has no steps.
 
 Rules kept here:
 - a turn that is not finite is held back;
-- without losses there is no evidence, so a large turn is sent with a warning;
+- without losses the evidence is weak, so a large turn that the script has kept gets a warning;
 - a Flower client, or a script with an older gossipd, cannot compare models, and tells only a turn's
   mean loss. That counts as evidence if it is extreme, and the turn has changed the model grossly.
   So even an extreme change of its data costs it no more than one turn;
@@ -27,8 +27,8 @@ import torch
 
 from gossipd.messages import NO_MESSAGE
 from gossipd.messages import Message as OwnerMessage
-from gossipd.script.evidence import MAX_RATIO, is_extreme
-from gossipd.script.outliers import GROSS_CHANGE, MIN_CHANGE, RECENT_TURNS
+from gossipd.script.evidence import GROSS_CHANGE, MAX_RATIO, is_extreme
+from gossipd.script.evidence_without_loss import MIN_CHANGE, RECENT_TURNS
 from gossipd.script.protocol import Message
 from learner.training.local_training import State
 from learner.training.outliers import CHECK_DATA, TURN_OFF
@@ -42,7 +42,9 @@ SIZES_KEY = "script.turn_sizes"
 SIZES_KEY_0_4 = "script.recent_turns"
 
 GOES_ON = "and training goes on from the last good model"
-REPORT_LOSS = "so that the guard can judge updates, call peer.step(loss=loss) after each step"
+REPORT_LOSS = (
+    "so that the guard can judge updates better, call peer.step(loss=loss) after each step"
+)
 UPGRADE = "so that the guard can judge updates, upgrade gossipd in the script's environment"
 # By the script's `finding`.
 FINDINGS = {

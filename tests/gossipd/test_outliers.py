@@ -10,7 +10,7 @@ from torch import nn
 
 import gossipd
 from daemon.job.posting.older_peers import unknown_to
-from gossipd.script import by_clock, evidence, outliers
+from gossipd.script import by_clock, evidence, signals
 from gossipd.script.connection import Connection
 from learner.job.reading import job_from_table
 from learner.script.attachment import AttachedScript
@@ -125,7 +125,7 @@ def fit(bad, *, steps=10**6, beta=0.0, truth=lambda step: 1.0):
 @pytest.mark.parametrize("is_on_host", [True, False])
 @pytest.mark.parametrize("step", range(4 * STEPS))
 def test_an_accident_in_any_step_is_discarded(learner, training, monkeypatch, step, is_on_host):
-    monkeypatch.setattr(outliers, "is_on_host", lambda loss: is_on_host)
+    monkeypatch.setattr(signals, "is_on_host", lambda loss: is_on_host)
     script = training(lambda: fit({step}))
     assert len(held_back(learner, rounds=4)) == 1
     w, steps = script.ended()
@@ -223,12 +223,12 @@ def test_without_evidence_a_large_update_is_sent_with_a_warning(
 
     if is_older:
         monkeypatch.setattr(Connection, "send", send_as_before)
-    script = training(lambda: with_arrays(lambda round: (1, 1000)[round - 1]))
+    script = training(lambda: with_arrays(lambda round: (2**-13, 1000 * 2**-13)[round - 1]))
     warnings = [str(done.outlier) for done in run(learner, rounds=2)]
     assert not warnings[0]
     assert "was sent, although it is 1,000 times as large" in warnings[1]
     assert advice in warnings[1]
-    assert script.ended() == 1001 * STEPS
+    assert script.ended() == 1001 * 2**-13 * STEPS
 
 
 def test_a_job_can_turn_the_guard_off_which_alone_needs_new_peers(learner, training):

@@ -1,0 +1,212 @@
+"""Decide without losses whether a script's steps have made the model worse.
+
+Theory of operation. Near a minimum, a gradient's squared norm is proportional to the loss above
+that minimum. So it takes the loss's place in an inquiry (`gossipd.script.evidence`). If the
+gradients are hidden too, the steps show them: after an accident, they lead back to the good model.
+
+This evidence is weaker. A gradient also grows when a model leaves a plateau, and a model with dead
+or saturated units has a small one. Hence the rules:
+- a gradient is suspicious only if it is also far above those of earlier turns, among them the
+  untrained model's and those of hard batches;
+- larger gradients count as harm only after a single extreme batch, or if the weights have moved
+  far. Otherwise the script has changed its data, its loss or its trained layers;
+- a model is *wrecked* if it has moved many times the norm of its weights, so that nothing is left
+  of what it had learnt. That counts as harm, whatever its gradients are;
+- nothing is discarded if the good model's gradient is large too.
+
+No tensors and no I/O. Inquiries take gradients and steps as squared norms.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections import deque
+from collections.abc import Sequence
+from statistics import median
+
+from gossipd.script.evidence import (
+    GROSS_CHANGE,
+    JUMP,
+    MIN_SCALE,
+    WATCHED_STEPS,
+    Inquiry,
+    LossHistory,
+    Stage,
+    is_extreme,
+)
+
+# A turn's change is compared with those of so many earlier ones.
+RECENT_TURNS = 5
+# A smaller change counts as this share of the weights' norm.
+MIN_CHANGE = 0.001
+# A guess: longer than the pauses between hard batches, and than most cycles of a schedule.
+REMEMBERED_TURNS = 200
+
+
+class Movement(enum.Enum):
+    """How far a turn has moved the weights."""
+
+    USUAL = enum.auto()
+    FAR = enum.auto()
+    WRECKED = enum.auto()
+
+
+class ChangeHistory:
+    """How far a script's recent turns have moved the weights. These lengths are not squared."""
+
+    def __init__(self) -> None:
+        self.first_step: float | None = None
+        """The length of the script's first step."""
+        self._recent: deque[float] = deque(maxlen=RECENT_TURNS)
+        self._turns_since_discard = math.inf
+
+    def add(self, change: float) -> None:
+        """Remember a turn's change, if it is finite."""
+        if math.isfinite(change):
+            self._recent.append(change)
+            self._turns_since_discard += 1
+
+    def on_discard(self) -> None:
+        """Note that the guard has discarded steps."""
+        self._turns_since_discard = 0
+
+    def is_large(self, change: float, norm: float) -> bool:
+        """Check whether a change of weights with this `norm` is far above the recent ones."""
+        usual = max(self._recent, default=max(norm, MIN_SCALE))
+        return change > JUMP * max(usual, MIN_CHANGE * norm)
+
+    def movement(self, change: float, norm: float) -> Movement:
+        """Classify a change of weights with this `norm`."""
+        scale = max(norm, MIN_SCALE)
+        if self.is_large(change, norm) and change > GROSS_CHANGE * norm:
+            return Movement.WRECKED if change > JUMP * scale else Movement.FAR
+        return Movement.FAR if not self._recent and change > scale else Movement.USUAL
+
+    def inquiry_into(
+        self, change: float, norm: float, *, steps: int, has_gradients: bool
+    ) -> StepInquiry | None:
+        """Open an inquiry into a large turn of so many `steps`, unless its size is explained."""
+        if not self._recent:
+            # The first gradient has no earlier one to be compared with. A healthy model may have a
+            # long way to go, but it does not go most of that in its first step.
+            first_step = self.first_step or 0.0
+            if change < 2 * first_step and steps > WATCHED_STEPS:
+                return StepInquiry(change, Movement.WRECKED, usual_change=0.0, steps=steps)
+            if has_gradients or change < JUMP * steps * first_step:
+                return None
+            return StepInquiry(change, Movement.FAR, usual_change=0.0, steps=steps)
+        if has_gradients or change <= max(norm, MIN_SCALE):  # as after a warm-up or a restart
+            return None
+        # A model that leaves a plateau may look wrecked, but does so again after a discard.
+        is_repeated = self._turns_since_discard < RECENT_TURNS
+        movement = Movement.FAR if is_repeated else self.movement(change, norm)
+        return StepInquiry(change, movement, usual_change=max(self._recent), steps=steps)
+
+
+class GradientHistory(LossHistory):
+    """The recent gradients of a script, and the largest one of each turn."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._peaks: deque[float] = deque([0.0], maxlen=REMEMBERED_TURNS)
+
+    def begin_turn(self) -> None:
+        super().begin_turn()
+        self._peaks.append(0.0)
+
+    def forget_turn(self) -> None:
+        self._peaks[-1] = 0.0
+
+    def add(self, loss: float) -> None:
+        if 0 < loss < math.inf:  # a batch without any reward says nothing about the scale
+            super().add(loss)
+            self._peaks[-1] = max(self._peaks[-1], loss)
+
+    def is_jump(self, loss: float) -> bool:
+        if not self.losses or loss <= JUMP**2 * max(MIN_SCALE, *self._peaks):
+            return False
+        return is_extreme(loss, median(self.losses))
+
+    def was_first_a_jump(self, loss: float) -> bool:
+        return loss > 0 and super().was_first_a_jump(max(loss, JUMP * MIN_SCALE))
+
+
+class GradientInquiry(Inquiry):
+    """An inquiry that takes gradients in place of losses."""
+
+    jump: float
+
+    def __init__(self, earlier: Sequence[float], jump: float, movement: Movement) -> None:
+        super().__init__(earlier, jump)
+        self.movement = movement
+        """The suspected model's. The guard keeps it up to date."""
+
+    @property
+    def is_single_batch(self) -> bool:
+        if not self._earlier_losses:  # a healthy run's first gradients may fall quickly
+            return bool(self.watched) and is_extreme(self.jump, max(self.watched))
+        return super().is_single_batch
+
+    @property
+    def is_extreme(self) -> bool:
+        return super().is_extreme if self._earlier_losses else self.is_single_batch
+
+    @property
+    def accepted(self) -> list[float]:
+        if not self._earlier_losses and not self.is_single_batch:
+            return super().accepted
+        # A bad record does no harm at a rate of 0, and must still be noticed in the next epoch.
+        return self.watched[-1:]
+
+    def conclusion(self) -> Stage:
+        stage = super().conclusion()
+        return Stage.WORSE if stage is Stage.UNKNOWN and self._is_wrecked() else stage
+
+    def _is_wrecked(self) -> bool:
+        return self.movement is Movement.WRECKED
+
+    def _is_worse(self, loss: float) -> bool:
+        if any(JUMP * good > self.jump for good in self._good_losses):
+            return False
+        if self._is_wrecked():
+            return True
+        has_moved = self.movement is Movement.FAR and bool(self._earlier_losses)
+        if not has_moved and not self.is_single_batch:
+            return False
+        return min(loss, *self.watched[-WATCHED_STEPS:]) > self._limit()
+
+
+class StepInquiry(GradientInquiry):
+    """An inquiry into a turn that has moved far, by the lengths of further steps."""
+
+    def __init__(
+        self, change: float, movement: Movement, *, usual_change: float, steps: int
+    ) -> None:
+        """A turn of so many `steps` has moved the weights by `change`."""
+        super().__init__([(usual_change / steps) ** 2], (change / steps) ** 2, movement)
+        self._distance = change  # of the suspected model from the good one
+
+    @property
+    def is_single_batch(self) -> bool:
+        return False  # a turn's change does not tell
+
+    @property
+    def is_extreme(self) -> bool:
+        return False
+
+    @property
+    def accepted(self) -> list[float]:
+        return []
+
+    def step_to(self, distance: float) -> float:
+        """Return the value of a step that has ended at this distance from the good model. Of the
+        suspected model's step, only the part counts that leads back."""
+        if self.stage is Stage.GOOD:
+            return distance * distance
+        back = max(0.0, self._distance - distance)
+        self._distance = distance
+        return back * back if math.isfinite(distance) else math.inf
+
+    def _is_rate_ruled_out(self) -> bool:
+        return True  # the length of the good model's first step has shown the rate

@@ -1,0 +1,102 @@
+"""Collect what the guard can judge a script's steps by: their losses, or else their gradients.
+
+Rules kept here:
+- a loss is the better evidence, but an inquiry needs one after each step. So gradients count from
+  the second step without a loss, until RECENT_STEPS successive steps have had one. One missing loss
+  means nothing: the first one arrives after the guard has looked at its step;
+- while no loss is missing, no gradient is measured;
+- of several processes, the largest value counts, and one of them may report the losses alone.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import Any
+
+from gossipd.script.evidence import RECENT_STEPS
+from gossipd.script.gradient_norms import GradientNorms
+from gossipd.script.losses import is_on_host
+from gossipd.script.ranks import Ranks
+
+
+@dataclass(frozen=True)
+class Readings:
+    """The values of the latest steps, equal in all processes. Infinity stands for NaN."""
+
+    losses: list[float]
+    gradients: list[float]  # squared norms
+
+
+class StepSignals:
+    """Keeps the values of steps unread, so that no step has to wait for the device."""
+
+    def __init__(self, norms: GradientNorms, ranks: Ranks) -> None:
+        self._norms = norms
+        self._ranks = ranks
+        self._losses: list[Any] = []
+        self._gradients: list[list[Any]] = []  # for each step, a value from each device
+        self._unread_steps = 0
+        self._missing_losses = 0
+        self._steps_with_loss = 0  # since the last missing one
+
+    @property
+    def lacks_losses(self) -> bool:
+        """Whether too many losses were missing at the last `read`."""
+        return self._missing_losses > 1
+
+    @property
+    def is_free_to_read(self) -> bool:
+        """Whether `read` waits neither for a device nor for another process."""
+        latest = [*self._losses[-1:], *(self._gradients[-1] if self._gradients else ())]
+        return self._ranks.count == 1 and all(map(is_on_host, latest))
+
+    def begin_turn(self) -> None:
+        """Measure the next step, unless the script is known to report losses."""
+        self._norms.is_on = bool(self._missing_losses) or not self._steps_with_loss
+
+    def end_turn(self, *, goes_on: bool) -> None:
+        """Drop what is unread. If the script `goes_on`, steps during a delay are measured too."""
+        self._losses.clear()
+        self._gradients.clear()
+        self._norms.take()
+        self._unread_steps = 0
+        if not goes_on:
+            self._norms.is_on = False
+
+    def add_loss(self, loss: Any) -> None:
+        """Note a step's loss."""
+        self._losses.append(loss)
+
+    def add_steps(self, count: int) -> None:
+        """Note that the script has taken further steps, and their largest gradient."""
+        self._unread_steps += count
+        self._gradients.append(self._norms.take())
+        self._norms.is_on = self._missing_losses + self._unread_steps > len(self._losses)
+
+    def read(self) -> Readings:
+        """Read the new values; gradients only if losses are lacking. All processes call this."""
+        losses = self._read_losses()
+        missing = self._unread_steps - len(losses)
+        self._missing_losses = max(0, self._missing_losses + missing)
+        self._steps_with_loss = 0 if missing > 0 else self._steps_with_loss + self._unread_steps
+        self._unread_steps = 0
+        if self._steps_with_loss >= RECENT_STEPS:
+            self._missing_losses = 0
+        gradients = self._read_gradients() if self.lacks_losses else []
+        # Keep the first gradient without a loss, because the next loss may be missing too.
+        is_undecided = missing > 0 and not self.lacks_losses
+        self._gradients = self._gradients[-1:] if is_undecided else []
+        return Readings(losses, gradients)
+
+    def _read_losses(self) -> list[float]:
+        losses = [float(loss) for loss in self._losses]
+        self._losses.clear()
+        if self._ranks.count > 1:
+            (count,) = self._ranks.largest([len(losses)])
+            losses += [-math.inf] * (int(count) - len(losses))
+        return self._ranks.largest(losses)
+
+    def _read_gradients(self) -> list[float]:
+        squares = [max(map(float, parts), default=-math.inf) for parts in self._gradients]
+        return [square for square in self._ranks.largest(squares) if square >= 0]
