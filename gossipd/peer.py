@@ -29,7 +29,7 @@ from gossipd.script.private_steps import PrivateTraining
 from gossipd.script.process_peers import forget
 from gossipd.script.protocol import Refused
 from gossipd.script.ranks import Ranks
-from gossipd.script.step_hooks import listen_to_steps, runs_hooks
+from gossipd.script.step_hooks import listen_to_steps, runs_hooks, weakly
 from gossipd.script.terminal import say
 from gossipd.script.turns import Turns
 from gossipd.script.unfreezing import TrainedModel
@@ -115,6 +115,7 @@ class Peer:
             optimizers=optimizers,
             privately=privately,
             end_warnings=self._end_warnings,
+            on_left=weakly(self._on_left),
         )
         self._training: _Training | None = _Training(
             trained, optimizers, handover, connection, evaluations, turns
@@ -127,9 +128,9 @@ class Peer:
         self._was_step_called = privately is not None
         self._is_replaced = False
         self._idle_calls = 0  # calls of `step` since the last optimizer step
-        hide_methods(Peer, "step", "report")
+        _hider.hide()
         if optimizers is None and trained.exchanged():
-            listen_to_steps(self)
+            listen_to_steps(_hider)
         claim_steps([] if optimizers is None else optimizers.with_wrappers)
         if attach is not None:
             turns.connect(attach())
@@ -199,10 +200,6 @@ class Peer:
         assert self._training is not None
         return self._training.turns
 
-    def before_step(self, optimizer: Any) -> None:
-        """For `listen_to_steps`: the script may have loaded the compiler only after `attach`."""
-        hide_methods(Peer, "step", "report")
-
     def _on_optimizer_step(self, steps: int) -> None:
         if self._training is None:
             return
@@ -231,13 +228,13 @@ class Peer:
             self._turns.after_step()
         return self.is_in_job
 
-    def on_replaced(self) -> None:
-        """Leave the network, because another `attach` takes this peer's place."""
+    def on_replaced(self, by: object = None) -> None:
+        """Leave the network, because another `attach` takes this peer's place. `by` is ignored."""
         self.close()
         self._is_replaced = True
 
-    def on_left(self) -> None:
-        """For `Turns`: let go of the script's model, because no further turn comes."""
+    def _on_left(self) -> None:
+        """Let go of the script's model, because no further turn comes."""
         if (training := self._training) is None:
             return
         self._final_steps = training.turns.steps_done
@@ -304,6 +301,20 @@ class Peer:
     def evaluated(self) -> dict[str, Any]:
         """Call the script's `evaluate` with the current weights; see `Evaluations.answer`."""
         return {"figures": {}} if self._training is None else self._training.evaluations.answer()
+
+
+class _MethodHider:
+    """Hides the methods from the compiler that a script calls in each step."""
+
+    def hide(self) -> None:
+        hide_methods(Peer, "step", "report")
+
+    def before_step(self, optimizer: Any) -> None:
+        """A script that has named no optimizer may load the compiler only after `attach`."""
+        self.hide()
+
+
+_hider = _MethodHider()
 
 
 def _part_from_environment() -> tuple[int, int]:

@@ -155,7 +155,7 @@ def attach(
     module.forbid_grad_accumulation()
     steps = PrivateSteps(model, private, batches.unused)
     add_opacus_noise = weakly(private.add_noise)
-    noisy = weakref.proxy(private)  # which keeps the next function
+    noisy: Any = weakref.proxy(private)  # which keeps the next function
 
     def add_secret_noise() -> None:
         # opacus adds none. Afterwards the multiplier is the true one again, for its accountants.

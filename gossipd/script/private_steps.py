@@ -103,7 +103,7 @@ class PrivateSteps:
     def __init__(self, model: nn.Module, optimizer: Any, batches: UnusedBatches) -> None:
         """Raises Refused for a layer that cannot be private."""
         self._model = model
-        self._optimizer = weakref.proxy(optimizer)  # which keeps this object
+        self._optimizer: Any = weakref.proxy(optimizer)  # which keeps this object
         self._batches = batches
         self._records = 0  # in the parts of the current batch so far
         self._is_noisy = False  # whether the gradients are those of a noisy step

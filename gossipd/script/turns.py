@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import time
 import weakref
+from collections.abc import Callable
 from typing import Any, Protocol
 
 from gossipd.script.by_clock import RateScaler, StepScaler
@@ -55,9 +56,6 @@ class ScriptPeer(Protocol):
     def evaluated(self) -> dict[str, Any]:
         """Evaluate the current weights."""
 
-    def on_left(self) -> None:
-        """The job is finished, or the script has left it for good."""
-
 
 class Turns:
     """Answers the learner for one peer, which adds to `steps`, `losses` and `metrics`."""
@@ -72,7 +70,9 @@ class Turns:
         optimizers: Optimizers | None,
         privately: PrivateTraining | None,
         end_warnings: EndWarnings,
+        on_left: Callable[[], None],
     ) -> None:
+        """`on_left` is called when the job is finished, or the script has left it for good."""
         self.steps = StepCounter(optimizers, ranks)
         self.losses = Losses()
         self.metrics = ReportedMetrics()
@@ -85,6 +85,7 @@ class Turns:
         self._optimizers = optimizers
         self._privately = privately
         self._end_warnings = end_warnings
+        self._on_left = on_left
         self._momentum: QuasiGlobalMomentum | None = None  # if the job's algorithm replaces it
         self._run_steps = 0  # the last value of `steps_done`
         self._steps_at_last_loss = 0  # `steps.taken` when the guard last got a loss
@@ -197,7 +198,7 @@ class Turns:
         """Leave the learner, and do not attach again."""
         self._connection.attach = None
         self._disconnect()
-        self._peer.on_left()
+        self._on_left()
         self._handover.leave()
 
     def warn_if_plan_is_longer(self, planned_steps: int) -> None:
@@ -340,7 +341,7 @@ class Turns:
                 self._peer.reason = message["reason"]
                 say(f"finished: {self._peer.reason}")
                 self._disconnect()
-                self._peer.on_left()
+                self._on_left()
             case "closed":
                 self._disconnect()
 
