@@ -14,8 +14,9 @@ import math
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.gradient_hooks import GradientHooks
-from gossipd.script.optimizer_state import values_of
-from gossipd.script.optimizers import Optimizers, runs_hooks
+from gossipd.script.optimizers import Optimizers
+from gossipd.script.step_hooks import runs_hooks
+from gossipd.script.subclasses import plain
 from gossipd.script.tensors import local_part
 
 if TYPE_CHECKING:
@@ -80,7 +81,7 @@ def _gradients(optimizer: Any) -> dict[tuple[Any, Any], list[Tensor]]:
         if (gradient := weight.grad) is None:
             continue
         if type(gradient) is not torch.Tensor or gradient.requires_grad:
-            gradient = values_of(local_part(gradient))
+            gradient = plain(local_part(gradient))
         if gradient.is_sparse:  # `values` needs `coalesce`, which waits for the device
             gradient = gradient._values()  # noqa: SLF001
         elif gradient.layout != torch.strided:

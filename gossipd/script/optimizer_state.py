@@ -2,7 +2,7 @@
 
 Rules kept here:
 - a subclass of Tensor may have only the operations that its library needs, as torchao's have. So it
-  is read with `dequantize` and written with `copy_`, one tensor at a time;
+  is changed as a plain copy (`gossipd.script.subclasses`);
 - bitsandbytes keeps 8-bit codes, and the largest magnitude of each block beside them. These scales
   stand for the values: changing one scales its whole block;
 - a copy has the stored bits, because quantizing again could change them.
@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.optimizers import MOMENTUM_KEYS
+from gossipd.script.subclasses import is_wrapper, plain
 from gossipd.script.tensors import is_ordinary, local_part
 
 if TYPE_CHECKING:
@@ -69,20 +70,12 @@ def drop_momentum(optimizers: Iterable[Any]) -> None:
                 values.zero_()
 
 
-def values_of(tensor: Tensor) -> Tensor:
-    """Return a tensor itself, or its values if it is of a quantized subclass."""
-    import torch
-
-    is_quantized = type(tensor).dequantize is not torch.Tensor.dequantize
-    return tensor.dequantize() if is_quantized else tensor
-
-
 @contextlib.contextmanager
 def editing(tensor: Tensor) -> Iterator[Tensor]:
     """Yield a tensor's values, to be changed in place."""
-    values = values_of(tensor)
+    values = plain(tensor)
     yield values
-    if values is not tensor:
+    if is_wrapper(tensor):
         tensor.copy_(values)
 
 

@@ -27,7 +27,7 @@ From the script:
     `moments`, and of BatchNorm's `statistics` and `mixed_statistics`. Its `rate` is the mean
     learning rate times the root of the number of trained values. Daemons of 0.4.0 judge a turn by
     these and `first_loss`;
-  - `judged`: whether the script's guard had losses to judge by;
+  - `judged`: whether the script's guard had losses. Without them, its evidence is weaker;
   - `discarded`: how many steps the guard has discarded. They are not in `steps`;
   - `finding`: '', or that the model got `worse`, that `moments` or `statistics` were repaired, or
     that a suspicion stayed `unknown`;

@@ -28,14 +28,15 @@ from gossipd.script.optimizer_state import (
     dense_tensors,
     drop_momentum,
     editing,
-    values_of,
     weight_states,
 )
-from gossipd.script.optimizers import Optimizers, listen_to_steps, weights_in
+from gossipd.script.optimizers import Optimizers, weights_in
 from gossipd.script.protocol import Message
 from gossipd.script.ranks import Ranks
 from gossipd.script.running_statistics import running_statistics
 from gossipd.script.slow_weights import make_equal
+from gossipd.script.step_hooks import listen_to_steps
+from gossipd.script.subclasses import plain
 from gossipd.script.tensors import local_part
 from gossipd.script.unfreezing import TrainedModel
 
@@ -105,8 +106,6 @@ class Recovery:
         if weights.isdisjoint(map(id, self._trained.exchanged())):
             return
         others = [known for known in self._all_optimizers() if not weights & weights_in([known])]
-        if self._optimizers is not None:
-            self._optimizers.release()
         self._optimizers = Optimizers([*others, optimizer])
         self.gradient_norms.follow(self._optimizers, stepping=optimizer)
 
@@ -294,7 +293,7 @@ class Recovery:
 
     def _measure_moments(self) -> None:
         self._moments = {
-            (id(state.weight), key): abs(float(values_of(tensor).max()))
+            (id(state.weight), key): abs(float(plain(tensor).max()))
             for state in weight_states(self._all_optimizers())
             for key, tensor in state.floats.items()
             if key in SECOND_MOMENTS

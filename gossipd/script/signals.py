@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any
 
 from gossipd.script.evidence import RECENT_STEPS
@@ -48,8 +49,8 @@ class StepSignals:
     @property
     def is_free_to_read(self) -> bool:
         """Whether `read` waits neither for a device nor for another process."""
-        latest = [*self._losses[-1:], *(self._gradients[-1] if self._gradients else ())]
-        return self._ranks.count == 1 and all(map(is_on_host, latest))
+        unread = chain(self._losses, chain.from_iterable(self._gradients))
+        return self._ranks.count == 1 and all(map(is_on_host, unread))
 
     def begin_turn(self) -> None:
         """Measure the next step, unless the script is known to report losses."""

@@ -1,0 +1,117 @@
+"""The guard protects scripts that report no loss, and leaves healthy ones as they are."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import torch
+
+from gossipd.script import gradient_norms, signals
+from tests.gossipd import odd_scripts as odd
+from tests.gossipd import silent_scripts as silent
+from tests.gossipd.test_outliers import STEPS, held_back, run
+
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("training")]
+
+
+def pair(task, optimizer, loop, accidents=()):
+    tasks = task(optimizer, 0), task(optimizer, 1, dict(accidents))
+    return [silent.Silent(own, loop) for own in tasks]
+
+
+@pytest.mark.parametrize(
+    ("task", "optimizer", "loop", "algorithm"),
+    [
+        (silent.Gan, "adam", "plain", "scaffold"),
+        (silent.Ppo, "adam", "some losses", "dpsgd"),
+        (silent.HardBatches, "adam", "plain", "dpsgd"),
+        (silent.Summed, "momentum", "closure", "scaffold"),
+        (silent.Unfreezing, "adam", "plain", "dpsgd"),
+        (silent.Plateau, "sgd", "plain", "dpsgd"),
+        (silent.LargeTargets, "sgd", "by hand", "dpsgd"),
+        (odd.LargeRewards, "sgd", "plain", "dpsgd"),
+        (odd.WarmUp, "sgd", "by hand", "dpsgd"),
+        (odd.RateRestarts, "adam", "fused", "scaffold"),
+        (odd.NewData, "momentum", "unnamed", "dpsgd"),
+    ],
+)
+def test_a_healthy_script_keeps_its_bits(tmp_path, task, optimizer, loop, algorithm):
+    states = []
+    for guard in (True, False):
+        scripts = pair(task, optimizer, loop)
+        odd.train_together(tmp_path, scripts, rounds=8, algorithm=algorithm, guard=guard)
+        states.append(scripts[0].task.model.state_dict())
+    torch.testing.assert_close(*states, rtol=0, atol=0)
+
+
+@pytest.mark.parametrize(
+    ("task", "optimizer", "loop", "algorithm"),
+    [
+        (silent.Saturating, "sgd", "plain", "scaffold"),
+        (silent.Saturating, "sgd", "by hand", "dpsgd"),
+        (silent.Saturating, "momentum", "two optimizers", "scaffold"),
+        (silent.Classes, "momentum", "unnamed", "dpsgd"),
+        (odd.Regression, "adam", "plain", "scaffold"),
+        (odd.Regression, "momentum", "closure", "dpsgd"),
+        (odd.Regression, "momentum", "scaler", "scaffold"),
+        (odd.Regression, "sgd", "fused", "dpsgd"),
+        (odd.Regression, "sgd", "clipped", "scaffold"),
+        (odd.Regression, "momentum", "some losses", "scaffold"),
+    ],
+)
+def test_an_accident_does_not_reach_the_partner(tmp_path, task, optimizer, loop, algorithm):
+    job = {"rounds": 5, "algorithm": algorithm}
+    healthy = odd.train_together(tmp_path, pair(task, optimizer, loop), **job)
+    accident = (2 if task is silent.Classes else "target", -88888)
+    for step in (0, 19, 47):
+        scripts = pair(task, optimizer, loop, {step: accident})
+        assert odd.train_together(tmp_path, scripts, **job).error < healthy.error + 0.02, step
+
+
+@pytest.mark.parametrize("step", [0, 2, STEPS, 2 * STEPS - 1, 4 * STEPS - 1])
+@pytest.mark.parametrize("delay", [0, 2])
+def test_gradients_may_be_read_late(learner, training, monkeypatch, step, delay):
+    monkeypatch.setattr(signals, "is_on_host", lambda value: False)
+    loop = silent.Silent(odd.Regression("momentum", 0, {step: ("target", 88888)}))
+    script = training(lambda: loop.train(learner.folder))
+    assert len(held_back(learner, rounds=4, delay=delay)) == 1
+    script.ended()
+    assert loop.error() < 1
+
+
+@pytest.mark.parametrize(
+    ("kind", "settings", "expected"),
+    [
+        ("plain", {}, 3 * STEPS),
+        ("each loss", {}, 2),
+        ("plain", {"guard": False}, 0),
+        ("unnamed", {"privacy": {"mechanism": "records", "epsilon": 3}}, 0),
+    ],
+)
+def test_gradients_are_measured_only_if_needed_and_allowed(
+    learner, training, monkeypatch, kind, settings, expected
+):
+    measured = []
+    monkeypatch.setattr(gradient_norms, "_gradients", lambda own: measured.append(own) or {})
+    script = training(lambda: silent.Silent(odd.Regression("sgd", 0), kind).train(learner.folder))
+    run(learner, rounds=3, **settings)
+    script.ended()
+    assert len(measured) == expected
+
+
+@pytest.mark.parametrize("kind", ["ddp", "fsdp"])
+def test_an_accident_in_the_second_process_is_discarded(learner, training, kind):
+    if kind == "fsdp" and torch.__version__ < "2.7":
+        pytest.skip("FSDP2 of PyTorch 2.6 does not run on the CPU")
+    path = Path(__file__).with_name("silent_processes.py")
+    command = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2"]
+    environment = {**os.environ, "OMP_NUM_THREADS": "1"}
+    script = training(
+        lambda: subprocess.run([*command, path, kind], timeout=300, check=True, env=environment)
+    )
+    learner.limit_s = 300
+    assert held_back(learner, rounds=4, algorithm="scaffold") == [2]
+    script.join(300)
+    script.ended()
