@@ -8,7 +8,8 @@ Rules kept here:
 - the newest KEPT events of each kind are kept, so that a thousand rounds do not remove the one
   crash among them;
 - a reader with a cursor gets every later event, or an event of kind `gap`. That holds for polls
-  and subscriptions alike: a subscriber is a cursor, and the daemon never waits for it.
+  and subscriptions alike: a subscriber is a cursor, and the daemon never waits for it;
+- a gap means that events are lost. Those that a reader's own limit leaves out are only counted.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ class Subscription:
     def __init__(self, events: EventLog, prefix: str, since: int) -> None:
         self._events = events
         self._prefix = prefix
-        self._unread = deque(events.since(since, prefix=prefix, limit=None))
+        self._unread = deque(events.since(since, prefix=prefix))
         self._cursor = events.newest_seq
         self._added = trio.Event()
 
@@ -80,7 +81,7 @@ class Subscription:
         while not self._unread:
             await self._added.wait()
             self._added = trio.Event()
-            self._unread.extend(self._events.since(self._cursor, prefix=self._prefix, limit=None))
+            self._unread.extend(self._events.since(self._cursor, prefix=self._prefix))
             self._cursor = self._events.newest_seq
         return self._unread.popleft()
 
@@ -138,31 +139,29 @@ class EventLog:
         for events in self._of_jobs.values():
             events.clear()
 
-    def since(self, cursor: int, *, prefix: str = "", limit: int | None = 1000) -> list[Event]:
-        """Return the newest `limit` kept events after `cursor` whose kind begins with `prefix`.
+    def since(self, cursor: int, *, prefix: str = "") -> list[Event]:
+        """Return the kept events after `cursor` whose kind begins with `prefix`.
 
-        Unless `cursor` is 0, gaps stand for the others, whatever `prefix` and `limit` are. A gap
-        has the number of the last event that it stands for, so the next call does not repeat it."""
+        Unless `cursor` is 0, gaps stand for the lost ones, whatever `prefix` is. A gap has the
+        number of the last event that it stands for, so the next call does not repeat it."""
         if cursor > 0 and not self.start_seq <= cursor <= self.newest_seq:
             restart = self._gap(self.start_seq, "restart", lost=0)
-            return [restart, *self.since(self.start_seq, prefix=prefix, limit=limit)]
+            return [restart, *self.since(self.start_seq, prefix=prefix)]
         events: list[Event] = []
         for kind, kept in self._events.items():
             if kept[-1].seq > cursor and kind.startswith(prefix):
                 events += takewhile(lambda event: event.seq > cursor, reversed(kept))
         events.sort(key=_number)
-        beyond_limit = [] if limit is None else events[: max(0, len(events) - limit)]
-        events = events[len(beyond_limit) :]
         if cursor <= 0:
             return events
 
         dropped = [
             seq for kind, seq in self._dropped.items() if seq > cursor and kind.startswith(prefix)
         ]
-        if missed := [*dropped, *map(_number, beyond_limit)]:
+        if dropped:
             # With a prefix, it is not known how many of the dropped events had it.
-            lost = len(missed) if prefix else self.newest_seq - cursor - len(events)
-            gap = self._gap(max(missed), "overflow" if dropped else "limit", lost=lost)
+            lost = len(dropped) if prefix else self.newest_seq - cursor - len(events)
+            gap = self._gap(max(dropped), "overflow", lost=lost)
             insort(events, gap, key=_number)
         return events
 
@@ -179,6 +178,13 @@ class EventLog:
             yield subscription
         finally:
             self._subscriptions.remove(subscription)
+
+
+def newest(events: list[Event], limit: int) -> list[Event]:
+    """Return the newest `limit` of these events, and all gaps: a limit hides no loss."""
+    numbers = [event.seq for event in events if event.kind != "gap"]
+    left_out = set(numbers[: max(0, len(numbers) - limit)])
+    return [event for event in events if event.seq not in left_out]
 
 
 def _number(event: Event) -> int:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING
 
 from cli.control.command import SHORT, Arguments, Commands, present, short, text
 from cli.tables import clock
 from gossipd.client import Target, call
+from gossipd.quantities import counted
 
 if TYPE_CHECKING:
     from gossipd.api.events import Event
@@ -30,13 +32,21 @@ def add_commands(commands: Commands) -> None:
 
 def _events(target: Target, arguments: Arguments) -> None:
     if not arguments.follow:
-        params = {"since": arguments.since or 0, "prefix": arguments.prefix}
-        present(lambda: call(target, "events.list", params), events, arguments)
+        present(lambda: _list_events(target, arguments), events, arguments)
         return
     from gossipd.events import follow  # imported here: it takes 50 ms
 
     for found in follow(target, prefix=arguments.prefix, since=arguments.since):
         print(text(found, event, arguments), flush=True)
+
+
+def _list_events(target: Target, arguments: Arguments) -> EventList:
+    params = {"since": arguments.since or 0, "prefix": arguments.prefix}
+    answer = call(target, "events.list", params)
+    if arguments.since is not None and answer.get("left_out"):  # older daemons lack the key
+        older = counted(answer["left_out"], "older event")
+        print(f"gossipctl: this leaves out {older}; --follow shows all", file=sys.stderr)
+    return answer
 
 
 def events(answer: EventList) -> str:

@@ -79,6 +79,8 @@ class Watcher:
         try:
             answer = self._daemon.call("events.list", since=self._last_seq, limit=MAX_EVENTS)
             self._show_log(with_events=False)
+            if self._last_seq and answer.get("left_out"):  # older daemons lack the key
+                self._display.say(MISSED_EVENTS)
             for event in answer["events"]:
                 self._last_seq = event["seq"]
                 self._on_event(event)

@@ -18,6 +18,7 @@ from daemon.advice.network_checks import reach
 from daemon.api.job.training import progress_of
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError
+from daemon.events import newest
 from daemon.job.local_job import LocalJob
 from daemon.job.training import failed_epsilon
 from daemon.job.training.checkpoint_folders import disk_usage
@@ -145,11 +146,16 @@ async def list_events(
 ) -> EventList:
     """The kept events numbered above `since` whose kind begins with `prefix`.
 
-    Unless `since` is 0, an event of kind `gap` stands for those that are missing, whatever `prefix`
-    and `limit` are."""
+    Unless `since` is 0, an event of kind `gap` stands for those that are lost, whatever `prefix`
+    and `limit` are. Events beyond `limit` are not lost: `left_out` counts them."""
     log = job.local.events
-    events = log.since(since, prefix=prefix, limit=max(0, limit))
-    return {"events": [event.to_json() for event in events], "cursor": log.newest_seq}
+    kept = log.since(since, prefix=prefix)
+    events = newest(kept, limit)
+    return {
+        "events": [event.to_json() for event in events],
+        "cursor": log.newest_seq,
+        "left_out": len(kept) - len(events),
+    }
 
 
 @method(
@@ -183,6 +189,6 @@ def _membership(node: Node) -> OwnCertificate:
 
 def _join_error(node: Node) -> str:
     """Why this peer could not join other members, '' if it has joined or did not try."""
-    failures = node.events.since(0, prefix="dial.failed", limit=1)
+    failures = node.events.since(0, prefix="dial.failed")
     alone = len(node.overlay.members.live()) == 1
-    return str(failures[0].data["reason"]) if failures and alone else ""
+    return str(failures[-1].data["reason"]) if failures and alone else ""

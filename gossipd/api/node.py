@@ -151,6 +151,7 @@ class EventList(TypedDict):
 
     events: Annotated[list[Event], "oldest first"]
     cursor: Annotated[int, "the `since` of the next call"]
+    left_out: Annotated[int, "how many older events a higher `limit` would add"]
 
 
 class Subscribed(TypedDict):

@@ -7,7 +7,7 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from daemon.events import KEPT, EventLog
+from daemon.events import KEPT, EventLog, newest
 
 
 def kinds(events):
@@ -54,23 +54,23 @@ def test_a_cursor_from_before_a_restart_gets_one_gap_and_all_new_events(later_s)
     assert kinds(log.since(gap.seq)) == ["member.left"]
 
 
-def test_a_gap_stands_for_the_events_beyond_a_limit():
+@pytest.mark.parametrize(("limit", "expected"), [(-1, []), (0, []), (1, [4]), (9, [1, 2, 4])])
+def test_a_limit_makes_no_gap_and_hides_none(limit, expected):
     log = EventLog()
     for kind in "aaba":
         log.add(kind)
-    gap, newest = log.since(log.start_seq, prefix="a", limit=1)
-    assert numbers(log, [gap, newest]) == [2, 4]
-    assert gap.data == {"lost": 2, "cause": "limit"}
+    assert numbers(log, newest(log.since(log.start_seq, prefix="a"), limit)) == expected
+    gap, *events = newest(log.since(log.start_seq - 1, prefix="a"), limit)
+    assert (gap.data["cause"], numbers(log, events)) == ("restart", expected)
 
 
 @pytest.mark.long
 @given(
     added=st.lists(st.sampled_from(["a.x", "a.y", "b", "clear"]), max_size=20),
     prefix=st.sampled_from(["", "a.", "b"]),
-    limit=st.integers(0, 8),
     seen=st.integers(0, 20),
 )
-def test_there_is_a_gap_exactly_if_an_event_is_missing(added, prefix, limit, seen):
+def test_there_is_a_gap_exactly_if_an_event_is_missing(added, prefix, seen):
     log = EventLog()
     events = []
     with pytest.MonkeyPatch.context() as patch:
@@ -83,15 +83,15 @@ def test_there_is_a_gap_exactly_if_an_event_is_missing(added, prefix, limit, see
     cursor = min(log.start_seq + seen, log.newest_seq)
     wanted = [event for event in events if event.seq > cursor and event.kind.startswith(prefix)]
 
-    answer = log.since(cursor, prefix=prefix, limit=limit)
+    answer = log.since(cursor, prefix=prefix)
     gaps = [event for event in answer if event.kind == "gap"]
     missing = [event for event in wanted if event not in answer]
-    assert len(answer) - len(gaps) == len(wanted) - len(missing) <= limit
+    assert len(answer) - len(gaps) == len(wanted) - len(missing)
     assert [gap.seq for gap in gaps] == [event.seq for event in missing[-1:]]
     assert numbers(log, answer) == sorted(set(numbers(log, answer)))
     for gap in gaps:
         assert (1 if prefix else len(missing)) <= gap.data["lost"] <= len(missing)
-        assert "gap" not in kinds(log.since(gap.seq, prefix=prefix, limit=limit))
+        assert "gap" not in kinds(log.since(gap.seq, prefix=prefix))
 
 
 def test_an_added_job_keeps_its_log_and_forgets_with_the_daemon():
@@ -135,8 +135,7 @@ def test_events_are_found_by_number_prefix_and_limit():
         log.add(kind)
     assert kinds(log.since(log.start_seq + 1)) == ["member.dead", "link.down", "link.up"]
     assert numbers(log, log.since(0, prefix="link.")) == [1, 3, 4]
-    assert numbers(log, log.since(0, prefix="link.", limit=2)) == [3, 4]
-    assert log.since(0, limit=0) == []
+    assert numbers(log, newest(log.since(0, prefix="link."), 2)) == [3, 4]
     assert log.since(log.newest_seq) == []
 
 

@@ -60,3 +60,14 @@ def test_a_cursor_gets_a_gap_after_a_stop_a_crash_and_a_restore(tmp_path_factory
             with pytest.raises(gossipd.ControlError, match="revoked") as revoked:
                 next(events)
         assert revoked.value.exit_code == NOT_ALLOWED
+
+
+def test_a_poll_counts_what_its_limit_leaves_out(tmp_path_factory):
+    with local_peer("a", tmp_path_factory.mktemp("e"), FLAGS) as peer:
+        poll = {"since": peer.call("events.list")["cursor"], "prefix": "job.submitted"}
+        for name in "abc":
+            peer.call("job.submit", job={"name": name})
+        answer = peer.call("events.list", **poll, limit=1)
+        assert [event["data"]["name"] for event in answer["events"]] == ["c"]
+        assert answer["left_out"] == 2
+        assert peer.call("events.list", **poll, limit=3)["left_out"] == 0

@@ -16,8 +16,8 @@ class GapEvent(TypedDict):
     lost: Annotated[int, "how many events at least; 0 if that is not known"]
     cause: Annotated[
         Literal["restart", "overflow", "limit"],
-        "`since` is not of this start of the daemon; the events are no longer kept; or they are"
-        " more than `limit`",
+        "`since` is not of this start of the daemon, or the events are no longer kept. Only"
+        " gossipd 0.5.0 sends `limit`, for events beyond that of `events.list`",
     ]
 
 
