@@ -1,6 +1,8 @@
 """Open a data directory's database, and migrate a directory of an earlier version of this program.
 
 The database's `user_version` is the version of the whole directory. Rules kept here:
+- every release has a version of its own, also if it converts nothing. It may store jobs and
+  checkpoints that the release before cannot read, so there must be a copy to go back to;
 - a directory of a later version is refused and not changed;
 - before the first step, a copy is kept for the version before (`storage.kept`);
 - every step can be repeated, and the version is written last. If the daemon is killed during a
@@ -10,6 +12,7 @@ Version 0: all directories before they had a version. A run's name contained the
 as the program wrote it, which changed with every new setting. Version 1: a run's name contains the
 digest of its job as it was posted. Version 2: a job needs the owner's approval; one that was there
 before has it. Version 3: each notice has a row of its own; before, a job had one list of them.
+Version 4 needs no conversion.
 """
 
 from __future__ import annotations
@@ -32,7 +35,9 @@ from gossipd.system import files
 
 log = logging.getLogger("gossipd")
 
-VERSION = 3
+# The version of each release's data. Up to 0.5.0, releases have shared theirs.
+DATA_VERSIONS = {"0.1.0": 2, "0.2.0": 2, "0.3.0": 2, "0.4.0": 3, "0.5.0": 3, "0.6.0": 4}
+VERSION = max(DATA_VERSIONS.values())
 # In the store: the version of which a copy was kept. After an interrupted conversion, the copy is
 # not made again from half-converted data.
 KEPT = "kept_version"
@@ -97,8 +102,8 @@ def _check_version(path: Path) -> None:
     if found > VERSION:
         raise DirectoryTooNew(
             f"{path.parent} was written by a later version of gossipd (its data have version"
-            f" {found}, this program supports {VERSION}); install that version again, or start"
-            " with another --data-dir"
+            f" {found}, this program supports {VERSION}); install that version again, or return"
+            " to the data from before the update with gossipd downgrade"
         )
 
 

@@ -31,7 +31,8 @@ DOWNGRADED = """{0} has the data from before the update again.
 They do not know what has changed since:
 {2}
 
-Now install the earlier version and start it. The data of this version are kept in {1}"""
+Now install the version that you had then{3}, and start it.
+The data of this version are kept in {1}"""
 REVOKE_AGAIN = (
     "a later one is lost unless a live member knows of it, and the revoked site is a member again."
     " Check gossipctl members, and revoke again before you approve: gossipctl revoke NAME"
@@ -129,8 +130,9 @@ def _downgrade(_: argparse.Namespace, data_dir: Path) -> str:
 
 
 def _go_back(data_dir: Path) -> str:
+    from daemon.migration import DATA_VERSIONS
     from daemon.storage import audit
-    from daemon.storage.kept import go_back, kept_copies
+    from daemon.storage.kept import data_version, go_back, kept_copies
     from daemon.storage.lock import locked
 
     if not (data_dir / "state.db").exists():
@@ -142,7 +144,11 @@ def _go_back(data_dir: Path) -> str:
         if went_back is None:
             raise NothingKept(
                 f"{data_dir} has no data of an earlier version: no update has converted it, or the"
-                " copy was deleted. If it was not converted, the earlier version opens it as it is"
+                " copy was deleted. The version that has last run in it opens it as it is. For an"
+                " earlier one, use a backup of that time: gossipd restore"
             )
         folder = kept_copies(data_dir)[0].folder
-        return DOWNGRADED.format(data_dir, folder, _listed(went_back.distrusted))
+        version = data_version(data_dir / "state.db")
+        releases = " or ".join(name for name in DATA_VERSIONS if DATA_VERSIONS[name] == version)
+        named = f" ({releases})" if releases else ""
+        return DOWNGRADED.format(data_dir, folder, _listed(went_back.distrusted), named)

@@ -25,6 +25,7 @@ from gossipd.system import files
 from gossipd.system.private import make_private_folder
 
 CHECKPOINTS = "checkpoints"
+ADDED_JOBS = "jobs"  # each has its own folder with CHECKPOINTS
 # `gossipd backup` leaves out all names that begin with that of the database.
 _NAME = re.compile(rf"{re.escape(DATABASE)}\.version-(\d+)")
 
@@ -68,7 +69,9 @@ def keep(data_dir: Path, version: int) -> Copy:
         closing(sqlite3.connect(unfinished / DATABASE)) as target,
     ):
         source.backup(target)
-    _link_tree(data_dir / CHECKPOINTS, unfinished / CHECKPOINTS)
+    make_private_folder(unfinished / ADDED_JOBS)  # also if empty: see `go_back`
+    for place in _checkpoint_folders(data_dir):
+        _link_tree(data_dir / place, unfinished / place)
     if folder.exists():
         files.remove_tree(folder)
     files.replace(unfinished, folder)
@@ -90,9 +93,13 @@ def go_back(data_dir: Path) -> WentBack | None:
     if (chosen / DATABASE).exists():
         if data_version(chosen / DATABASE) < version:
             keep(data_dir, version)
-        _link_tree(chosen / CHECKPOINTS, data_dir / CHECKPOINTS)
+        for place in _checkpoint_folders(chosen):
+            _link_tree(chosen / place, data_dir / place)
         distrusted = _replace_database(database, chosen / DATABASE)
-        _delete_others(data_dir / CHECKPOINTS, chosen / CHECKPOINTS)
+        # A copy that a release before 0.6.0 has made says nothing about added jobs.
+        has_added_jobs = (chosen / ADDED_JOBS).exists()
+        for place in _checkpoint_folders(data_dir) if has_added_jobs else [Path(CHECKPOINTS)]:
+            _delete_others(data_dir / place, chosen / place)
         files.remove(chosen / DATABASE)  # first: without the other files, it must not be used again
     files.remove_tree(chosen)
     return WentBack(distrusted)
@@ -117,6 +124,12 @@ def _replace_database(database: Path, earlier: Path) -> dict[str, str]:
     files.replace(unfinished, database)
     files.sync_folder(database.parent)
     return distrusted
+
+
+def _checkpoint_folders(root: Path) -> list[Path]:
+    """Return the folders with each job's checkpoints, relative to a data directory or a copy."""
+    added = sorted(root.glob(f"{ADDED_JOBS}/*/{CHECKPOINTS}"))
+    return [Path(CHECKPOINTS), *(path.relative_to(root) for path in added)]
 
 
 def _link_tree(source: Path, target: Path) -> None:

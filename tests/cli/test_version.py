@@ -3,6 +3,7 @@ from packaging.version import Version
 
 from cli import gossipctl, gossipd
 from daemon.job.posting.member_versions import ANNOUNCED_SINCE, PROTOCOLS
+from daemon.migration import DATA_VERSIONS
 from daemon.version import VERSION
 from overlay.wire.messages import PROTOCOL_VERSION
 from tests.releases.programs import RELEASES
@@ -26,3 +27,9 @@ def test_the_version_is_higher_than_that_of_each_release(release):
 def test_the_daemon_knows_the_protocol_of_each_release_that_tells_its_version():
     told = {r.version: r.protocol for r in RELEASES if r.protocol >= ANNOUNCED_SINCE}
     assert told | {VERSION: PROTOCOL_VERSION} == PROTOCOLS
+
+
+def test_the_data_have_a_higher_version_than_those_of_each_release():
+    """Otherwise an upgrade keeps no copy for `gossipd downgrade`."""
+    released = max(DATA_VERSIONS[release.version] for release in RELEASES)
+    assert DATA_VERSIONS.get(VERSION, 0) > released, "add this version to DATA_VERSIONS"

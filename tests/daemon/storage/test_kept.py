@@ -1,6 +1,7 @@
 """The copy that an update leaves for the version before, and the way back to it."""
 
 import os
+import shutil
 import sqlite3
 import tarfile
 import time
@@ -120,6 +121,24 @@ def test_a_second_update_keeps_the_newest_data(folder, update):
     db.close()
     open_store(folder).close()
     assert tree(kept_copies(folder)[-1].folder)[1] == "later"
+
+
+@pytest.mark.parametrize("is_in_copy", [True, False], ids=["a copy of today", "one of 0.5.0"])
+def test_added_jobs_go_back_too(folder, update, is_in_copy):
+    before = checkpoint(folder / "jobs" / "old", "1-c", 1)
+    later = {checkpoint(folder / "jobs" / job, "1-c", 2) for job in ("old", "new")}
+    before.parent.mkdir(parents=True)
+    before.touch()
+    train(folder)
+    before.unlink()
+    for file in later:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.touch()
+    if not is_in_copy:
+        shutil.rmtree(kept_copies(folder)[0].folder / "jobs")
+    go_back(folder)
+    assert set(folder.glob("jobs/**/*.safetensors")) == ({before} if is_in_copy else later)
+    assert all((kept_copies(folder)[0].folder / f.relative_to(folder)).exists() for f in later)
 
 
 class Killed(BaseException):
