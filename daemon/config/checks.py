@@ -124,13 +124,10 @@ def check_merged(config: Config, source: str) -> list[Problem]:
     if listen and config.lie.attack and not _is_loopback(listen):
         hint = "listen on 127.0.0.1, or leave lie.attack out"
         problems.append(Problem(source, "lie.attack", "lies are for loopback only", hint))
-    hint = "choose a shorter --data-dir, or set control.socket"
     if not fits_socket(config.control_socket):
         message = f"{config.control_socket} is too long for a Unix socket"
+        hint = "choose a shorter --data-dir, or set control.socket"
         problems.append(Problem(source, "control.socket", message, hint))
-    elif not fits_socket(config.script_socket_of("any job")):
-        message = f"{config.control_socket} leaves no room for the Unix socket of an added job"
-        problems.append(Problem(source, "control.socket", message, "choose a shorter folder"))
     return problems
 
 

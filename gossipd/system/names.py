@@ -18,7 +18,8 @@ from pathlib import Path
 
 IS_WINDOWS = sys.platform == "win32"
 IGNORES_CASE = sys.platform in ("win32", "darwin")  # as their disks do by default
-MAX_SOCKET_PATH = 103  # bytes on macOS; Linux allows 107
+MAX_SOCKET_PATH = 103  # bytes on macOS
+MAX_SOCKET_PATH_HERE = 107 if sys.platform == "linux" else MAX_SOCKET_PATH
 # Windows' limits in UTF-16 units, unless an administrator has enabled long paths. A folder leaves
 # room for a name of 8.3 characters.
 MAX_WINDOWS_PATH = 259
@@ -66,9 +67,9 @@ def is_alias(path: Path) -> bool:
     return unicodedata.normalize("NFD", path.name) not in stored
 
 
-def fits_socket(path: Path) -> bool:
+def fits_socket(path: Path, *, max_bytes: int = MAX_SOCKET_PATH) -> bool:
     """Whether a local connection can have this address. On Windows, that is an ordinary file."""
-    return IS_WINDOWS or len(os.fsencode(path)) <= MAX_SOCKET_PATH
+    return IS_WINDOWS or len(os.fsencode(path)) <= max_bytes
 
 
 def excess_length(file: Path) -> int:

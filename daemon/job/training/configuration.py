@@ -39,6 +39,7 @@ from daemon.job.training.data_part import claim_part, configured_part
 from daemon.job.training.preparation import Choice
 from daemon.member_names import NameRefused
 from daemon.storage.store import StoreFailed
+from gossipd.system.names import MAX_SOCKET_PATH_HERE, fits_socket
 from learner.job.settings import Job
 from learner.protocol.messages import Configure, Configured, ReadRows
 from learner.protocol.shared_memory import Payload
@@ -117,6 +118,8 @@ class Configuration:
         """The command that loads a job, which may continue one of `runs`. `on_delay` gets the
         reason while the job's attachments do not arrive. Raises LearnerFailed, PartImpossible."""
         config = self._config
+        if posted.job.trains_script:
+            check_script_socket(config.script_socket)
         try:
             job = await self._attachments.whole(posted.job, on_delay)
         except SchemaError as error:
@@ -338,3 +341,14 @@ def _without_held_out_metrics(result: RoundResult) -> RoundResult:
     compared with it."""
     cleared: dict[str, Any] = dict.fromkeys(OF_HELD_OUT)
     return dataclasses.replace(result, **cleared)
+
+
+def check_script_socket(path: Path) -> None:
+    """Raise LearnerFailed if no script could connect. The path can be longer than that of the
+    control socket beside it, which does not concern a daemon that trains no script."""
+    if not fits_socket(path, max_bytes=MAX_SOCKET_PATH_HERE):
+        raise LearnerFailed(
+            "job",
+            f"scripts cannot attach, because {path} is too long for a Unix socket; restart the"
+            " daemon with control.socket in a shorter folder",
+        )

@@ -7,6 +7,8 @@ import pytest
 from daemon.config import loading as config_sources
 from daemon.config.loading import load_config
 from daemon.config.settings import Config
+from daemon.job.processes.learner_process import LearnerFailed
+from daemon.job.training.configuration import check_script_socket
 from gossipd.system.names import MAX_SOCKET_PATH
 from learner.schema import SchemaError, commented_toml
 from overlay.addresses import is_loopback
@@ -276,14 +278,20 @@ def test_a_socket_path_that_is_too_long_is_refused(load):
 
 
 @pytest.mark.posix("only Unix sockets have this limit")
-def test_an_added_jobs_socket_fits_wherever_the_settings_are_accepted(load):
+def test_an_added_jobs_socket_fits_wherever_the_usual_control_socket_does(load):
     folder = "/" + "d" * (MAX_SOCKET_PATH - len("/control.sock") - 1)
     config = load(node__data_dir=folder)
     paths = {config.script_socket_of(job) for job in ("a" * 16, "b" * 16)}
     assert [len(str(path)) for path in paths] == [MAX_SOCKET_PATH] * 2
     assert load(node__data_dir="/d").script_socket_of("a" * 16).name == "control.aaaaaaaa.script"
-    (problem,) = problems_of(load, control__socket=f"{folder}ddd/a.sock")
-    assert "added job" in problem.message
+
+
+@pytest.mark.posix("only Unix sockets have this limit")
+def test_a_socket_without_room_beside_it_fails_only_the_job_that_needs_the_room(load):
+    folder = "/" + "d" * (MAX_SOCKET_PATH - len("/a.sock") - 1)
+    config = load(control__socket=f"{folder}/a.sock")
+    with pytest.raises(LearnerFailed, match="in a shorter folder"):
+        check_script_socket(config.script_socket_of("a" * 16))
 
 
 @pytest.mark.parametrize("name", ["x" * 65, "two\nlines"])
