@@ -6,13 +6,16 @@ the values. Every other script *follows*, and gets them from the job.
 Rules kept here:
 - a script gets values only under the keys that it declares, and of its defaults' types;
 - the call changes nothing at the daemon, so a program may import a script that makes it;
-- a child process that makes the same call, such as a worker of a DataLoader, gets the same values.
+- a child process that makes the same call, such as a worker of a DataLoader, gets the same values;
+- a child of `multiprocessing` that makes no call attaches with its parent's values, whether it was
+  forked or spawned, as by Lightning's `ddp_spawn`.
 """
 
 from __future__ import annotations
 
 import difflib
 import json
+import multiprocessing
 import numbers
 import os
 import time
@@ -94,6 +97,12 @@ def config(data_dir: str | os.PathLike[str] | None = None, /, **defaults: Any) -
 
 def declared_config() -> DeclaredConfig:
     """Return what the last call of `config` has declared; no values before the first."""
+    global _declared
+    # Any other child is a program of its own, which has not asked for these values.
+    is_worker = multiprocessing.parent_process() is not None
+    if is_worker and _declared == DeclaredConfig() and (inherited := _of_parent()):
+        followed, values = inherited
+        _declared = DeclaredConfig(values, followed)
     return _declared
 
 
@@ -166,13 +175,14 @@ def _set_values(declared: Config) -> Config:
     return values
 
 
-def _of_parent(call_key: str) -> tuple[int, Config] | None:
-    """Return the result of an equal call in the process that has started this one."""
+def _of_parent(call_key: str | None = None) -> tuple[int, Config] | None:
+    """Return the result of the last call in the process that has started this one. With
+    `call_key`, it must be an equal call."""
     try:
         pid, key, followed, values = json.loads(os.environ.get(INHERITED, ""))
     except (ValueError, TypeError):
         return None
-    return (followed, values) if pid != os.getpid() and key == call_key else None
+    return (followed, values) if pid != os.getpid() and call_key in (None, key) else None
 
 
 def _find(

@@ -112,6 +112,18 @@ def test_a_child_process_gets_its_parents_values_without_asking(monkeypatch, dae
     assert gossipd.config(lr=0.01) == {"lr": 0.25}
 
 
+@pytest.mark.parametrize("is_worker", [True, False])
+def test_only_a_worker_has_its_parents_config_without_a_call(monkeypatch, daemon, is_worker):
+    daemon({"config": {"lr": 0.25}})
+    gossipd.config(lr=0.01)
+    monkeypatch.setattr(module, "_declared", module.DeclaredConfig())
+    monkeypatch.setattr(os, "getpid", lambda: -1)
+    monkeypatch.setattr("multiprocessing.parent_process", lambda: object() if is_worker else None)
+    declared = module.declared_config()
+    assert (declared.values, declared.followed) == (({"lr": 0.25}, 4) if is_worker else ({}, 0))
+    assert module.declared_config() is declared
+
+
 def test_a_job_that_cannot_have_experiments_is_named(daemon):
     daemon({"is_refused": True, "reason": "a built-in model"})
     with pytest.raises(gossipd.Refused, match="a built-in model"):
