@@ -13,7 +13,9 @@ gossipd's own programs, and is not for scripts.)
 
 from __future__ import annotations
 
+import contextlib
 import importlib
+import os
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -46,6 +48,11 @@ __all__ = [
     "start",
     "total",
 ]
+
+# The working directory before a library such as Hydra changes it (`client.locate`).
+_FIRST_FOLDER = ""
+with contextlib.suppress(OSError):  # it may have been deleted
+    _FIRST_FOLDER = os.getcwd()
 
 # Imported when first used, because `gossipctl` uses the client only.
 _MODULES = {

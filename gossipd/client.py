@@ -19,7 +19,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import SplitResult, quote, urlsplit
 
+from gossipd import _FIRST_FOLDER
 from gossipd.system.folders import data_folder
+from gossipd.system.names import fits_socket
 
 # `http.client` and `ssl` are imported by the functions that use them, and there are no dataclasses:
 # they would take half of the time of `gossipctl --help`.
@@ -187,14 +189,32 @@ def locate(
     from_environment = None if data_dir else environ.get("GOSSIPD_SOCKET")
     token_file = token_file or environ.get("GOSSIPD_TOKEN_FILE")
     ca_file = ca_file or environ.get("GOSSIPD_CA_FILE")
+    named = socket_path or from_environment
+    control_socket = _anchored(named) if named else _anchored(folder) / "control.sock"
+    if not fits_socket(control_socket):  # the daemon may have a shorter way, through a link
+        control_socket = Path(named or folder / "control.sock")
     return Target(
-        socket_path=Path(socket_path or from_environment or folder / "control.sock"),
+        socket_path=control_socket,
         url=url or environ.get("GOSSIPD_URL", ""),
-        token_file=Path(token_file) if token_file else folder / "control.token",
-        ca_file=Path(ca_file) if ca_file else None,
+        token_file=_anchored(token_file) if token_file else _anchored(folder) / "control.token",
+        ca_file=_anchored(ca_file) if ca_file else None,
         timeout_s=_timeout(environ.get("GOSSIPD_TIMEOUT") if timeout_s is None else timeout_s),
         job=environ.get("GOSSIPD_JOB", "") if job is None else job,
     )
+
+
+def _anchored(path: str | os.PathLike[str]) -> Path:
+    """Return a path that keeps its meaning when the program changes its working directory.
+
+    The program may have done so already. So a relative path that does not exist is also looked for
+    where the program has imported gossipd."""
+    earlier = Path(_FIRST_FOLDER, path)
+    if os.path.exists(earlier) and not os.path.exists(path):
+        return earlier
+    try:
+        return Path(path).absolute()
+    except OSError:  # the working directory was deleted
+        return earlier
 
 
 def data_dir_of(given: str | os.PathLike[str] | None = None) -> Path:

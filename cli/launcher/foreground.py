@@ -35,8 +35,16 @@ POLL_S = SIGNAL_SPREAD_S / 10  # adds little to the delay of a signal
 # A batch file passes a signal on, and the scheduler may send it to all processes as well. Within
 # this time, the two count as one. A guess, with room for a busy machine.
 ECHO_S = 5.0
-# Its default, and SIGUSR1, which would kill torchrun and leave its workers running.
-TORCHRUN_SIGNALS = {"PET_SIGNALS_TO_HANDLE": "SIGTERM,SIGINT,SIGHUP,SIGQUIT,SIGUSR1"}
+# The owner's own variables and torchrun's flags override these.
+TORCHRUN_DEFAULTS = {
+    # Its default, and SIGUSR1, which would kill torchrun and leave its workers running.
+    "PET_SIGNALS_TO_HANDLE": "SIGTERM,SIGINT,SIGHUP,SIGQUIT,SIGUSR1",
+    # Seconds from a signal until it kills its workers, in place of 30: what the manual's batch file
+    # gives a script to save. Without a limit, a worker that hangs would prevent the requeueing.
+    "TORCH_ELASTIC_SHUTDOWN_TIMEOUT": "120",
+}
+# The script may change its working directory before it reads these.
+PATH_VARIABLES = ("GOSSIPD_DATA_DIR", "GOSSIPD_TOKEN_FILE", "GOSSIPD_CA_FILE")
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,13 +98,16 @@ def run_command(
     marker = _new_marker(socket)
     can_be_preempted = bool(processes.scheduler_signals())
     environment = {
-        **(TORCHRUN_SIGNALS if can_be_preempted else {}),
+        **(TORCHRUN_DEFAULTS if can_be_preempted else {}),
         **os.environ,
         **flags,
         **script_thread_variables(command),
         "GOSSIPD_SOCKET": str(socket),
         MARKER: str(marker),
     }
+    for name in PATH_VARIABLES:
+        if path := environment.get(name):
+            environment[name] = str(Path(os.path.expanduser(path)).absolute())
     guard.add_variable(MARKER, str(marker))
     try:
         script = processes.start(command, env=environment)

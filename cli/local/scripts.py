@@ -70,8 +70,8 @@ def running_scripts(
     with contextlib.ExitStack() as stack:
         for index, daemon in enumerate(daemons):
             variables = {
-                "GOSSIPD_DATA_DIR": str(daemon.data_dir),
-                "GOSSIPD_SOCKET": str(daemon.target.socket_path),
+                "GOSSIPD_DATA_DIR": str(daemon.data_dir.absolute()),
+                "GOSSIPD_SOCKET": str(daemon.target.socket_path.absolute()),
                 "OMP_NUM_THREADS": "1",
                 "PYTHONUNBUFFERED": "1",  # or a log would have the traceback before the prints
             }

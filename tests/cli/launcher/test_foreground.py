@@ -1,5 +1,6 @@
 """The script of `gossipd run` gets each signal once."""
 
+import json
 import os
 import signal
 import subprocess
@@ -8,7 +9,7 @@ import sys
 import pytest
 
 from benchmarks.helpers.processes import descendants
-from cli.launcher.foreground import noted_signals
+from cli.launcher.foreground import TORCHRUN_DEFAULTS, noted_signals
 from cli.local.daemons import wait_until
 
 pytestmark = pytest.mark.posix("Windows has no SIGUSR1 and no SIGHUP")
@@ -97,3 +98,17 @@ def test_under_nohup_a_hangup_stays_ignored():
     finally:
         signal.signal(signal.SIGHUP, previous)
     assert signals == [signal.SIGUSR1]
+
+
+@pytest.mark.long
+def test_torchrun_gives_its_workers_two_minutes_and_paths_are_absolute(tmp_path, monkeypatch):
+    from torch.distributed import run
+
+    monkeypatch.setenv("GOSSIPD_DATA_DIR", "peer")
+    with launch(tmp_path, "import json, os; print(json.dumps(dict(os.environ)))") as launcher:
+        variables = json.load(launcher.stdout)
+    assert variables["GOSSIPD_DATA_DIR"] == os.path.abspath("peer")
+    for name in TORCHRUN_DEFAULTS:
+        monkeypatch.setenv(name, variables[name])
+    config, *_ = run.config_from_args(run.parse_args(["train.py"]))
+    assert config.shutdown_timeout == 120
