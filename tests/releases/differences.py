@@ -95,11 +95,4 @@ CORRECTED: tuple[Corrected, ...] = (
         "The learning rate followed the Trainer's own steps: it never came down in a shorter run,"
         " and began anew at a peer that joined late. It follows the run now.",
     ),
-    Corrected(
-        "headlines",
-        "effects",
-        ("20fd53d9",),
-        "A regression's headline named the terms with the smallest p values, and said neither that"
-        " nor that they are adjusted. Its figures are the same.",
-    ),
 )

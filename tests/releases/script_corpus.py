@@ -6,6 +6,8 @@ import textwrap
 from tests.releases.programs import COMMITS, source_of
 
 RELEASES = COMMITS[1:]  # the first one had no training scripts
+# Later manuals show an experiment, which needs a daemon. test_scaffold.py runs those.
+WITH_PLAIN_MANUAL = RELEASES[: RELEASES.index("e15a8e4d")]
 
 START = """
 import torch, gossipd
@@ -179,21 +181,27 @@ WRITTEN = {
 }
 
 
+def script_of_manual(commit):
+    page = (source_of(commit) / "docs" / "scripts.md").read_text()
+    return re.search(r"# train\.py\n.*?(?=```)", page, re.S)[0]
+
+
 def write(folder):
     """The cases for the probe, by name; their files are written into `folder` if needed."""
     texts = {name: (START + textwrap.dedent(text), job) for name, (text, job) in WRITTEN.items()}
-    for commit in RELEASES:
-        page = (source_of(commit) / "docs" / "scripts.md").read_text()
-        texts[f"manual of {commit}"] = re.search(r"# train\.py\n.*?(?=```)", page, re.S)[0], {}
+    for commit in WITH_PLAIN_MANUAL:
+        texts[f"manual of {commit}"] = script_of_manual(commit), {}
     cases = {}
     for number, (name, (text, job)) in enumerate(texts.items()):
         file = folder / f"script_{number}.py"
         file.write_text(text)
         cases[name] = {"file": str(file), "job": job}
-    # The last release has the examples of the one before it unchanged.
+    # The last release has these examples of the one before it unchanged.
     examples = source_of(RELEASES[-1]) / "examples"
     for file in [*sorted(examples.glob("*/train.py")), *sorted(examples.glob("scripts/*.py"))]:
-        if "gossipd.attach" in (text := file.read_text()):
+        text = file.read_text()
+        # A config needs a daemon, which the probe lacks.
+        if "gossipd.attach" in text and "gossipd.config" not in text:
             length = ["--epochs", "2"] if "epochs=" in text else ["--steps", "40"]
             cases[str(file.relative_to(examples))] = {"file": str(file), "arguments": length}
     return cases

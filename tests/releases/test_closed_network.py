@@ -4,7 +4,6 @@ The release's real programs make one network, whose sites accept no connections.
 a closed study, and then one of them withdraws. A fourth member is not on the roster.
 """
 
-import copy
 import json
 import random
 import subprocess
@@ -15,7 +14,7 @@ import pytest
 
 from cli.local.daemons import end_process, wait_until
 from gossipd.launch import module_command
-from tests.releases.programs import RELEASES, TODAY, unexplained
+from tests.releases.programs import RELEASES, TODAY
 from tests.releases.test_studies import LIMIT_S, SITES, Sites, differences, prefix_of
 from tests.study.statistics.planted import World, patients
 from tests.system.swarm import links
@@ -116,11 +115,6 @@ def test_a_closed_study_keeps_its_answer_and_stays_closed(released):
             "site": north.call("job.show"),
             "outsider": east.call("job.show"),
         }
-        then = copy.deepcopy(then)
-        effects = [
-            {"effects": each["answer"]["in_short"]["sentences"].pop(1)} for each in (then, now)
-        ]
-        assert not unexplained("headlines", released.commit, *effects)
         assert not differences(released.commit, then, now)
         assert now["outsider"]["outside"]
         assert east.call("job.results")["records"] is None

@@ -8,11 +8,11 @@ import torch
 import gossipd
 from tests.releases import script_corpus
 from tests.releases.programs import TODAY, is_refused, observe, unexplained
-from tests.releases.script_corpus import RELEASES
+from tests.releases.script_corpus import RELEASES, WITH_PLAIN_MANUAL
 
 pytestmark = pytest.mark.long
 
-MIN_ACCEPTED = {"10f101a": 26, "0396abb": 38, "f1725ee7": 42, "eed4b687": 43, "20fd53d9": 43}
+MIN_ACCEPTED = dict.fromkeys(RELEASES, 43) | {"10f101a": 26, "0396abb": 38, "f1725ee7": 42}
 
 
 @pytest.fixture(scope="module")
@@ -43,7 +43,7 @@ def test_today_all_of_them_train(seen):
     assert not {name: found[TODAY][name] for name in cases if is_refused(found[TODAY][name])}
 
 
-@pytest.mark.parametrize("commit", RELEASES)
+@pytest.mark.parametrize("commit", WITH_PLAIN_MANUAL)
 def test_the_export_of_a_script_fills_its_module(seen, exports, commit):
     name = f"manual of {commit}"
     module = gossipd.load(exports / name / commit).network(torch.nn.Linear(4, 1))

@@ -11,6 +11,7 @@ import pytest
 from learner.experiments.__main__ import main
 from learner.experiments.store import reuse
 from learner.experiments.store.results import Results
+from tests.releases.answers import comparable
 from tests.releases.programs import COMMITS, observe
 
 pytestmark = pytest.mark.long
@@ -41,12 +42,9 @@ EXPERIMENTS = {
     "refused by 0396abb": f"{SYNC}gossip.fragments = 2\nalgorithm.contraction = 0.5",
 }
 KNOWN = {
+    **dict.fromkeys(COMMITS, tuple(EXPERIMENTS)),
     "0410fba": ("grid", "liars", "async", "arrays"),
-    "10f101a": tuple(EXPERIMENTS),
     "0396abb": ("grid", "liars", "async", "arrays", "models"),
-    "f1725ee7": tuple(EXPERIMENTS),
-    "eed4b687": tuple(EXPERIMENTS),
-    "20fd53d9": tuple(EXPERIMENTS),
 }
 WITHOUT_METRICS = ("0410fba", "10f101a", "0396abb")
 COMPUTED_AGAIN = {
@@ -111,7 +109,8 @@ def test_the_stores_of_each_release_go_on(tmp_path, lab):
                 found = json.loads(printed)
                 for line in found["table"] if commit in WITHOUT_METRICS else ():
                     assert not any([line.pop(key) for key in ("metrics", "main", "warning")])
-                assert found == tables[commit][str(files[name])], (commit, name)
+                then, now = comparable(tables[commit][str(files[name])], found)
+                assert then == now, (commit, name)
         listed, said = lab(store, "list")
         assert (len(listed.splitlines()), said) == (1 + len(rows(store)[0]), "")
         assert "round 3: accuracy of each peer" in lab(store, "show", "1").out

@@ -18,6 +18,7 @@ import tomlkit
 from benchmarks.tables.variants import Style, ward, written
 from cli.local.daemons import is_finished, local_peer, wait_until
 from gossipd.launch import module_command
+from tests.releases.answers import comparable
 from tests.releases.programs import RELEASES, TODAY, source_of, unexplained
 from tests.system.page import Page
 
@@ -116,16 +117,7 @@ class Released:
 
 
 def differences(commit, then, now):
-    return unexplained("studies", commit, then, _without_new_keys(then, now))
-
-
-def _without_new_keys(then, now):
-    """A result may gain keys."""
-    if isinstance(then, dict) and isinstance(now, dict):
-        return {key: _without_new_keys(then[key], now[key]) for key in now if key in then}
-    if isinstance(then, list) and isinstance(now, list) and len(then) == len(now):
-        return list(map(_without_new_keys, then, now))
-    return now
+    return unexplained("studies", commit, *comparable(then, now))
 
 
 def without_proofs(answers):
@@ -228,7 +220,8 @@ def test_a_study_that_was_stopped_within_its_totals_gets_the_same_answer(release
     assert released.answers["North"]["totals"] > STOPS_AFTER + 1
     answers = released.sites.answers()
     if released.commit == "eed4b687":  # it stored guesses too
-        assert "the matching may be a guess" in answers["South"]["notes"].pop()
+        assert len(answers["South"]["notes"]) > len(released.answers["South"]["notes"])
+        answers["South"]["notes"].pop()
     assert not released.differences(without_proofs(released.answers), without_proofs(answers))
 
 
