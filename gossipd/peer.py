@@ -228,7 +228,7 @@ class Peer:
             self._turns.after_step()
         return self.is_in_job
 
-    def on_replaced(self, by: object = None) -> None:
+    def on_replaced(self, by: object) -> None:
         """Leave the network, because another `attach` takes this peer's place. `by` is ignored."""
         self.close()
         self._is_replaced = True

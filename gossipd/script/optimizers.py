@@ -25,9 +25,9 @@ from typing import TYPE_CHECKING, Any
 from gossipd.script.step_hooks import (
     hook_method,
     hook_steps,
+    listen_to_steps,
     weakly,
 )
-from gossipd.script.step_hooks import listen_to_steps as listen_to_steps
 from gossipd.script.step_hooks import runs_hooks as runs_hooks
 from gossipd.script.terminal import say
 

@@ -23,7 +23,7 @@ class AttachedPeer(Protocol):
     def end(self) -> None:
         """Train no further."""
 
-    def on_replaced(self) -> None:
+    def on_replaced(self, by: object) -> None:
         """Another `attach` takes its place."""
 
 
@@ -50,7 +50,7 @@ def take_place(socket_path: object) -> PeerKey:
     """Return the key for a new peer of this thread. An earlier peer with it leaves the network."""
     key = threading.get_ident(), str(socket_path)
     if (previous := _peers.pop(key, None)) is not None:
-        previous.on_replaced()
+        previous.on_replaced(None)
     return key
 
 

@@ -55,7 +55,7 @@ class Ordinary:
         self.model.zero_grad()
         loss = self.update(x)
         if self.peer is not None:
-            self.peer.report(error=loss)
+            self.peer.report(batch_size=len(x))
             self.peer.step(loss=loss)
 
     def evaluate(self):
@@ -99,9 +99,6 @@ class CompiledOptimizer(Ordinary):
 
 
 class CompiledStep(Ordinary):
-    def optimize(self, weights):
-        return torch.optim.AdamW(weights)
-
     def step(self, x):
         torch.compile(Ordinary.step)(self, x)
 
@@ -125,8 +122,10 @@ class CompiledStepOfOwnOptimizer(CompiledStep):
 
 
 class CompiledClosure(CompiledStep):
+    """It reports no loss, so the guard reads its gradients."""
+
     def update(self, x):
-        return self.optimizer.step(lambda: self.backward(x))
+        self.optimizer.step(lambda: self.backward(x))
 
 
 class Wrapper:

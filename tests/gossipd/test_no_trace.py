@@ -132,7 +132,8 @@ def test_a_peer_that_has_left_keeps_no_model(learner, training, kind, job):
             evaluate=lambda: {"loss": model.bias.item()},
         )
         while peer.is_in_job:
-            peer.step(take_step(model, optimizer))
+            loss = take_step(model, optimizer)
+            peer.step(loss if kind == "usual" else None)
             if kind == "ends" and peer.steps_done:
                 peer.end()
         return peer, [weakref.ref(part) for part in (model, model.weight, inner)]
