@@ -18,11 +18,12 @@ from gossipd.script.comparison import write_metrics
 from gossipd.script.connecting import connect_in_first_process, connect_to_learner
 from gossipd.script.connection import Attachment
 from gossipd.script.correction import why_not_corrected
-from gossipd.script.evaluations import Metrics, in_evaluation_mode
+from gossipd.script.evaluations import Evaluations, Metrics, in_evaluation_mode
 from gossipd.script.first_model import check_first_model
 from gossipd.script.handshake import Hello, to_properties
 from gossipd.script.momentum import has_nesterov_momentum
-from gossipd.script.optimizers import Optimizers
+from gossipd.script.optimizer_state import weight_states
+from gossipd.script.optimizers import MOMENTUM_KEYS, Optimizers
 from gossipd.script.plan import IS_FLOWER, JobTable, Planner
 from gossipd.script.private_steps import PrivateTraining
 from gossipd.script.process_peers import end_previous, is_alone, remember, take_place
@@ -136,7 +137,7 @@ def attach(
     )
     if request.follows_other_run:
         end_previous(target.socket_path)
-    place = take_place(target.socket_path, optimizers)
+    place = take_place(target.socket_path)
     peer = Peer(
         trained,
         ranks,
@@ -169,7 +170,8 @@ def _peer_without_daemon(
     if (metrics_file := os.environ.get("GOSSIPD_FIGURES")) and ranks.is_first:  # gossipctl compare
         # Other weights cannot be put into a model without the script's other processes.
         weights = trained.weights if ranks.count == 1 else None
-        atexit.register(write_metrics, Path(metrics_file), peer.evaluated, weights)
+        evaluations = Evaluations(evaluate, trained.modules)
+        atexit.register(write_metrics, Path(metrics_file), evaluations.answer, weights)
     return peer
 
 
@@ -192,8 +194,11 @@ class _Script:
 
     def connect(self, target: Target) -> Attachment:
         """Attach to the daemon's learner. Raises NotRunning or Refused."""
-        hello = self._hello()
         weights = self.trained.weights
+        self.ranks.check_same_model(
+            [*weights.parameters, *weights.buffers], self.trained.exchanged()
+        )
+        hello = self._hello()
         attachment = connect_in_first_process(
             self.ranks, lambda: connect_to_learner(target, weights, hello, self.request)
         )
@@ -244,4 +249,5 @@ class _Script:
 def _has_trained_already(trained: TrainedModel, optimizers: Optimizers | None) -> bool:
     """Whether gradients or an optimizer's state show that the script has trained already."""
     has_gradients = any(weight.grad is not None for weight in trained.parameters().values())
-    return has_gradients or (optimizers is not None and optimizers.have_momentum)
+    states = weight_states([] if optimizers is None else optimizers.all)
+    return has_gradients or any(state.floats.keys() & MOMENTUM_KEYS for state in states)

@@ -17,6 +17,8 @@ Rules kept here:
 from __future__ import annotations
 
 import time
+import weakref
+from collections.abc import Callable
 from typing import Any, Protocol
 
 from gossipd.script.by_clock import RateScaler, StepScaler
@@ -25,10 +27,10 @@ from gossipd.script.end_warnings import EndWarnings
 from gossipd.script.handover import Handover
 from gossipd.script.losses import Losses, ReportedMetrics
 from gossipd.script.momentum import QuasiGlobalMomentum
+from gossipd.script.optimizer_state import drop_momentum
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.preemption import is_preempted
 from gossipd.script.private_steps import PrivateTraining
-from gossipd.script.process_peers import AttachedPeer, forget
 from gossipd.script.protocol import Message, Refused, RunRefused
 from gossipd.script.ranks import Ranks
 from gossipd.script.step_counter import StepCounter
@@ -39,7 +41,7 @@ from gossipd.script.terminal import say
 POLL_S = 0.001
 
 
-class ScriptPeer(AttachedPeer, Protocol):
+class ScriptPeer(Protocol):
     """The attributes of `gossipd.Peer` that `Turns` sets from the learner's messages."""
 
     finished: bool
@@ -68,12 +70,14 @@ class Turns:
         optimizers: Optimizers | None,
         privately: PrivateTraining | None,
         end_warnings: EndWarnings,
+        on_left: Callable[[], None],
     ) -> None:
+        """`on_left` is called when the job is finished, or the script has left it for good."""
         self.steps = StepCounter(optimizers, ranks)
         self.losses = Losses()
         self.metrics = ReportedMetrics()
         self.model_version = -1  # of the learner's model that these weights come from
-        self._peer = peer
+        self._peer: ScriptPeer = weakref.proxy(peer)  # which owns this object
         self._connection = connection
         self._handover = handover
         self._guard = handover.guard
@@ -81,6 +85,7 @@ class Turns:
         self._optimizers = optimizers
         self._privately = privately
         self._end_warnings = end_warnings
+        self._on_left = on_left
         self._momentum: QuasiGlobalMomentum | None = None  # if the job's algorithm replaces it
         self._run_steps = 0  # the last value of `steps_done`
         self._steps_at_last_loss = 0  # `steps.taken` when the guard last got a loss
@@ -193,13 +198,8 @@ class Turns:
         """Leave the learner, and do not attach again."""
         self._connection.attach = None
         self._disconnect()
-        forget(self._peer)
+        self._on_left()
         self._handover.leave()
-
-    def warn_if_finished(self) -> None:
-        """Say once that the script trains on after the job's end."""
-        if self._peer.finished:
-            self._end_warnings.on_step_after_end()
 
     def warn_if_plan_is_longer(self, planned_steps: int) -> None:
         """Tell the owner at the beginning if the job ends before the script's own plan."""
@@ -341,7 +341,7 @@ class Turns:
                 self._peer.reason = message["reason"]
                 say(f"finished: {self._peer.reason}")
                 self._disconnect()
-                forget(self._peer)
+                self._on_left()
             case "closed":
                 self._disconnect()
 
@@ -355,7 +355,7 @@ class Turns:
         if self._peer.round == self._peer.rounds > 1:
             self._end_warnings.on_last_round(steps=self.steps.per_turn, seconds=self._peer.round_s)
         if message.get("discards") and self._optimizers is not None:
-            self._optimizers.drop_momentum()
+            drop_momentum(self._optimizers.all)
         self._begin_momentum(message.get("mu", 0.0))
         assert self._attachment is not None
         self._handover.take_correction(self._attachment, is_zero=not message.get("corrected"))
@@ -442,6 +442,7 @@ class Turns:
             self._peer.finished = True
             self._peer.reason = str(error)
             say(f"finished: {error}")
+            self.close()
 
     def _disconnect(self) -> None:
         self._connection.drop()
