@@ -7,8 +7,9 @@ Rules kept here:
 - the sum has the script's own gradients, without the correction. A step that GradScaler skips
   counts for nothing, and fused optimizers, which unscale within their step, need no wait for the
   device;
-- a weight without a gradient at this owner gets the correction alone, as it would get the partners'
-  gradients in pooled training. If there is none, or the weight is frozen, it stays without one;
+- what the script holds still stays still. A value whose own gradient is zero in a step gets nothing
+  added. And the lookahead is taken back from a value that the optimizer then leaves unchanged, as
+  with a learning rate of zero, or a mask within its step;
 - the outer momentum's *lookahead* is added to the weights within a turn's first step. So code that
   runs after each step, such as a clamp, sees it before any forward pass does;
 - sparse gradients are neither added up nor corrected, because that would make them dense;
@@ -22,10 +23,12 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.gradient_hooks import GradientHooks
-from gossipd.script.optimizers import Optimizers, runs_hooks
+from gossipd.script.optimizers import Optimizers
 from gossipd.script.ranks import Ranks
+from gossipd.script.step_hooks import runs_hooks
+from gossipd.script.subclasses import assign, plain
 from gossipd.script.tensors import local_part
-from gossipd.system.machine import usable_memory_bytes
+from gossipd.system.machine import free_memory_bytes, usable_memory_bytes
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -33,8 +36,10 @@ if TYPE_CHECKING:
 # What the algorithm needs for each trained value, beyond what dpsgd needs (docs/measurements.md).
 SCRIPT_BYTES = 8
 LEARNER_BYTES = 44
-# It may take so much of a machine's or a GPU's memory. A guess: training needs the rest.
+# It may take so much of a machine's or a GPU's memory, and of what is free before the first step.
+# Guesses: training needs the rest.
 MAX_MEMORY_SHARE = 0.25
+MAX_FREE_SHARE = 0.5
 
 
 def why_not_corrected(optimizers: Optimizers | None, parameters: Sequence[Tensor]) -> str:
@@ -62,13 +67,18 @@ def _why_too_little_memory(parameters: Sequence[Tensor]) -> str:
         device = weight.device if weight.is_cuda else torch.device("cpu")
         needed[device] = needed.get(device, 0) + SCRIPT_BYTES * weight.numel()
     for device, size in needed.items():
-        is_gpu = device.type == "cuda"
-        total = torch.cuda.mem_get_info(device)[1] if is_gpu else usable_memory_bytes()
-        if size > MAX_MEMORY_SHARE * total:
-            place = "GPU" if is_gpu else "machine"
+        if device.type == "cuda":
+            place = "GPU"
+            free, total = torch.cuda.mem_get_info(device)
+            free += torch.cuda.memory_reserved(device) - torch.cuda.memory_allocated(device)
+        else:
+            place = "machine"
+            free = free_memory_bytes()
+            total = usable_memory_bytes()
+        if size > min(MAX_MEMORY_SHARE * total, MAX_FREE_SHARE * free):
             return (
                 f"there is too little memory: it would take {size / 1e9:.1f} of this {place}'s"
-                f" {total / 1e9:.0f} GB"
+                f" {total / 1e9:.0f} GB, of which {free / 1e9:.1f} are free"
             )
     return ""
 
@@ -87,6 +97,18 @@ class _Slot:
     steps: int = 0
 
 
+@dataclass(frozen=True, slots=True)
+class _Move:
+    """A `lookahead` that was added to this process's `values` of a weight."""
+
+    values: Tensor
+    before: Tensor
+    lookahead: Tensor
+
+    def result(self) -> Tensor:
+        return (self.before + self.lookahead).to(self.before.dtype)
+
+
 class GradientCorrection:
     """Corrects the steps of a script's optimizers. All processes call its methods."""
 
@@ -99,7 +121,8 @@ class GradientCorrection:
         self._ranks = ranks
         self._slots: dict[int, _Slot] = {}  # by the id of the weight; empty without a turn
         self._skipped: dict[Any, Tensor] = {}  # steps of this turn, by fused optimizer
-        self._hooks = GradientHooks(optimizers, self._correct)
+        self._moves: list[_Move] = []  # within a step that has a lookahead
+        self._hooks = GradientHooks(optimizers, self._correct, self.after_step)
 
     def begin_turn(self, shared: memoryview | None) -> None:
         """Begin a new sum. `shared` has the correction and then the lookahead, in bfloat16; None is
@@ -150,6 +173,13 @@ class GradientCorrection:
         """Leave the gradients as they are until the next turn, and free the memory."""
         self._slots = {}
 
+    def after_step(self) -> None:
+        """Take the lookahead back from the values that the optimizer has not changed."""
+        while self._moves:
+            move = self._moves.pop()
+            values = plain(move.values)
+            assign(move.values, values.where(values != move.result(), move.before))
+
     def _correct(self, optimizer: Any) -> None:
         """Add the optimizer's gradients to their sums, and then the correction to the gradients."""
         import torch
@@ -167,17 +197,12 @@ class GradientCorrection:
         for slot, sign in trained:
             slot.steps += 1
             weight = slot.weight
-            if slot.lookahead is not None:
-                values = local_part(weight)
-                values.add_(slot.lookahead.to(values.device))
-                slot.lookahead = None
-            if weight.grad is None and slot.correction is not None:
-                weight.grad = torch.zeros_like(weight)
             if weight.grad is None or weight.grad.layout != torch.strided:
                 continue
             gradient = local_part(weight.grad)
             if gradient.device != slot.local_total.device:
                 _move(slot, gradient.device)
+            self._look_ahead(slot, gradient)
             unscaled = gradient
             correction = slot.correction
             if scale is not None:
@@ -188,7 +213,20 @@ class GradientCorrection:
                 unscaled = torch.where(found_inf.to(gradient.device) > 0, 0.0, unscaled)
             slot.local_total.add_(unscaled, alpha=sign)
             if correction is not None:
-                gradient.add_(correction, alpha=sign)
+                gradient.addcmul_(correction, gradient.sign().abs_(), value=sign)
+
+    def _look_ahead(self, slot: _Slot, gradient: Tensor) -> None:
+        """Add the lookahead at a weight's first gradient in the turn. An exact zero gets none: it
+        may be pruned, and weight decay would hide from `after_step` that it is held."""
+        if slot.lookahead is None:
+            return
+        values = local_part(slot.weight)
+        before = plain(values).clone()
+        is_free = (gradient.abs() > 0) & (before != 0)  # a masked overflow is NaN
+        move = _Move(values, before, slot.lookahead.to(before.device).mul_(is_free))
+        assign(values, move.result())
+        self._moves.append(move)
+        slot.lookahead = None
 
     def _slots_of(self, optimizer: Any) -> Iterator[tuple[_Slot, int]]:
         """Yield the exchanged parameters that an optimizer trains, each with 1, or with −1 if it

@@ -21,11 +21,17 @@ Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 class GradientHooks:
     """Follows all of a script's optimizers that run hooks, also those that it makes later."""
 
-    def __init__(self, optimizers: Optimizers, on_gradients: Callable[[Any], None]) -> None:
-        """`on_gradients` gets the optimizer. Its object has to keep this one, and is not kept alive
-        by it."""
+    def __init__(
+        self,
+        optimizers: Optimizers,
+        on_gradients: Callable[[Any], None],
+        on_stepped: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`on_gradients` gets the optimizer, and `on_stepped` follows its step. Their object has to
+        keep this one, and is not kept alive by it."""
         self._optimizers = optimizers
         self._on_gradients = weakly(on_gradients)
+        self._on_stepped = weakly(on_stepped)
         self._hooked: weakref.WeakSet[Any] = weakref.WeakSet()
         self._stepping: set[int] = set()  # the ids of the optimizers whose `step` is running
         listen_to_steps(self)
@@ -58,6 +64,7 @@ class GradientHooks:
 
     def _close_step(self, optimizer: Any, *_: Any) -> None:
         self._stepping.discard(id(optimizer))
+        self._on_stepped()
 
     def _followed(self, optimizer: Any, closure: Callable[..., Any]) -> Callable[..., Any]:
         on_gradients = uncompiled(self._on_gradients)

@@ -86,6 +86,8 @@ class Handover:
 
     def after_step(self) -> None:
         """The script has taken a step."""
+        if self._correction is not None:  # its own hook may come after an exchange
+            self._correction.after_step()
         self._trained.after_step()
         self._recovery.after_step()
         self._check_optimizer()

@@ -26,9 +26,9 @@ from gossipd.script.step_hooks import (
     hook_method,
     hook_steps,
     listen_to_steps,
+    runs_hooks,
     weakly,
 )
-from gossipd.script.step_hooks import runs_hooks as runs_hooks
 from gossipd.script.terminal import say
 
 if TYPE_CHECKING:

@@ -7,13 +7,18 @@ import math
 import os
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Any
 
 OWN_PROCESS = Path("/proc/self")
+MEMINFO = Path("/proc/meminfo")
 # Where version 2 and version 1 of Linux's control groups keep the limit of a container or service.
 CGROUPS = (("/sys/fs/cgroup", "memory.max"), ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"))
+# Above this limit, a group's processes are not killed, but slowed almost to a halt.
+THROTTLING_CGROUPS = (("/sys/fs/cgroup", "memory.high"),)
+# The keys of `memory.stat` for what cannot be dropped like the page cache: in version 2, and in 1.
+HELD_MEMORY = (("anon", "shmem"), ("total_rss", "total_shmem"))
 NVIDIA = Path("/proc/driver/nvidia/gpus")  # has an entry for each GPU that Linux's driver knows
 MAX_POOL_WORKERS = 61 if sys.platform == "win32" else sys.maxsize  # of a ProcessPoolExecutor
 MEMORY_CHECK_S = 0.02  # a process fills some hundred megabytes at most in this time
@@ -43,7 +48,25 @@ def usable_memory_bytes() -> int:
 
         return int(psutil.virtual_memory().total)
     else:
-        return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *_memory_limits()])
+        limits = [limit for _, limit in _memory_limits(CGROUPS)]
+        return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *limits])
+
+
+def free_memory_bytes() -> int:
+    """Return how much more memory this process can take without swapping or being throttled."""
+    if sys.platform == "linux":
+        free = [usable_memory_bytes()]
+        if (available_kb := _read_counters(MEMINFO).get("MemAvailable:")) is not None:
+            free.append(available_kb << 10)
+        for group, limit in _memory_limits((*CGROUPS, *THROTTLING_CGROUPS)):
+            counters = _read_counters(group / "memory.stat")
+            held = max(sum(counters.get(key, 0) for key in keys) for keys in HELD_MEMORY)
+            free.append(max(0, limit - held))
+        return min(free)
+    else:
+        import psutil
+
+        return int(psutil.virtual_memory().available)
 
 
 def rss_bytes() -> int | None:
@@ -139,8 +162,17 @@ def _data_bytes() -> int:
     return 0
 
 
-def _memory_limits() -> list[int]:
-    """Read the limits of this process's control groups, and of all above them."""
+def _read_counters(file: Path) -> dict[str, int]:
+    """Read the kernel's lines of a name and a number. Empty if there is no such file."""
+    try:
+        lines = map(str.split, file.read_text(encoding="ascii").splitlines())
+        return {name: int(number) for name, number, *_ in lines}
+    except (OSError, ValueError):
+        return {}
+
+
+def _memory_limits(files: Sequence[tuple[str, str]]) -> list[tuple[Path, int]]:
+    """List the folders and limits of this process's control groups, and of all above them."""
     groups = {PurePosixPath("/")}
     with contextlib.suppress(OSError):
         for line in os.fsdecode((OWN_PROCESS / "cgroup").read_bytes()).splitlines():
@@ -148,10 +180,11 @@ def _memory_limits() -> list[int]:
             if controllers in ("", "memory"):
                 groups |= {PurePosixPath(name), *PurePosixPath(name).parents}
     limits = []
-    for root, file in CGROUPS:
+    for root, file in files:
         for group in groups:
             with contextlib.suppress(OSError, ValueError):  # no such group, or "max"
-                limits.append(int(Path(f"{root}{group}", file).read_bytes()))
+                folder = Path(f"{root}{group}")
+                limits.append((folder, int((folder / file).read_bytes())))
     return limits
 
 

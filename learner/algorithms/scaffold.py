@@ -11,14 +11,19 @@ An outer Nesterov momentum (Douillard et al., "DiLoCo", 2023) makes up for the s
 follows the change of the mixed model, so it has no owner's bias. It moves the weights within a
 round's first step, so a mixed model is a plain average, and keeps the bounds that scripts clamp to.
 
-Both can harm. Adam gives a weight that has no gradient at this owner a full step in the direction
-of c, in every step of a round. And if the learning rate is too high, c is noise, and momentum makes
-the model oscillate. So each weight has its own share of both, which follows the evidence:
+Both are a round old, so both can harm. Only the own gradient can resist c, and Adam follows even a
+tiny c at full speed. So c is capped, for each weight, at a multiple of |d|. Besides, each weight
+has its own share of both, which follows the evidence:
 - the `gain` of c rises while the weight still drifts away from the partners'. It falls when c has
-  pushed the weight beyond them, and when c changes its sign;
+  pushed the weight beyond them, and begins anew when c changes its sign;
 - the momentum's factor `beta` rises while the mean gradient says that the loss still falls along
-  the momentum, and falls when it does not. The same evidence for the whole model sets its limit.
-With both at zero, this is D-PSGD.
+  the momentum, and halves when it does not.
+Two further tests look at the whole model:
+- it has *overshot* if the mean gradient opposes most of its last move. That halves all gains;
+- it *retreats* if the mean gradient leads back to where it was many rounds ago. A GAN's players
+  circle like that, although each move goes downhill. That halves the `limit` of all factors.
+With gains and factors at zero, this is D-PSGD. All evidence comes from the models and trackers, so
+it needs no loss, and nothing further leaves a peer.
 
 Rules kept here:
 - d comes from real gradients, and is divided by the steps that were really taken;
@@ -47,18 +52,20 @@ from learner.training.local_training import Correction, CorrectsGradients, Local
 # λ. When a peer leaves, the other corrections no longer add up to zero; this forgets that in about
 # ten rounds. A smaller λ carries gradients over fewer edges of the graph.
 KEPT = 0.9
-# The gain begins low, because the first gradients say little about later ones. It takes a few
-# rounds to reach 1, and falls faster.
-FIRST_GAIN = 0.3
-GAIN_RISE = 0.4
-GAIN_FALL = 0.6
-# The momentum's factor and its limit need some rounds of clear evidence to reach MAX_BETA. The
-# limit falls slowly, because a momentum that is just right makes the evidence slightly negative.
-BETA_RISE = 0.15
-LIMIT_RISE = 0.3
-LIMIT_FALL = 0.03
-MAX_BETA = 0.7
-BACK_OFF = 0.5  # what remains of a gain or a factor after a round with the wrong sign
+# The largest correction, as a multiple of the own mean gradient. It can at most reverse that.
+CAP = 2.0
+# A gain or a factor rises by so much in a round with clear evidence, and the first gain is that.
+# Twice as much lets the weights oscillate at a constant learning rate.
+RISE = 0.25
+BACK_OFF = 0.5  # the share that is lost in a round with clear evidence of harm
+MAX_BETA = 0.8
+# Thresholds of `_opposition`, which healthy runs seldom reach. A retreat must last for two rounds.
+OVERSHOOT = 0.5
+RETREAT = 0.25
+SAMPLE_VALUES = 1 << 15  # both tests read at most so many weights
+# Per round. Much slower than RISE, because a model retreats only in a part of each circle.
+LIMIT_RISE = 0.01
+PAST_ROUNDS = 20  # the time constant of the mean model to which a retreat leads
 # A norm is far above another one if it is so many times as large. A guess: healthy ones vary less.
 MAX_JUMP = 10.0
 # The norm with which the next one is compared grows by at most this factor a round. So a new scale
@@ -86,7 +93,7 @@ class History:
     def first(cls, like: Tensor) -> History:
         """Before the first exchange. These tensors take no memory."""
         zeros = torch.zeros((), dtype=STORED).expand(like.shape)
-        gain = torch.tensor(FIRST_GAIN, dtype=STORED).expand(like.shape)
+        gain = torch.tensor(RISE, dtype=STORED).expand(like.shape)
         return cls(zeros, gain, zeros, zeros)
 
     def tensors(self) -> Memory:
@@ -156,7 +163,10 @@ class Scaffold(Algorithm):
             return None
         history = self._history
         gradient, lookahead = torch.zeros(2, len(self.x), self.trainer.layout.trained, dtype=STORED)
-        put(gradient, self._weight_ranges, history.gain * history.correction)
+        if "cap" in self.memory:  # checkpoints of 0.5.0 have none
+            cap = self.memory["cap"].cpu()
+            capped = history.correction.abs().clamp_(max=cap).copysign_(history.correction)
+            put(gradient, self._weight_ranges, capped.mul_(history.gain))
         put(lookahead, self._weight_ranges, history.beta * history.momentum)
         return Correction(gradient, lookahead)
 
@@ -166,6 +176,7 @@ class Scaffold(Algorithm):
         usual = self.memory.get("norm", norm).cpu()
         usual = torch.where(usual > 0, usual, norm)
         has_tracker = norm.isfinite() & (norm <= MAX_JUMP * usual)
+        cap = gradient.to(STORED, copy=True).abs_().mul_(CAP).masked_fill_(~has_tracker, 0.0)
         gradient.add_(self._history.correction, alpha=KEPT).masked_fill_(~has_tracker, 0.0)
         tracker = gradient.to(STORED)
         _, flag, log_norm, sent = self._split(message)
@@ -173,6 +184,7 @@ class Scaffold(Algorithm):
         log_norm.copy_(has_tracker * (gradient.norm(dim=1, keepdim=True) + TINY).log())
         sent.copy_(tracker)
         self.memory = self.memory | {
+            "cap": cap,
             "tracker": tracker,
             "has_tracker": flag.clone(),
             "norm": torch.minimum(norm, MAX_GROWTH * usual),
@@ -180,7 +192,7 @@ class Scaffold(Algorithm):
         }
 
     def _next_history(self, mixed: Tensor) -> Memory:
-        """Compute the history after this round and the limit of `beta`, from W @ messages."""
+        """Compute the memory after this round, from W @ messages."""
         weights, share_with_tracker, log_norms, trackers = self._split(mixed)
         own_tracker = self.memory["tracker"].cpu()
         norm = trackers.norm(dim=1, keepdim=True)
@@ -198,8 +210,6 @@ class Scaffold(Algorithm):
         has_partner = torch.stack(changes).norm(dim=0) > ALONE * norm[:, 0]
 
         tensors = {name: torch.empty_like(own_tracker) for name in self._history.tensors()}
-        descent = torch.zeros(len(mixed), 1)
-        slopes = torch.zeros(len(mixed), 1)
         for part in _pieces(weights):
             old = self._history.piece(part)
             start = self.memory["start"][:, part].cpu() + old.beta * old.momentum
@@ -214,15 +224,25 @@ class Scaffold(Algorithm):
             )
             for name, tensor in new.tensors().items():
                 tensors[name][:, part] = tensor
-            slope = mean_gradient * old.momentum
-            descent -= slope.sum(1, keepdim=True)
-            slopes += slope.abs().sum(1, keepdim=True)
+        mean_gradient = _sample(trackers) * has_partner[:, None]
+        return tensors | self._back_off(History(**tensors), mean_gradient)
 
-        evidence = descent / (slopes + TINY)  # 1 if the loss falls along every weight's momentum
-        limit = self.memory.get("limit", torch.zeros(1)).cpu()
-        limit = (limit + _step(evidence, LIMIT_RISE, LIMIT_FALL)).clamp(0, MAX_BETA)
-        tensors["beta"].clamp_(max=limit.to(STORED))
-        return tensors | {"limit": limit}
+    def _back_off(self, new: History, mean_gradient: Tensor) -> Memory:
+        """Lower the gains and factors of `new` in place, by the evidence of the whole model.
+        `mean_gradient` is a `_sample`. Returns what the next round's tests need."""
+        has_overshot = _opposition(mean_gradient, _sample(self._history.momentum)) > OVERSHOOT
+        if has_overshot.any():
+            new.gain.mul_(torch.where(has_overshot, BACK_OFF, 1.0).to(STORED))
+
+        start = _sample(self.memory["start"])
+        past = self.memory.get("past", start).cpu()
+        retreat = _opposition(mean_gradient, start - past)
+        last_retreat = self.memory.get("retreat", retreat).cpu()
+        is_retreating = torch.minimum(retreat, last_retreat) > RETREAT
+        limit = self.memory.get("limit", torch.tensor(MAX_BETA)).cpu()
+        limit = torch.where(is_retreating, BACK_OFF * limit, limit + LIMIT_RISE).clamp(max=MAX_BETA)
+        new.beta.clamp_(max=limit.to(STORED))
+        return {"past": past.lerp(start, 1 / PAST_ROUNDS), "retreat": retreat, "limit": limit}
 
     def _weights_in(self, vectors: Tensor) -> Tensor:
         """Return the exchanged weights of [n, …] on the CPU, without a copy if possible."""
@@ -268,21 +288,31 @@ def _updated(
     # than the correction, and whole steps of the gain would keep the weight from settling.
     corrected = own_tracker + (old.gain - KEPT) * old.correction
     drift *= ((corrected.abs() + mean_gradient.abs()) / (old.correction.abs() + TINY)).clamp(max=1)
-    gain = (old.gain + _step(drift, GAIN_RISE, GAIN_FALL)).clamp(0, 1)
+    gain = (old.gain + torch.where(drift > 0, RISE, BACK_OFF) * drift).clamp(0, 1)
     correction = KEPT * old.correction + tracker_change
     has_turned = correction * old.correction < 0
     descends = mean_gradient * old.momentum < 0
     return History(
         correction=correction,
-        gain=torch.where(has_turned, BACK_OFF * gain, gain),
+        gain=gain.masked_fill_(has_turned, 0.0),
         momentum=beta * old.momentum + joint_step,
-        beta=torch.where(descends, beta + BETA_RISE, BACK_OFF * beta),
+        beta=torch.where(descends, beta + RISE, BACK_OFF * beta),
     )
 
 
-def _step(evidence: Tensor, rise: float, fall: float) -> Tensor:
-    """Compute the change of a share, for evidence from −1 to 1."""
-    return torch.where(evidence > 0, rise * evidence, fall * evidence)
+def _opposition(gradient: Tensor, move: Tensor) -> Tensor:
+    """Measure whether the loss rises along a move, [n, 1]: 1 if it does so along every weight's
+    part of the move, and −1 if it falls along every one."""
+    slopes = gradient * move
+    return slopes.sum(1, keepdim=True) / (slopes.abs().sum(1, keepdim=True) + TINY)
+
+
+def _sample(values: Tensor) -> Tensor:
+    """Take evenly spaced columns of [n, w], on the CPU."""
+    count = values.shape[1]
+    if count > SAMPLE_VALUES:
+        values = values[:, torch.arange(SAMPLE_VALUES) * count // SAMPLE_VALUES]
+    return values.cpu()
 
 
 def _pieces(values: Tensor) -> list[slice]:
