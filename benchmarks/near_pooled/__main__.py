@@ -7,9 +7,12 @@ DIR has MNIST/raw and banking-questions. The task `lora` downloads all-MiniLM-L6
 longer than all others together. The parts:
 
     gap      simulated owners, with an exchange every 10 steps
-    stress   the same with 50 and 200 steps a round, ten times the rate, or a quarter of the owners
-             gone after a fifth of the steps
-    daemons  each script once through four real daemons
+    stress   the same with 30, 50 and 200 steps a round, ten times the rate, both, or a quarter of
+             the owners gone after a fifth of the steps
+    harm     the fragile scripts at four simulated owners, with 1.5 times the steps: in rounds of 10
+             and 30, and of 30 with ten times the rate
+    daemons  each script once through four real daemons; a fragile one in rounds of 10 and 30, with
+             and without a reported loss
     costs    bytes, time of a step and memory of dpsgd and scaffold, which run at the same time with
              two real daemons each; once for each seed
 
@@ -24,7 +27,8 @@ All methods take equal steps:
 Each finished run is appended to the results FILE, and is not run again. The tables show all its
 runs of the chosen tasks, owners and seeds. Exit code 1 if they miss a bound: scaffold closes 70 %
 of the gap between dpsgd and pooled; it is never more than 0.5 points or 1 % of the loss behind
-dpsgd; and it needs at most 1.3 times the bytes of a round, and 1.1 times the time of a step.
+dpsgd, or with a fragile script the spread of dpsgd's seeds; and it needs at most 1.3 times the
+bytes of a round, and 1.1 times the time of a step.
 """
 
 from __future__ import annotations
@@ -37,6 +41,7 @@ from pathlib import Path
 
 from benchmarks.helpers.processes import machine
 from benchmarks.near_pooled.daemons import LARGE
+from benchmarks.near_pooled.fragile import FRAGILE
 from benchmarks.near_pooled.measuring import measure_all
 from benchmarks.near_pooled.report import NEW, OLD, print_report
 from benchmarks.near_pooled.runs import (
@@ -52,7 +57,8 @@ from benchmarks.near_pooled.runs import (
 from benchmarks.near_pooled.tasks import TASKS
 from cli.local.daemons import interrupt_on_sigterm
 
-PARTS = ("gap", "stress", "daemons", "costs")
+PARTS = ("gap", "stress", "harm", "daemons", "costs")
+HARM_STRESSES = ("", "30-steps", "30-steps-10x-rate")
 OWNERS = (4, 8, 16)
 COST_STEPS = {"cnn": 400, "lora": 100, LARGE: 40}  # at most
 
@@ -65,7 +71,7 @@ def parse(argv: list[str] | None) -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    tasks = [*TASKS, LARGE]
+    tasks = [*TASKS, *FRAGILE, LARGE]
     methods = [method for method in METHODS if method != DEFAULT]
     add("parts", nargs="*", metavar="PART", help="default: all")
     add("--data", type=Path, required=True, metavar="DIR")
@@ -106,10 +112,23 @@ def plan(given: argparse.Namespace, methods: list[str], daemon_methods: list[str
             given.stress_owners, given.seeds, tasks, given.stresses, stressed
         )
     ]
+    fragile = [task for task in given.tasks if task in FRAGILE]
+    harm_steps = given.steps * 3 // 2
+    runs += [
+        Run("harm", task, method, OWNERS[0], seed, harm_steps, stress)
+        for seed, task, stress in product(given.seeds, fragile, HARM_STRESSES)
+        for method in (stressed if stress else methods)
+    ]
     runs.sort(key=lambda run: run.owners)
     runs += [
         Run("daemons", task, method, OWNERS[0], given.seeds[0], given.steps)
         for task, method in product(tasks, daemon_methods)
+    ]
+    runs += [
+        Run("daemons", task, method, OWNERS[0], given.seeds[0], harm_steps, stress, reports_loss)
+        for task, stress, reports_loss, method in product(
+            fragile, HARM_STRESSES[:2], (False, True), daemon_methods
+        )
     ]
     runs += [
         Run("costs", task, method, 2, seed, min(given.steps, COST_STEPS[task]))

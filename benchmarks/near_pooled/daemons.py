@@ -28,6 +28,7 @@ import gossipd
 from benchmarks.helpers.processes import descendants, peak_mb, tree_cpu_s
 from benchmarks.near_pooled import records
 from benchmarks.near_pooled.runs import LOCAL_STEPS, METHODS, Figures, Run
+from benchmarks.near_pooled.scripts import script_of
 from benchmarks.near_pooled.tasks import TASKS, Script, mlp
 from cli.local.daemons import LocalPeer, is_finished, local_peer, wait_until
 from learner import imports
@@ -44,8 +45,8 @@ def train_with_daemons(run: Run, data: Path) -> Figures:
     """Returns the first owner's score and costs, and the algorithm that its job had. Raises
     RuntimeError if a script fails, PeerFailed and TimeoutError."""
     training = {
-        "rounds": run.steps // LOCAL_STEPS,
-        "local_steps": LOCAL_STEPS,
+        "rounds": run.rounds,
+        "local_steps": run.local_steps,
         "min_peers": run.owners,
     }
     job = {"model": {"name": "script"}, "training": training} | METHODS[run.method]
@@ -143,19 +144,22 @@ def _run_script(run: Run, data: Path, owner: int, folder: Path, daemon_pid: int)
 
 
 def _train(run: Run, data: Path, owner: int) -> float | None:
-    if run.task == LARGE:
-        task = replace(TASKS["regression"], model=partial(mlp, LARGE_WIDTH), rate=1e-4)
-    else:
-        task = TASKS[run.task]
-    divided = task.load(data, max(run.owners, records.BANK_OWNERS), run.seed)
-    if run.task == LARGE:  # the test must not set the peak of memory
-        divided = replace(divided, test_x=divided.test_x[:32], test_y=divided.test_y[:32])
-    script = Script(task, divided, owner, steps=run.steps, seed=run.seed)
-    peer = gossipd.attach(script.model, script.optimizer, samples=len(script.rows))
-    for _ in range(run.steps):
-        script.step()
+    script = _large_script(run, data, owner) if run.task == LARGE else script_of(run, data, owner)
+    peer = gossipd.attach(script.model, script.optimizers, samples=script.samples)
+    for _ in range(run.rounds * run.local_steps):
+        loss = script.step()
+        if run.reports_loss:
+            peer.step(loss=loss)
     peer.wait()
     return script.score()
+
+
+def _large_script(run: Run, data: Path, owner: int) -> Script:
+    task = replace(TASKS["regression"], model=partial(mlp, LARGE_WIDTH), rate=1e-4)
+    divided = task.load(data, max(run.owners, records.BANK_OWNERS), run.seed)
+    # The test must not set the peak of memory.
+    divided = replace(divided, test_x=divided.test_x[:32], test_y=divided.test_y[:32])
+    return Script(task, divided, owner, steps=run.steps, seed=run.seed)
 
 
 def _fine_tune(run: Run, data: Path, owner: int, folder: Path) -> float | None:

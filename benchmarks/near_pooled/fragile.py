@@ -8,6 +8,7 @@ from __future__ import annotations
 import abc
 import math
 from collections.abc import Sequence
+from itertools import pairwise
 
 import torch
 from torch import Tensor, nn
@@ -21,7 +22,7 @@ TEST_RECORDS = 2000
 def network(*widths: int, activation: type[nn.Module] = nn.ReLU) -> nn.Sequential:
     """Linear layers of these widths, with an activation between them."""
     layers: list[nn.Module] = [nn.Linear(widths[0], widths[1])]
-    for inputs, outputs in zip(widths[1:-1], widths[2:], strict=True):
+    for inputs, outputs in pairwise(widths[1:]):
         layers += [activation(), nn.Linear(inputs, outputs)]
     return nn.Sequential(*layers)
 

@@ -13,7 +13,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from benchmarks.near_pooled.daemons import LARGE, LARGE_MB
+from benchmarks.near_pooled.fragile import FRAGILE
 from benchmarks.near_pooled.runs import METHODS, SIMULATED, STRESSES, Figures, Results, Run
+from benchmarks.near_pooled.scripts import scores_loss
 from benchmarks.near_pooled.tasks import TASKS
 from cli.tables import table
 
@@ -56,7 +58,7 @@ class Case:
         if not (means := self.means(OLD, method)):
             return None
         old, new = means
-        if not TASKS[self.task].scores_loss:
+        if not scores_loss(self.task):
             return new - old
         return 0.0 if new == old else 100 * (1 - new / old)
 
@@ -69,7 +71,7 @@ def cases_of(results: Results) -> list[Case]:
             key = (run.task, run.owners, run.stress)
             case = cases.setdefault(key, Case(*key, scores={}))
             case.scores.setdefault(run.method, {})[run.seed] = _score(run, figures)
-    order = [*TASKS, "", *STRESSES]
+    order = [*TASKS, *FRAGILE, "", *STRESSES]
     return sorted(
         cases.values(),
         key=lambda case: (order.index(case.task), order.index(case.stress), case.owners),
@@ -84,7 +86,7 @@ def closed_share(cases: Sequence[Case], method: str) -> float | None:
     for case in cases:
         if means := case.means("pooled", OLD, method):
             pooled, old, new = means
-            sign = -1 if TASKS[case.task].scores_loss else 1
+            sign = -1 if scores_loss(case.task) else 1
             gap += sign * (pooled - old)
             gain += sign * (new - old)
     return gain / gap if 0 < gap < math.inf else None
@@ -92,12 +94,19 @@ def closed_share(cases: Sequence[Case], method: str) -> float | None:
 
 def print_report(results: Results) -> bool:
     """Print all tables. Returns whether the bounds hold, as far as they are measured."""
-    cases = cases_of(results)
+    fragile = [case for case in cases_of(results) if case.task in FRAGILE]
+    cases = [case for case in cases_of(results) if case.task in TASKS]
     usual = [case for case in cases if not case.stress]
     _print_scores("Equal steps", usual)
     _print_scores("Under stress", [case for case in cases if case.stress])
+    _print_scores("Fragile scripts", fragile)
     _print_daemons(results)
-    verdicts = [*_check_gap(usual), *_check_worst(cases), *_check_costs(results)]
+    verdicts = [
+        *_check_gap(usual),
+        *_check_worst(cases),
+        *_check_harm(fragile, results),
+        *_check_costs(results),
+    ]
     print()
     for text, holds in verdicts:
         print(f"{text}: {'holds' if holds else 'MISSED'}")
@@ -106,12 +115,12 @@ def print_report(results: Results) -> bool:
 
 def _score(run: Run, figures: Figures) -> float:
     if figures["score"] is None:
-        return math.inf if TASKS[run.task].scores_loss else 0.0
+        return math.inf if scores_loss(run.task) else 0.0
     return float(figures["score"])
 
 
 def _shown(task: str, score: float) -> str:
-    return f"{score:.4f}" if TASKS[task].scores_loss else f"{score:.1f}"
+    return f"{score:.4f}" if scores_loss(task) else f"{score:.1f}"
 
 
 def _percent(share: float | None) -> str | None:
@@ -128,7 +137,7 @@ def _print_scores(title: str, cases: Sequence[Case]) -> None:
         means = dict(zip(measured, case.means(*measured), strict=False))
         scores = [_shown(case.task, means[name]) if name in means else None for name in methods]
         lead = case.lead(NEW)
-        unit = " %" if TASKS[case.task].scores_loss else ""
+        unit = " %" if scores_loss(case.task) else ""
         shown_lead = None if lead is None else f"{lead:+.1f}{unit}"
         rows.append([case.name, len(case.seeds(measured)), *scores, shown_lead])
     print(f"\n{title}: accuracy in per cent, or loss. LEAD is that of {NEW} over {OLD}.")
@@ -159,17 +168,44 @@ def _check_gap(cases: Sequence[Case]) -> list[tuple[str, bool]]:
 def _check_worst(cases: Sequence[Case]) -> list[tuple[str, bool]]:
     verdicts = []
     kinds = ((False, "points", MAX_POINTS_BEHIND), (True, "% of the loss", MAX_LOSS_PERCENT_BEHIND))
-    for scores_loss, unit, bound in kinds:
+    for is_loss, unit, bound in kinds:
         leads = [
             (lead, case.name)
             for case in cases
-            if TASKS[case.task].scores_loss == scores_loss and (lead := case.lead(NEW)) is not None
+            if scores_loss(case.task) == is_loss and (lead := case.lead(NEW)) is not None
         ]
         if leads:
             lead, name = min(leads)
             text = f"worst of {len(leads)} cases beside {OLD} ({name}): {lead:+.2f} {unit}"
             verdicts.append((f"{text} (at least -{bound:g})", lead >= -bound))
     return verdicts
+
+
+def _check_harm(cases: Sequence[Case], results: Results) -> list[tuple[str, bool]]:
+    """Name each case that is behind OLD. A run with daemons is compared with its own seed."""
+    verdicts = []
+    for case in cases:
+        if len(case.seeds((OLD, NEW))) < 2:
+            continue
+        old_scores = case.scores[OLD]
+        spread = max(old_scores.values()) - min(old_scores.values())
+        old, new = case.means(OLD, NEW)
+        excess = {case.name: new - old}
+        for run, figures in results.items():
+            is_of_case = (run.part, run.task, run.stress) == ("daemons", case.task, case.stress)
+            if is_of_case and run.seed in old_scores:
+                excess[f"daemons: {_name(run)}"] = _score(run, figures) - old_scores[run.seed]
+        verdicts += [
+            (f"{name}: {error:.4f} behind {OLD} (at most {spread:.4f})", error <= spread)
+            for name, error in excess.items()
+            if error > 0
+        ]
+    return verdicts
+
+
+def _name(run: Run) -> str:
+    parts = (run.task, run.stress, "with its loss" if run.reports_loss else "")
+    return ", ".join(part for part in parts if part)
 
 
 def _print_daemons(results: Results) -> None:
@@ -180,10 +216,11 @@ def _print_daemons(results: Results) -> None:
         method = figures["algorithm"]
         if method == NEW and figures["weighting"] == "equal":
             method = "scaffold-equal"
-        simulated = results.get(replace(run, part="gap", method=method))
+        part = "harm" if run.task in FRAGILE else "gap"
+        simulated = results.get(replace(run, part=part, method=method, reports_loss=False))
         rows.append(
             [
-                run.task,
+                _name(run),
                 run.method,
                 f"{figures['algorithm']}, {figures['weighting']}",
                 _shown(run.task, _score(run, figures)),

@@ -14,7 +14,7 @@ from typing import Any
 
 STEPS = 400
 LOCAL_STEPS = 10
-SIMULATED = ("gap", "stress")  # the parts without daemons
+SIMULATED = ("gap", "stress", "harm")  # the parts without daemons
 DEFAULT = "default"  # the method of a job that names no algorithm
 
 # The settings of each method's job. On a complete graph, the weights by records are FedAvg's.
@@ -53,7 +53,8 @@ STRESSES = {
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """One training. `stress` is a key of STRESSES, or empty."""
+    """One training. `stress` is a key of STRESSES, or empty. Only the guard reads a reported loss,
+    so that matters only with daemons."""
 
     part: str
     task: str
@@ -62,6 +63,7 @@ class Run:
     seed: int
     steps: int
     stress: str = ""
+    reports_loss: bool = False
 
     @property
     def conditions(self) -> Stress:
@@ -93,7 +95,7 @@ def read_results(file: Path) -> Results:
         if method := entry.get("forget"):
             results = {run: figures for run, figures in results.items() if run.method != method}
         else:
-            run = Run(*(entry.pop(field.name) for field in fields(Run)))
+            run = Run(*(entry.pop(field.name) for field in fields(Run) if field.name in entry))
             results[run] = entry
     return results
 

@@ -105,7 +105,9 @@ def simulate(run: Run, data: Path) -> float | None:
     training = {"rounds": run.rounds, "local_steps": run.local_steps}
     table = {"model": {"name": "script"}, "seed": run.seed, "training": training}
     job = job_from_table(table | METHODS[run.method], source=run.method)
-    leaving = random.Random(run.seed).sample(range(count), int(run.conditions.leaving_share * count))
+    leaving = random.Random(run.seed).sample(
+        range(count), int(run.conditions.leaving_share * count)
+    )
     leaves = tuple((job.training.rounds // 5 + 1, owner) for owner in leaving)
 
     peers = _lockstep(job, scripts, Conditions(leaves=leaves))
