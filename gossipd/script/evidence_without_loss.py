@@ -56,10 +56,18 @@ class ChangeHistory:
     """How far a script's recent turns have moved the weights. These lengths are not squared."""
 
     def __init__(self) -> None:
-        self.first_step: float | None = None
-        """The length of the script's first step."""
+        self._first_distances: list[float] = []  # after the first two steps
         self._recent: deque[float] = deque(maxlen=RECENT_TURNS)
         self._turns_since_discard = math.inf
+
+    @property
+    def needs_distance(self) -> bool:
+        """Whether this is one of the first two steps, which stand in for earlier turns."""
+        return not self._recent and len(self._first_distances) < 2
+
+    def add_distance(self, distance: float) -> None:
+        """Note how far the steps so far have moved the weights."""
+        self._first_distances.append(distance)
 
     def add(self, change: float) -> None:
         """Remember a turn's change, if it is finite."""
@@ -70,6 +78,7 @@ class ChangeHistory:
     def on_discard(self) -> None:
         """Note that the guard has discarded steps."""
         self._turns_since_discard = 0
+        self._first_distances.clear()
 
     def is_large(self, change: float, norm: float) -> bool:
         """Check whether a change of weights with this `norm` is far above the recent ones."""
@@ -87,21 +96,24 @@ class ChangeHistory:
         self, change: float, norm: float, *, steps: int, has_gradients: bool
     ) -> StepInquiry | None:
         """Open an inquiry into a large turn of so many `steps`, unless its size is explained."""
-        if not self._recent:
-            # The first gradient has no earlier one to be compared with. A healthy model may have a
-            # long way to go, but it does not go most of that in its first step.
-            first_step = self.first_step or 0.0
-            if change < 2 * first_step and steps > WATCHED_STEPS:
-                return StepInquiry(change, Movement.WRECKED, usual_change=0.0, steps=steps)
-            if has_gradients or change < JUMP * steps * first_step:
-                return None
-            return StepInquiry(change, Movement.FAR, usual_change=0.0, steps=steps)
-        if has_gradients or change <= max(norm, MIN_SCALE):  # as after a warm-up or a restart
+        if self._recent:
+            # A warm-up or a restart of the rate seldom moves the weights by their whole norm.
+            is_explained = has_gradients or change <= max(norm, MIN_SCALE)
+        elif self.needs_distance:
+            is_explained = True  # one step can be compared with nothing
+        else:
+            # A new model may have a long way to go. Then its first step is long, and its second
+            # one goes on by at least half as much. No earlier gradient can show a bad first batch.
+            first, second = self._first_distances
+            is_first_bad = first > max(norm, MIN_SCALE) and second < 1.5 * first
+            is_explained = not is_first_bad and (has_gradients or change < JUMP * steps * first)
+        if is_explained:
             return None
         # A model that leaves a plateau may look wrecked, but does so again after a discard.
         is_repeated = self._turns_since_discard < RECENT_TURNS
         movement = Movement.FAR if is_repeated else self.movement(change, norm)
-        return StepInquiry(change, movement, usual_change=max(self._recent), steps=steps)
+        usual = max(self._recent, default=0.0)
+        return StepInquiry(change, movement, usual_change=usual, steps=steps)
 
 
 class GradientHistory(LossHistory):

@@ -131,8 +131,8 @@ class ScriptGuard:
         self._signals.add_steps(max(1, steps - turn.checked_steps))
         turn.checked_steps = steps
         self._recovery.measure_first_step()
-        if self._turn_changes.first_step is None:
-            self._turn_changes.first_step = self._change(turn)
+        if self._turn_changes.needs_distance:
+            self._turn_changes.add_distance(self._change(turn))
         needs_check = self.is_waiting or turn_left <= 0 or run_left <= MAX_EXTRA_STEPS
         if not needs_check and not self._signals.is_free_to_read:
             return

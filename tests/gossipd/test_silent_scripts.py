@@ -70,6 +70,18 @@ def test_an_accident_does_not_reach_the_partner(tmp_path, task, optimizer, loop,
         assert odd.train_together(tmp_path, scripts, **job).error < healthy.error + 0.02, step
 
 
+@pytest.mark.parametrize(
+    ("task", "loop", "accidents"),
+    [
+        (silent.Saturating, "plain", {0: ("target", 999999)}),
+        (silent.Classes, "by hand", {3: (1, 999999)}),
+    ],
+)
+def test_a_first_turn_that_wrecks_the_model_is_discarded(tmp_path, task, loop, accidents):
+    outcome = odd.train_together(tmp_path, pair(task, "sgd", loop, accidents), rounds=2)
+    assert "round 1 made the model worse" in outcome.warnings[0]
+
+
 @pytest.mark.parametrize("step", [0, 2, STEPS, 2 * STEPS - 1, 4 * STEPS - 1])
 @pytest.mark.parametrize("delay", [0, 2])
 def test_gradients_may_be_read_late(learner, training, monkeypatch, step, delay):
