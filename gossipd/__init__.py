@@ -13,10 +13,10 @@ gossipd's own programs, and is not for scripts.)
 
 from __future__ import annotations
 
-import contextlib
 import importlib
-import os
 from typing import TYPE_CHECKING, Any
+
+from gossipd.system import folders as _folders  # noqa: F401  # it notes the working directory now
 
 if TYPE_CHECKING:
     from gossipd.attaching import attach
@@ -48,11 +48,6 @@ __all__ = [
     "start",
     "total",
 ]
-
-# The working directory before a library such as Hydra changes it (`client.locate`).
-_FIRST_FOLDER = ""
-with contextlib.suppress(OSError):  # it may have been deleted
-    _FIRST_FOLDER = os.getcwd()
 
 # Imported when first used, because `gossipctl` uses the client only.
 _MODULES = {

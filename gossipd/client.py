@@ -19,8 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import SplitResult, quote, urlsplit
 
-from gossipd import _FIRST_FOLDER
-from gossipd.system.folders import data_folder
+from gossipd.system.folders import FIRST_FOLDER, data_folder
 from gossipd.system.names import fits_socket
 
 # `http.client` and `ssl` are imported by the functions that use them, and there are no dataclasses:
@@ -208,7 +207,7 @@ def _anchored(path: str | os.PathLike[str]) -> Path:
 
     The program may have done so already. So a relative path that does not exist is also looked for
     where the program has imported gossipd."""
-    earlier = Path(_FIRST_FOLDER, path)
+    earlier = Path(FIRST_FOLDER, path)
     if os.path.exists(earlier) and not os.path.exists(path):
         return earlier
     try:

@@ -11,6 +11,12 @@ import re
 import sys
 from pathlib import Path
 
+# The working directory at `import gossipd`, before a library such as Hydra changes it.
+try:
+    FIRST_FOLDER = os.getcwd()
+except OSError:  # it was deleted
+    FIRST_FOLDER = ""
+
 # The default data directory, for help texts.
 DATA_FOLDER_TEXT = (
     r"AppData\Local\gossipd\data" if sys.platform == "win32" else "$XDG_DATA_HOME/gossipd"

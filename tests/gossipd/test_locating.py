@@ -1,5 +1,7 @@
 """Relative paths to a daemon survive a change of the working directory."""
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -13,7 +15,7 @@ def first_folder(tmp_path_factory, monkeypatch):
     (folder / "outputs").mkdir()
     add_daemon(folder / "peer")
     monkeypatch.chdir(folder)
-    monkeypatch.setattr("gossipd.client._FIRST_FOLDER", str(folder))
+    monkeypatch.setattr("gossipd.client.FIRST_FOLDER", str(folder))
     monkeypatch.delenv("GOSSIPD_SOCKET", raising=False)
     return folder
 
@@ -58,3 +60,14 @@ def test_a_socket_stays_relative_where_only_that_fits(first_folder, monkeypatch)
     add_daemon(first_folder / ("d" * 100) / "peer")
     monkeypatch.chdir("d" * 100)
     assert locate(data_dir="peer").socket_path == Path("peer/control.sock")
+
+
+@pytest.mark.long
+def test_the_import_of_the_package_notes_the_working_directory(first_folder):
+    script = """
+import os, gossipd
+os.chdir("outputs")
+from gossipd.client import locate
+assert locate(data_dir="peer").socket_path.exists()
+"""
+    subprocess.run([sys.executable, "-c", script], check=True)

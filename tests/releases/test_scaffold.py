@@ -29,7 +29,8 @@ model.name = "script"
 training = {{ rounds = {ROUNDS}, local_steps = 5, min_peers = 2 }}
 """
 SCRIPT = f"""
-import json, sys, threading, torch, gossipd
+import json, sys, threading
+import torch, gossipd
 
 config = gossipd.config(lr=0.1)
 curvature, optimum = (1, 0) if "ann" in sys.argv else (4, 1)

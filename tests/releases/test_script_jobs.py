@@ -15,7 +15,8 @@ BEFORE = next(release.commit for release in RELEASES if release.version == "0.4.
 # Each step adds 1 to the weight, with or without a correction. While the file `slow` exists, a step
 # takes 0.2 s.
 SCRIPT = """
-import json, pathlib, time, torch, gossipd
+import json, pathlib, time
+import torch, gossipd
 
 model = torch.nn.Linear(1, 1, bias=False)
 torch.nn.init.zeros_(model.weight)
