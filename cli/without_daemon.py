@@ -57,7 +57,8 @@ def local_data_dir(target: Target, arguments: argparse.Namespace) -> Path | None
     """The data directory of the daemon that is meant, None if it is not known to be here."""
     folder = data_dir_of(arguments.data_dir)
     is_named = arguments.data_dir or (os.environ.get("GOSSIPD_DATA_DIR") and not arguments.socket)
-    is_meant = not target.url and (is_named or target.socket_path == folder / "control.sock")
+    has_socket = target.socket_path.absolute() == folder.absolute() / "control.sock"
+    is_meant = not target.url and (is_named or has_socket)
     return folder.absolute() if is_meant and os.path.isfile(folder / "state.db") else None
 
 

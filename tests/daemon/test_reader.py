@@ -261,4 +261,4 @@ def test_a_daemon_that_starts_is_awaited_and_asked(ctl, monkeypatch):
         code, out, err = ctl("privacy", "sent")
     assert (code, err) == (0, "")
     assert out.startswith("nothing was sent in the last 30 days")
-    assert [target.socket_path for target in asked] == [Path("a/control.sock")]
+    assert [target.socket_path for target in asked] == [Path("a/control.sock").absolute()]
