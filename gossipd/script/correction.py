@@ -41,6 +41,9 @@ LEARNER_BYTES = 44
 MAX_MEMORY_SHARE = 0.25
 MAX_FREE_SHARE = 0.5
 
+# The bytes that have fitted, by device. When the script attaches again, they may be in use already.
+_granted_bytes: dict[Any, int] = {}
+
 
 def why_not_corrected(optimizers: Optimizers | None, parameters: Sequence[Tensor]) -> str:
     """Say why a script's gradients cannot be corrected, or return ''."""
@@ -67,6 +70,8 @@ def _why_too_little_memory(parameters: Sequence[Tensor]) -> str:
         device = weight.device if weight.is_cuda else torch.device("cpu")
         needed[device] = needed.get(device, 0) + SCRIPT_BYTES * weight.numel()
     for device, size in needed.items():
+        if size <= _granted_bytes.get(device, 0):
+            continue
         if device.type == "cuda":
             place = "GPU"
             free, total = torch.cuda.mem_get_info(device)
@@ -80,6 +85,7 @@ def _why_too_little_memory(parameters: Sequence[Tensor]) -> str:
                 f"there is too little memory: it would take {size / 1e9:.1f} of this {place}'s"
                 f" {total / 1e9:.0f} GB, of which {free / 1e9:.1f} are free"
             )
+        _granted_bytes[device] = size
     return ""
 
 

@@ -19,7 +19,7 @@ has its own share of both, which follows the evidence:
 - the momentum's factor `beta` rises while the mean gradient says that the loss still falls along
   the momentum, and halves when it does not.
 Two further tests look at the whole model:
-- it has *overshot* if the mean gradient opposes most of its last move. That halves all gains;
+- it has *overshot* if the mean gradient opposes most of its last move. That lowers all gains;
 - it *retreats* if the mean gradient leads back to where it was many rounds ago. A GAN's players
   circle like that, although each move goes downhill. That halves the `limit` of all factors.
 With gains and factors at zero, this is D-PSGD. All evidence comes from the models and trackers, so
@@ -232,7 +232,10 @@ class Scaffold(Algorithm):
         `mean_gradient` is a `_sample`. Returns what the next round's tests need."""
         has_overshot = _opposition(mean_gradient, _sample(self._history.momentum)) > OVERSHOOT
         if has_overshot.any():
-            new.gain.mul_(torch.where(has_overshot, BACK_OFF, 1.0).to(STORED))
+            # Near the optimum, tiny moves overshoot too, but the mean gradient is small then.
+            correction_norm = _sample(new.correction).float().norm(dim=1, keepdim=True)
+            severity = mean_gradient.norm(dim=1, keepdim=True) / (correction_norm + TINY)
+            new.gain.mul_((1 - BACK_OFF * has_overshot * severity.clamp(max=1)).to(STORED))
 
         start = _sample(self.memory["start"])
         past = self.memory.get("past", start).cpu()

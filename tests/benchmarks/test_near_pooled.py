@@ -47,6 +47,28 @@ def test_the_bounds_follow_from_the_runs_that_both_methods_have(more, holds, lin
     assert line in capsys.readouterr().out
 
 
+@pytest.mark.parametrize(
+    ("simulated", "live", "holds"), [(1.9, 1.9, True), (4.0, 1.0, False), (1.0, 2.1, False)]
+)
+def test_a_fragile_script_may_be_behind_by_the_spread_of_the_seeds(simulated, live, holds):
+    results = scores("gan", dpsgd=1.0, scaffold=simulated)
+    results |= scores("gan", seed=2, dpsgd=2.0, scaffold=2.0)
+    figures = {"score": live, "algorithm": "scaffold", "weighting": "samples"}
+    results[Run("daemons", "gan", "default", 4, 1, 400, reports_loss=True)] = figures
+    assert print_report(results) == holds
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("task", ["heads", "shifted"])
+def test_the_default_does_not_harm_a_fragile_script(task):
+    with torch_threads(1), torch.random.fork_rng(devices=[]):
+        plain, corrected = (
+            simulate(Run("harm", task, method, 3, 7, 450, "30-steps"), Path())
+            for method in ("dpsgd", "scaffold")
+        )
+    assert corrected < 1.25 * plain
+
+
 def test_a_cost_is_the_median_ratio_of_the_runs_side_by_side(capsys):
     pairs_ms = [(2.0, 2.4), (3.0, 3.0), (1.0, 5.0)]
     results = {

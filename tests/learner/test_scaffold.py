@@ -5,6 +5,7 @@ import dataclasses
 import numpy
 import pytest
 import torch
+from numpy.linalg import norm
 
 from learner.algorithms import scaffold
 from learner.exchange.wire_format import format_of
@@ -16,32 +17,43 @@ from tests.learner.quadratics import PATH, PLAIN, Quadratics, begin, play, play_
 STEPS = 3
 
 
+def opposition(gradient, move):
+    slopes = gradient * move
+    return slopes.sum(1, keepdims=True) / (abs(slopes).sum(1, keepdims=True) + 1e-30)
+
+
 def reference(gradients, w, x, lr):
     """The equations of docs/algorithms.md. Yields the models after each round."""
-    c = m = beta = numpy.zeros_like(x)
-    gain = numpy.full_like(x, 0.3)
-    limit = 0
+    c = capped = m = beta = numpy.zeros_like(x)
+    gain = numpy.full_like(x, 0.25)
+    limit = 0.8
+    past = x
+    retreat = 0
     while True:
         y = x
         d = 0
         for step in range(STEPS):
             d = d + gradients(y) / STEPS
-            y = y - lr * (gradients(y) + gain * c) + (beta * m if step == 0 else 0)
+            y = y - lr * (gradients(y) + gain * capped) + (beta * m if step == 0 else 0)
         t = d + 0.9 * c
         mixed = w @ y
         own = y - x - beta * m
         joint = mixed - x - beta * m
         drift = numpy.sign(c) * (own - joint) / (abs(own) + abs(joint))
         drift *= numpy.minimum(1, (abs(d + gain * c) + abs(w @ t)) / (abs(c) + 1e-30))
-        gain = numpy.clip(gain + numpy.where(drift > 0, 0.4, 0.6) * drift, 0, 1)
+        gain = numpy.clip(gain + numpy.where(drift > 0, 0.25, 0.5) * drift, 0, 1)
         next_c = 0.9 * c + w @ t - t
-        gain = numpy.where(c * next_c < 0, gain / 2, gain)
+        gain = numpy.where(c * next_c < 0, 0, gain)
         c = next_c
-        slope = (w @ t) * m
-        evidence = -slope.sum(1, keepdims=True) / (abs(slope).sum(1, keepdims=True) + 1e-30)
-        limit = numpy.clip(limit + numpy.where(evidence > 0, 0.3, 0.03) * evidence, 0, 0.7)
-        m = beta * m + joint
-        beta = numpy.minimum(numpy.where(slope < 0, beta + 0.15, beta / 2), limit)
+        capped = numpy.clip(c, -2 * abs(d), 2 * abs(d))
+        severity = numpy.minimum(1, norm(w @ t, axis=1) / norm(c, axis=1))[:, None]
+        gain = numpy.where(opposition(w @ t, m) > 0.5, (1 - severity / 2) * gain, gain)
+        retreats = numpy.minimum(retreat, opposition(w @ t, x - past)) > 0.25
+        retreat = opposition(w @ t, x - past)
+        limit = numpy.where(retreats, limit / 2, numpy.minimum(0.8, limit + 0.01))
+        past = past + (x - past) / 20
+        beta = numpy.minimum(numpy.where((w @ t) * m < 0, beta + 0.25, beta / 2), limit)
+        m = mixed - x
         x = mixed
         yield x
 
@@ -81,6 +93,18 @@ def test_unequal_peers_come_much_closer_to_the_joint_optimum_than_with_dpsgd(opt
         models = play(algorithm, torch.full((5, 5), 1 / 5), range(1, 41))
         errors[name] = float((models - problem.optimum()).norm())
     assert errors["scaffold"] < errors["dpsgd"] / 4
+
+
+@pytest.mark.parametrize("sample", [3, 4])
+def test_players_that_circle_lose_their_momentum(monkeypatch, sample):
+    monkeypatch.setattr(scaffold, "SAMPLE_VALUES", sample)
+    game = Quadratics.random(3)
+    rotation = torch.tensor([[0.3, 2.0], [-2.0, 0.3]])
+    game.a[:] = torch.block_diag(rotation, rotation)
+    algorithm = begin("scaffold", game, local_steps=STEPS)
+    models = play(algorithm, torch.full((3, 3), 1 / 3), range(1, 81))
+    assert algorithm.memory["limit"].max() < 0.4
+    assert (models[0] - game.optimum()).norm() < game.optimum().norm()
 
 
 def test_a_peer_without_partners_trains_as_it_would_alone():

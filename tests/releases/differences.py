@@ -32,6 +32,11 @@ SHARED_TENSOR = (
     " message that a subclass kept changed with them, and a change of the message changed them."
 )
 
+HARMFUL_SCAFFOLD = (
+    "The correction had no cap, and could end far behind plain averaging. It has one now, and backs"
+    " off by other rules, as does the momentum."
+)
+
 CORRECTED: tuple[Corrected, ...] = (
     Corrected("jobs", "*, async", BEFORE_EDGES, ASYNC),
     Corrected("own code", "*, async", ("10f101a",), ASYNC),
@@ -95,4 +100,6 @@ CORRECTED: tuple[Corrected, ...] = (
         "The learning rate followed the Trainer's own steps: it never came down in a shorter run,"
         " and began anew at a peer that joined late. It follows the run now.",
     ),
+    Corrected("jobs", "scaffold, *", ("e15a8e4d",), HARMFUL_SCAFFOLD),
+    Corrected("own code", "cautious scaffold, *", ("e15a8e4d",), HARMFUL_SCAFFOLD),
 )

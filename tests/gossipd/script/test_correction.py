@@ -47,7 +47,7 @@ def linear():
 
 
 def loss_of(model, step):
-    return model(torch.tensor([[1.0, -2.0, step]])).square().mean()
+    return model(torch.tensor([[1.0, -2.0, step + 0.5]])).square().mean()
 
 
 def by_hand(model, optimizer, added, *, clip=None):
@@ -155,23 +155,66 @@ def test_each_of_several_optimizers_divides_by_its_own_steps():
     assert turn.mean().tolist() == [2.0, 3.0]
 
 
-def test_a_weight_without_a_gradient_follows_the_partners_unless_it_is_frozen_or_unused_by_all():
-    model = nn.ParameterList([torch.ones(1) for _ in range(4)])
-    used, unused_here, frozen, unused_by_all = model
+class Masking(torch.optim.SGD):
+    def step(self):
+        self.param_groups[0]["params"][0].grad.zero_()
+        super().step()
+
+
+def mask_in_a_later_hook(weight, optimizer):
+    def mask(*_):
+        weight.grad.zero_()
+
+    weight.data.zero_()
+    optimizer.param_groups[0]["weight_decay"] = 0.1
+    optimizer.register_step_pre_hook(mask)
+
+
+WAYS_TO_HOLD = {
+    "a masked gradient": lambda weight, _: weight.grad.zero_(),
+    "no gradient": lambda weight, _: setattr(weight, "grad", None),
+    "frozen": lambda weight, _: weight.requires_grad_(False).grad.zero_(),
+    "a rate of zero": lambda _, optimizer: optimizer.param_groups[0].update(lr=0.0),
+    "taken out": lambda _, optimizer: optimizer.param_groups[0].update(params=[]),
+    "a mask in the step": lambda _, optimizer: setattr(optimizer, "__class__", Masking),
+    "pruned in a hook": mask_in_a_later_hook,
+}
+
+
+@pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
+@pytest.mark.parametrize("hold", WAYS_TO_HOLD.values(), ids=WAYS_TO_HOLD)
+def test_what_a_script_holds_still_stays_still(hold, dtype):
+    Masking(linear().parameters())  # gives the class its hooks
+    model = nn.ParameterList([torch.full((3,), 0.3, dtype=dtype) for _ in range(2)])
+    held, free = model
+    optimizer = sgd([{"params": [held]}, {"params": [free]}])
+    turn = Corrected(model, optimizer)
+    for step in range(4):  # it is held from the middle of the first turn on
+        if step == 2:
+            turn.begin(lookahead=3.0)
+        for weight in model:
+            weight.grad = torch.ones_like(weight)
+        if step:
+            hold(held, optimizer)
+        before = held.detach().clone()
+        optimizer.step()
+        assert torch.equal(held, before) == (step > 0)
+    assert free.min() > 2
+
+
+def test_a_masked_value_only_decays_as_it_does_alone():
+    model = nn.ParameterList([torch.ones(2)])
     optimizer = sgd(model.parameters(), weight_decay=1.0)
     turn = Corrected(model, optimizer)
-    frozen.requires_grad_(False)
-    assert turn.correction.tolist() == [-3 / 8, -2 / 8, -1 / 8, 0]
-    used.sum().backward()
+    turn.begin(lookahead=1.0)
+    model[0].grad = torch.tensor([0.0, 1.0])
     optimizer.step()
-    assert unused_here.item() == pytest.approx(1 - 0.05 * (1 - 2 / 8))
-    assert frozen.item() == unused_by_all.item() == 1
-    assert turn.mean().tolist() == [1, 0, 0, 0]
+    assert model[0].tolist() == pytest.approx([0.95, 2 - 0.05 * (2 + 1 - 2 / 8)])
 
 
 def test_the_lookahead_comes_within_the_first_step_so_that_a_clamp_follows_it():
     model = nn.ParameterList([torch.ones(1)])
-    optimizer = torch.optim.SGD(model.parameters(), lr=0.0)
+    optimizer = torch.optim.SGD(model.parameters(), lr=1e-5)
     turn = Corrected(model, optimizer)
     turn.begin(lookahead=-2.0)
     seen = []
@@ -180,7 +223,7 @@ def test_the_lookahead_comes_within_the_first_step_so_that_a_clamp_follows_it():
         model[0].sum().backward()
         optimizer.step()
         model[0].data.clamp_(min=0.25).add_(1)
-    assert seen == [1, 1.25, 2.25]
+    assert seen == pytest.approx([1, 1.25, 2.25], abs=1e-4)
 
 
 def test_sparse_gradients_stay_as_they_are():
@@ -223,18 +266,28 @@ def test_an_optimizer_that_replaces_the_attached_one_is_corrected():
     turn.optimizers.follow(model.parameters)
     later = sgd(model.parameters())
     for _ in range(3):
-        model.weight.grad = torch.zeros(2, 3)
+        model.weight.grad = torch.ones(2, 3)
         later.step()
-    assert torch.equal(model.weight.grad.flatten(), turn.correction[:6])
+    assert torch.equal(model.weight.grad.flatten(), 1 + turn.correction[:6])
 
 
-def test_the_reasons_for_no_correction(monkeypatch):
+def test_the_reasons_for_no_correction():
     weights = list(linear().parameters())
     assert why_not_corrected(Optimizers(sgd(weights)), weights) == ""
     assert "no optimizer" in why_not_corrected(None, weights)
     assert "LBFGS" in why_not_corrected(Optimizers(torch.optim.LBFGS(weights)), weights)
-    monkeypatch.setattr(correction, "usable_memory_bytes", lambda: 1000)
-    assert "too little memory" in why_not_corrected(Optimizers(sgd(weights)), weights)
+
+
+@pytest.mark.parametrize("scarce", ["usable_memory_bytes", "free_memory_bytes"])
+def test_too_little_memory_is_a_reason_unless_the_script_has_its_share_already(monkeypatch, scarce):
+    weights = list(linear().parameters())
+    monkeypatch.setattr(correction, "_granted_bytes", {})
+    reasons = []
+    for size in (500, 5000, 500):
+        monkeypatch.setattr(correction, scarce, lambda size=size: size)
+        reasons.append(why_not_corrected(Optimizers(sgd(weights)), weights))
+    assert "too little memory" in reasons[0]
+    assert reasons[1:] == ["", ""]
 
 
 @pytest.mark.long

@@ -47,3 +47,22 @@ def test_on_macos_a_thread_ends_a_process_that_exceeds_its_limit():
         "time.sleep(30)"
     )
     assert done.returncode == 4
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads Linux's files")
+@pytest.mark.parametrize(
+    ("high", "stat", "free"),
+    [
+        ("max", "anon 1000\nshmem 0", 9 * 1024),
+        ("5000", "anon 1000\nfile 3500\nshmem 500", 3500),
+        ("5000", "shmem 1\ntotal_rss 2000\ntotal_shmem 500", 2500),
+        ("5000", "anon 6000", 0),
+    ],
+)
+def test_free_memory_is_the_least_of_machine_and_groups(tmp_path, monkeypatch, high, stat, free):
+    (tmp_path / "meminfo").write_text("MemFree: 1 kB\nMemAvailable:   9 kB\n")
+    (tmp_path / "memory.high").write_text(high)
+    (tmp_path / "memory.stat").write_text(stat)
+    monkeypatch.setattr(machine, "MEMINFO", tmp_path / "meminfo")
+    monkeypatch.setattr(machine, "THROTTLING_CGROUPS", ((tmp_path, "memory.high"),))
+    assert machine.free_memory_bytes() == free
