@@ -102,8 +102,8 @@ def _check_version(path: Path) -> None:
     if found > VERSION:
         raise DirectoryTooNew(
             f"{path.parent} was written by a later version of gossipd (its data have version"
-            f" {found}, this program supports {VERSION}); install that version again, or return"
-            " to the data from before the update with gossipd downgrade"
+            f" {found}, this program supports {VERSION}); install that version again. Its"
+            " gossipd downgrade returns to the data from before the update"
         )
 
 

@@ -109,8 +109,6 @@ def attach(
         raise Refused("`shared` tensors would get no noise: in a private script, leave it out")
     model = declared.model
     optimizers = None if optimizer is None else Optimizers(optimizer)
-    if evaluate is not None:
-        evaluate = in_evaluation_mode(model, evaluate)
     if alone or is_alone():
         return _peer_without_daemon(trained, ranks, optimizers, steps, evaluate)
     target = locate(data_dir=data_dir)
@@ -170,6 +168,8 @@ def _peer_without_daemon(
     if (metrics_file := os.environ.get("GOSSIPD_FIGURES")) and ranks.is_first:  # gossipctl compare
         # Other weights cannot be put into a model without the script's other processes.
         weights = trained.weights if ranks.count == 1 else None
+        if evaluate is not None:
+            evaluate = in_evaluation_mode(trained.declared.model, evaluate)
         evaluations = Evaluations(evaluate, trained.modules)
         atexit.register(write_metrics, Path(metrics_file), evaluations.answer, weights)
     return peer
@@ -220,6 +220,8 @@ class _Script:
         trained = self.trained
         model = trained.declared.model
         uncorrected = why_not_corrected(self.optimizers, trained.exchanged_parameters())
+        if not self.ranks.all(not uncorrected):
+            uncorrected = uncorrected or "another of its processes has too little memory"
         changing = trained.declared.shared() | trained.declared.personal()
         properties = properties_of(model, self.agree, self.ranks, excluded=changing)
         return Hello(

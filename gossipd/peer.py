@@ -21,7 +21,7 @@ from typing import Any
 from gossipd.script.compiler import hide_methods, is_capturing
 from gossipd.script.connection import Attachment, Connection
 from gossipd.script.end_warnings import EndWarnings
-from gossipd.script.evaluations import Evaluations, Metrics
+from gossipd.script.evaluations import Evaluations, LateEvaluations, Metrics, in_evaluation_mode
 from gossipd.script.handover import Handover
 from gossipd.script.later_steps import claim_steps, watch_later_steps
 from gossipd.script.optimizers import Optimizers
@@ -106,11 +106,16 @@ class Peer:
         self._end_warnings = EndWarnings(is_enabled=not in_trainer)
         handover = Handover(trained, optimizers, ranks)
         connection = Connection(attach, ranks)
+        self._late_evaluations: Evaluations | LateEvaluations = Evaluations(None)
+        if evaluate is not None:
+            self._late_evaluations = LateEvaluations(evaluate, trained.modules)
+            evaluate = in_evaluation_mode(trained.declared.model, evaluate)
         evaluations = Evaluations(evaluate, trained.modules, ranks)
         turns = Turns(
             self,
             connection,
             handover=handover,
+            evaluations=evaluations,
             ranks=ranks,
             optimizers=optimizers,
             privately=privately,
@@ -300,7 +305,9 @@ class Peer:
 
     def evaluated(self) -> dict[str, Any]:
         """Call the script's `evaluate` with the current weights; see `Evaluations.answer`."""
-        return {"figures": {}} if self._training is None else self._training.evaluations.answer()
+        if self._training is None:
+            return self._late_evaluations.answer()
+        return self._training.evaluations.answer()
 
 
 class _MethodHider:

@@ -187,7 +187,7 @@ class Gan(FragileScript):
         points = torch.stack(self._real_and_generated(self._test_owners()))
         directions = functional.normalize(self._normal(2, 64), dim=0)
         real, generated = (points @ directions).sort(1).values
-        return (real - generated).abs().mean()
+        return functional.l1_loss(generated, real)
 
 
 class Ppo(FragileScript):

@@ -9,6 +9,7 @@ Start with `protocol` and `turns`. The modules by subject:
 - the script's optimizers: `optimizers`, `slow_weights`, `momentum`, `correction`, `private_steps`;
 - hooks into PyTorch: `step_hooks`, `gradient_hooks`, `later_steps`, `compiler`;
 - its losses and metrics: `losses`, `evaluations`, `record_count`, `comparison`;
-- the guard against bad updates: `outliers`, `evidence`, `recovery`, `running_statistics`;
+- the guard against bad updates: `outliers`, `signals`, `gradient_norms`, `evidence`,
+  `evidence_without_loss`, `recovery`, `optimizer_state`, `running_statistics`;
 - its processes and its job: `ranks`, `process_peers`, `preemption`, `plan`.
 """

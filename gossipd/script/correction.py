@@ -13,7 +13,8 @@ Rules kept here:
 - the outer momentum's *lookahead* is added to the weights within a turn's first step. So code that
   runs after each step, such as a clamp, sees it before any forward pass does;
 - sparse gradients are neither added up nor corrected, because that would make them dense;
-- each process keeps its part of the sum in float32, and of the correction in bfloat16.
+- each process keeps its part of the sum in float32, and of the correction in bfloat16. During the
+  step with the lookahead, it also has a copy of the weights.
 """
 
 from __future__ import annotations
@@ -34,8 +35,8 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 # What the algorithm needs for each trained value, beyond what dpsgd needs (docs/measurements.md).
-SCRIPT_BYTES = 8
-LEARNER_BYTES = 44
+SCRIPT_BYTES = 12
+LEARNER_BYTES = 46
 # It may take so much of a machine's or a GPU's memory, and of what is free before the first step.
 # Guesses: training needs the rest.
 MAX_MEMORY_SHARE = 0.25
@@ -105,9 +106,9 @@ class _Slot:
 
 @dataclass(frozen=True, slots=True)
 class _Move:
-    """A `lookahead` that was added to this process's `values` of a weight."""
+    """A `lookahead` that was added to this process's part of a weight."""
 
-    values: Tensor
+    weight: Tensor
     before: Tensor
     lookahead: Tensor
 
@@ -183,8 +184,9 @@ class GradientCorrection:
         """Take the lookahead back from the values that the optimizer has not changed."""
         while self._moves:
             move = self._moves.pop()
-            values = plain(move.values)
-            assign(move.values, values.where(values != move.result(), move.before))
+            part = local_part(move.weight)  # the optimizer may have replaced its `data`
+            values = plain(part)
+            assign(part, values.where(values != move.result(), move.before))
 
     def _correct(self, optimizer: Any) -> None:
         """Add the optimizer's gradients to their sums, and then the correction to the gradients."""
@@ -229,7 +231,7 @@ class GradientCorrection:
         values = local_part(slot.weight)
         before = plain(values).clone()
         is_free = (gradient.abs() > 0) & (before != 0)  # a masked overflow is NaN
-        move = _Move(values, before, slot.lookahead.to(before.device).mul_(is_free))
+        move = _Move(slot.weight, before, slot.lookahead.to(before.device).mul_(is_free))
         assign(values, move.result())
         self._moves.append(move)
         slot.lookahead = None

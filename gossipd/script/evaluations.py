@@ -11,12 +11,15 @@ from __future__ import annotations
 import base64
 import contextlib
 import hashlib
+import inspect
 import itertools
 import random
+import weakref
 from array import array
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from gossipd.script.protocol import Refused
 from gossipd.script.ranks import Ranks
 from gossipd.script.record_count import CountedMetrics, RecordCounter
 from gossipd.script.subclasses import plain
@@ -55,14 +58,20 @@ class Evaluations:
 
         `figures` has the metrics, and `predictions` the outputs if the script returns any.
         Otherwise, `counted` is a lower bound on the records behind the accuracy, if one is known.
-        After an unreadable result, `evaluate` is not called again. All processes call this, and
-        only the result of the first one counts."""
-        with self._record_counter.watching():
-            result: Any = self._evaluate() if self._evaluate is not None else {}
+        After an unreadable result, `evaluate` is not called again."""
+        return self._read(self._call())
+
+    def answer_together(self) -> dict[str, Any]:
+        """Like `answer`, but all processes call this, and only the first one's result counts."""
+        result = self._call()
         answer = self._read(result if self._ranks.is_first else {})
         if self._ranks.share(self._evaluate is None):
             self._evaluate = None
         return answer
+
+    def _call(self) -> Any:
+        with self._record_counter.watching():
+            return self._evaluate() if self._evaluate is not None else {}
 
     def _read(self, result: Any) -> dict[str, Any]:
         try:
@@ -100,6 +109,29 @@ class Evaluations:
             self._evaluate = None
             say(f"evaluate: {error}; the network's metrics have no further evaluation")
         return answer
+
+
+class LateEvaluations:
+    """Calls a script's `evaluate` after its run, without keeping its model alive."""
+
+    def __init__(self, evaluate: Callable[[], Metrics], models: Sequence[Any]) -> None:
+        self._models = [weakref.ref(model) for model in models]
+        self._reference: Callable[[], Callable[[], Metrics] | None] = lambda: evaluate
+        if inspect.isfunction(evaluate) and not (evaluate.__closure__ or evaluate.__defaults__):
+            return  # it refers only to global names
+        weak_type = weakref.WeakMethod if inspect.ismethod(evaluate) else weakref.ref
+        with contextlib.suppress(TypeError):  # an object with __slots__
+            self._reference = weak_type(evaluate)
+
+    def answer(self) -> dict[str, Any]:
+        """See `Evaluations.answer`. Raises Refused if the script has dropped the function."""
+        if (evaluate := self._reference()) is None:
+            raise Refused(
+                "this peer has finished, and has let go of `evaluate` to free the model. Keep that"
+                " function in a variable, or call it yourself"
+            )
+        models = [model for reference in self._models if (model := reference()) is not None]
+        return Evaluations(in_evaluation_mode(models, evaluate), models).answer()
 
 
 def in_evaluation_mode(model: Any, evaluate: Callable[[], Metrics]) -> Callable[[], Metrics]:

@@ -47,4 +47,4 @@ def claim_steps(optimizers: Sequence[Any]) -> None:
     """A new peer takes these optimizers, and those that the script makes later."""
     for watcher in _watchers.copy():
         watcher.optimizers.difference_update(optimizers)
-        watcher.modules.clear()
+        watcher.modules = weakref.WeakSet()  # another thread may be reading the old set

@@ -27,6 +27,7 @@ from gossipd.script.step_hooks import (
     hook_steps,
     listen_to_steps,
     runs_hooks,
+    update_hooks,
     weakly,
 )
 from gossipd.script.terminal import say
@@ -118,6 +119,8 @@ class Optimizers:
         not keep the object of a bound method alive."""
         self._callback = weakly(callback)
         self._watch(self._nests[-1])
+        for optimizer in filter(runs_hooks, self.with_wrappers):
+            update_hooks(optimizer)  # now, so that the script's later hooks see the mixed weights
 
     def follow(self, weights: Callable[[], Iterable[torch.Tensor]]) -> None:
         """From now on, notice new optimizers for the model that has these `weights`."""

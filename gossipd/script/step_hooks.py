@@ -5,7 +5,9 @@ Rules kept here:
   that object alive, so no cycle of references keeps a model in a GPU's memory;
 - the compiler sees no hook (`gossipd.script.compiler`);
 - torch fails if an optimizer's hooks change while it runs them, and exchanges happen in a hook. So
-  hooks are registered and removed when the optimizer's next step begins, in their order.
+  hooks are registered and removed when the optimizer's next step begins, in their order;
+- gossipd's pre-hooks follow the script's, which may mask gradients or save weights;
+- one hook for all optimizers does this, and stays until the process ends.
 """
 
 from __future__ import annotations
@@ -128,6 +130,11 @@ def _gossipd_hook_needs_fullgraph_false(optimizer: Optimizer, *_: Any) -> None:
     for reference in _listeners.copy().values():
         if (listener := reference()) is not None:
             listener.before_step(optimizer)
+    update_hooks(optimizer)
+
+
+def update_hooks(optimizer: Optimizer) -> None:
+    """Register the hooks that wait, and remove those of dead objects. Not while it runs them."""
     hooks = _hooks.get(optimizer, [])
     for hook in hooks.copy():
         method = hook.method()
@@ -139,3 +146,7 @@ def _gossipd_hook_needs_fullgraph_false(optimizer: Optimizer, *_: Any) -> None:
             hook.handle = optimizer.register_step_pre_hook(uncompiled(weakly(method)))
         elif hook.handle is None:
             hook.handle = optimizer.register_step_post_hook(uncompiled(weakly(method)))
+        elif hook.is_before and hook.handle.id in (
+            registered := hook.handle.hooks_dict_ref() or {}
+        ):
+            registered[hook.handle.id] = registered.pop(hook.handle.id)  # to the end

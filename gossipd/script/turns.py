@@ -19,11 +19,12 @@ from __future__ import annotations
 import time
 import weakref
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Protocol
 
 from gossipd.script.by_clock import RateScaler, StepScaler
 from gossipd.script.connection import Attachment, Connection
 from gossipd.script.end_warnings import EndWarnings
+from gossipd.script.evaluations import Evaluations
 from gossipd.script.handover import Handover
 from gossipd.script.losses import Losses, ReportedMetrics
 from gossipd.script.momentum import QuasiGlobalMomentum
@@ -53,9 +54,6 @@ class ScriptPeer(Protocol):
     part: int
     parts: int
 
-    def evaluated(self) -> dict[str, Any]:
-        """Evaluate the current weights."""
-
 
 class Turns:
     """Answers the learner for one peer, which adds to `steps`, `losses` and `metrics`."""
@@ -66,6 +64,7 @@ class Turns:
         connection: Connection,
         *,
         handover: Handover,
+        evaluations: Evaluations,
         ranks: Ranks,
         optimizers: Optimizers | None,
         privately: PrivateTraining | None,
@@ -80,6 +79,7 @@ class Turns:
         self._peer: ScriptPeer = weakref.proxy(peer)  # which owns this object
         self._connection = connection
         self._handover = handover
+        self._evaluations = evaluations
         self._guard = handover.guard
         self._ranks = ranks
         self._optimizers = optimizers
@@ -326,7 +326,7 @@ class Turns:
                 self._handover.undo()
                 self._connection.send("undone")
             case "evaluate":
-                self._connection.send("figures", **self._peer.evaluated())
+                self._connection.send("figures", **self._evaluations.answer_together())
             case "pause" | "resume":
                 self._is_paused = message["kind"] == "pause"
             case "say":

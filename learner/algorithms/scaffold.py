@@ -242,10 +242,10 @@ class Scaffold(Algorithm):
         retreat = _opposition(mean_gradient, start - past)
         last_retreat = self.memory.get("retreat", retreat).cpu()
         is_retreating = torch.minimum(retreat, last_retreat) > RETREAT
-        limit = self.memory.get("limit", torch.tensor(MAX_BETA)).cpu()
+        limit = self.memory.get("beta_limit", torch.tensor(MAX_BETA)).cpu()
         limit = torch.where(is_retreating, BACK_OFF * limit, limit + LIMIT_RISE).clamp(max=MAX_BETA)
         new.beta.clamp_(max=limit.to(STORED))
-        return {"past": past.lerp(start, 1 / PAST_ROUNDS), "retreat": retreat, "limit": limit}
+        return {"past": past.lerp(start, 1 / PAST_ROUNDS), "retreat": retreat, "beta_limit": limit}
 
     def _weights_in(self, vectors: Tensor) -> Tensor:
         """Return the exchanged weights of [n, …] on the CPU, without a copy if possible."""

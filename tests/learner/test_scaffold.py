@@ -103,7 +103,7 @@ def test_players_that_circle_lose_their_momentum(monkeypatch, sample):
     game.a[:] = torch.block_diag(rotation, rotation)
     algorithm = begin("scaffold", game, local_steps=STEPS)
     models = play(algorithm, torch.full((3, 3), 1 / 3), range(1, 81))
-    assert algorithm.memory["limit"].max() < 0.4
+    assert algorithm.memory["beta_limit"].max() < 0.4
     assert (models[0] - game.optimum()).norm() < game.optimum().norm()
 
 

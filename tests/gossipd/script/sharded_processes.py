@@ -72,8 +72,8 @@ def check_metrics_of_first_process(ranks):
         return {"loss": 1.0} if ranks.is_first else None
 
     evaluations = Evaluations(evaluate, [], ranks)
-    evaluations.answer()
-    evaluations.answer()
+    evaluations.answer_together()
+    evaluations.answer_together()
     assert len(calls) == 2
 
 

@@ -161,6 +161,19 @@ class Masking(torch.optim.SGD):
         super().step()
 
 
+class Rebinding(torch.optim.SGD):
+    def step(self):
+        for group, rate in zip(self.param_groups, (0.0, 0.05), strict=True):
+            for weight in group["params"]:
+                weight.data = weight.data - rate * weight.grad
+
+
+def restore_in_later_hooks(weight, optimizer):
+    saved = []
+    optimizer.register_step_pre_hook(lambda *_: saved.append(weight.data.clone()))
+    optimizer.register_step_post_hook(lambda *_: weight.data.copy_(saved.pop()))
+
+
 def mask_in_a_later_hook(weight, optimizer):
     def mask(*_):
         weight.grad.zero_()
@@ -177,6 +190,8 @@ WAYS_TO_HOLD = {
     "a rate of zero": lambda _, optimizer: optimizer.param_groups[0].update(lr=0.0),
     "taken out": lambda _, optimizer: optimizer.param_groups[0].update(params=[]),
     "a mask in the step": lambda _, optimizer: setattr(optimizer, "__class__", Masking),
+    "new data": lambda _, optimizer: setattr(optimizer, "__class__", Rebinding),
+    "restored in a hook": restore_in_later_hooks,
     "pruned in a hook": mask_in_a_later_hook,
 }
 
@@ -185,6 +200,7 @@ WAYS_TO_HOLD = {
 @pytest.mark.parametrize("hold", WAYS_TO_HOLD.values(), ids=WAYS_TO_HOLD)
 def test_what_a_script_holds_still_stays_still(hold, dtype):
     Masking(linear().parameters())  # gives the class its hooks
+    Rebinding(linear().parameters())
     model = nn.ParameterList([torch.full((3,), 0.3, dtype=dtype) for _ in range(2)])
     held, free = model
     optimizer = sgd([{"params": [held]}, {"params": [free]}])
@@ -224,6 +240,16 @@ def test_the_lookahead_comes_within_the_first_step_so_that_a_clamp_follows_it():
         optimizer.step()
         model[0].data.clamp_(min=0.25).add_(1)
     assert seen == pytest.approx([1, 1.25, 2.25], abs=1e-4)
+
+
+def test_a_hook_that_the_script_adds_after_attach_follows_the_exchange():
+    optimizer = sgd(linear().parameters())
+    optimizers = Optimizers(optimizer)
+    calls = []
+    optimizers.on_step(lambda _: calls.append("exchange"))
+    optimizer.register_step_post_hook(lambda *_: calls.append("script"))
+    optimizer.step()
+    assert calls == ["exchange", "script"]
 
 
 def test_sparse_gradients_stay_as_they_are():

@@ -7,7 +7,8 @@ import pytest
 import torch
 
 from gossipd.script import evaluations
-from gossipd.script.evaluations import Evaluations, unpack_predictions
+from gossipd.script.evaluations import Evaluations, LateEvaluations, unpack_predictions
+from gossipd.script.protocol import Refused
 from gossipd.tasks import task_named
 from learner.protocol.messages import Evaluate
 
@@ -105,3 +106,17 @@ def test_of_very_many_outputs_the_same_records_are_sent(monkeypatch):
     assert len(one) == 50
     assert one.y.equal(again.y)
     assert one.y.equal(one.outputs[:, 1].long())
+
+
+def test_a_finished_peer_evaluates_for_as_long_as_the_script_keeps_the_function():
+    model = torch.nn.Linear(1, 1)
+
+    def evaluate():
+        return {"is_training": model.training}
+
+    late = LateEvaluations(evaluate, [model])
+    assert late.answer() == {"figures": {"is_training": 0}}
+    del evaluate
+    with pytest.raises(Refused, match="Keep that function"):
+        late.answer()
+    assert LateEvaluations(lambda: {"dice": 1}, []).answer() == {"figures": {"dice": 1}}
