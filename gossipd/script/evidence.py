@@ -15,7 +15,9 @@ Rules kept here:
 - a loss that has been 0 or negative may not measure an error: that of a policy gradient rises with
   the reward. Then a rise counts only if it is far from the jump, which further rewards are not;
 - a hard example or a rare class may raise a converged loss many times, and has to be learnt all the
-  same. So a rise counts only if it, or the jump, is large for an untrained model too.
+  same. So a rise counts only if it, or the jump, is large for an untrained model too;
+- a class weight makes that jump large, and losing every such batch would cost the run its result.
+  So if a jump *recurs* that a weight can explain, only the rise counts.
 """
 
 from __future__ import annotations
@@ -34,6 +36,9 @@ JUMP = 10.0
 MAX_RATIO = 30.0
 # The usual norm for clipping, and about the loss of an untrained model.
 MIN_SCALE = 1.0
+# The largest loss or gradient norm that a class weight explains. A guess: a balanced class that is
+# in one of n batches causes a few times n. A larger value lets more bad records pass.
+MAX_WEIGHTED = 1000.0
 # An update of this share of the weights' norm can ruin a model.
 GROSS_CHANGE = 0.1
 # Enough to know the noise of a loss, and too few to remember the beginning of a run for long.
@@ -60,12 +65,15 @@ class Stage(enum.Enum):
 class LossHistory:
     """The recent losses of a script, without those of discarded steps."""
 
+    max_weighted = MAX_WEIGHTED
+
     def __init__(self) -> None:
         self.first: float | None = None
         self._recent: deque[float] = deque(maxlen=RECENT_STEPS)
         # With non-IID data, the loss jumps after each mixing. So the first ones of turns are kept.
         self._turn_starts: deque[float] = deque(maxlen=2)
         self._is_turn_start = True
+        self._has_undone_weighted = False
 
     @property
     def losses(self) -> list[float]:
@@ -98,6 +106,15 @@ class LossHistory:
         usual = median(losses)
         return loss - max(losses) > JUMP * max(max(losses) - usual, abs(usual))
 
+    def on_undone(self, jump: float) -> None:
+        """The guard has discarded steps or cut second moments because of this jump."""
+        if jump <= self.max_weighted:
+            self._has_undone_weighted = True
+
+    def is_recurring(self, jump: float) -> bool:
+        """Check whether a class weight explains both this jump and one that was undone."""
+        return self._has_undone_weighted and jump <= self.max_weighted
+
     def was_first_a_jump(self, loss: float) -> bool:
         """Check whether this is the second loss, and far below the first one."""
         return len(self._recent) == 1 and self._recent[0] > JUMP * max(abs(loss), MIN_SCALE)
@@ -107,7 +124,12 @@ class Inquiry:
     """Decides whether one suspicious loss or update has made the model worse."""
 
     def __init__(
-        self, earlier_losses: Sequence[float], jump: float | None, *, has_bad_momentum: bool = False
+        self,
+        earlier_losses: Sequence[float],
+        jump: float | None,
+        *,
+        has_bad_momentum: bool = False,
+        is_recurring: bool = False,
     ) -> None:
         """`earlier_losses` are those of good models. `jump` is the loss that opened the inquiry, or
         None if a large update did. `has_bad_momentum`: the optimizer still has the momentum of an
@@ -117,6 +139,7 @@ class Inquiry:
         self.watched: list[float] = []
         self._earlier_losses = list(earlier_losses)
         self._has_bad_momentum = has_bad_momentum
+        self._is_recurring = is_recurring
         self._good_losses: list[float] = []  # the good model's loss in the current comparison
         self._comparisons = 0
 
@@ -132,6 +155,11 @@ class Inquiry:
         """Whether the jump is extreme."""
         usual = max(map(abs, self._earlier_losses), default=0.0)
         return self.jump is not None and is_extreme(self.jump, usual)
+
+    @property
+    def is_rare_class(self) -> bool:
+        """Whether the jump recurs, and the model is still no worse than an untrained one."""
+        return self._is_recurring and bool(self.watched) and self.watched[-1] <= MIN_SCALE
 
     @property
     def accepted(self) -> list[float]:
@@ -207,7 +235,7 @@ class Inquiry:
         return largest + max(largest - median(losses), abs(largest) / len(losses))
 
     def _is_worse(self, loss: float) -> bool:
-        if loss <= MIN_SCALE and (self.jump or 0.0) <= JUMP * MIN_SCALE:
+        if loss <= MIN_SCALE and (self._is_recurring or (self.jump or 0.0) <= JUMP * MIN_SCALE):
             return False
         are_positive = all(earlier > 0 for earlier in self._earlier_losses + self._good_losses)
         return loss > self._limit() and (are_positive or self._is_far_from_jump(loss))

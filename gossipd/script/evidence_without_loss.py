@@ -10,9 +10,10 @@ or saturated units has a small one. Hence the rules:
   untrained model's and those of hard batches;
 - larger gradients count as harm only after a single extreme batch, or if the weights have moved
   far. Otherwise the script has changed its data, its loss or its trained layers;
+- after a recurring jump, they must also be large for an untrained model, as losses must;
 - a model is *wrecked* if it has moved many times the norm of its weights, so that nothing is left
   of what it had learnt. That counts as harm, whatever its gradients are;
-- nothing is discarded if the good model's gradient is large too.
+- nothing is discarded if the good model's gradient is large too, or if nothing was compared.
 
 No tensors and no I/O. Inquiries take gradients and steps as squared norms.
 """
@@ -28,6 +29,7 @@ from statistics import median
 from gossipd.script.evidence import (
     GROSS_CHANGE,
     JUMP,
+    MAX_WEIGHTED,
     MIN_SCALE,
     WATCHED_STEPS,
     Inquiry,
@@ -119,6 +121,8 @@ class ChangeHistory:
 class GradientHistory(LossHistory):
     """The recent gradients of a script, and the largest one of each turn."""
 
+    max_weighted = MAX_WEIGHTED**2
+
     def __init__(self) -> None:
         super().__init__()
         self._peaks: deque[float] = deque([0.0], maxlen=REMEMBERED_TURNS)
@@ -149,8 +153,15 @@ class GradientInquiry(Inquiry):
 
     jump: float
 
-    def __init__(self, earlier: Sequence[float], jump: float, movement: Movement) -> None:
-        super().__init__(earlier, jump)
+    def __init__(
+        self,
+        earlier: Sequence[float],
+        jump: float,
+        movement: Movement,
+        *,
+        is_recurring: bool = False,
+    ) -> None:
+        super().__init__(earlier, jump, is_recurring=is_recurring)
         self.movement = movement
         """The suspected model's. The guard keeps it up to date."""
 
@@ -173,6 +184,9 @@ class GradientInquiry(Inquiry):
 
     def conclusion(self) -> Stage:
         stage = super().conclusion()
+        if not any(self._earlier_losses) and not self._good_losses:
+            # Nothing was compared, and a healthy fit from small weights looks wrecked too.
+            return Stage.KEEP if stage is Stage.KEEP else Stage.UNKNOWN
         return Stage.WORSE if stage is Stage.UNKNOWN and self._is_wrecked() else stage
 
     def _is_wrecked(self) -> bool:
@@ -186,7 +200,8 @@ class GradientInquiry(Inquiry):
         has_moved = self.movement is Movement.FAR and bool(self._earlier_losses)
         if not has_moved and not self.is_single_batch:
             return False
-        return min(loss, *self.watched[-WATCHED_STEPS:]) > self._limit()
+        limit = max(self._limit(), MIN_SCALE) if self._is_recurring else self._limit()
+        return min(loss, *self.watched[-WATCHED_STEPS:]) > limit
 
 
 class StepInquiry(GradientInquiry):

@@ -183,6 +183,11 @@ class ScriptGuard:
     def _uses_gradients(self) -> bool:
         return isinstance(self._history, GradientHistory)
 
+    def _has_gradients(self, turn: _Turn) -> bool:
+        """Check whether gradients were read in the turn's second half. An optimizer may show only
+        its first steps: the replays of a CUDA graph run no hooks."""
+        return self._uses_gradients and self._signals.steps_since_gradient < turn.checked_steps / 2
+
     def _change(self, turn: _Turn) -> float:
         return self._ranks.largest([self._recovery.change(turn.attachment)])[0]
 
@@ -232,15 +237,17 @@ class ScriptGuard:
                 is_large or inquiry.is_extreme
             )
         turn.is_gross = is_undecided and change > GROSS_CHANGE * turn.norm
-        if inquiry is not None or self.has_interfered:
+        have_gradients_ended = self._uses_gradients and not self._has_gradients(turn)
+        if self.has_interfered or (inquiry is not None and not have_gradients_ended):
             return
         if not is_large or change == math.inf:  # the learner holds back what is not finite
             return
         if self._signals.lacks_losses or not turn.has_loss:
-            self._inquiry = self._turn_changes.inquiry_into(
-                change, turn.norm, steps=turn.checked_steps, has_gradients=self._uses_gradients
+            by_steps = self._turn_changes.inquiry_into(
+                change, turn.norm, steps=turn.checked_steps, has_gradients=self._has_gradients(turn)
             )
-            if self._inquiry is not None:
+            if by_steps is not None:
+                self._inquiry = by_steps
                 turn.statistics.drop_suspicion()
             return
         # A higher learning rate may raise the loss slowly, but not beyond an untrained model's.
@@ -252,10 +259,18 @@ class ScriptGuard:
         self._open_inquiry(turn, good_losses, None)
 
     def _open_inquiry(self, turn: _Turn, earlier: list[float], jump: float | None) -> None:
+        is_recurring = jump is not None and self._history.is_recurring(jump)
         if self._uses_gradients and jump is not None:
-            self._inquiry = GradientInquiry(earlier, jump, self._movement(turn))
+            self._inquiry = GradientInquiry(
+                earlier, jump, self._movement(turn), is_recurring=is_recurring
+            )
         else:
-            self._inquiry = Inquiry(earlier, jump, has_bad_momentum=self._bad_momentum_steps > 0)
+            self._inquiry = Inquiry(
+                earlier,
+                jump,
+                has_bad_momentum=self._bad_momentum_steps > 0,
+                is_recurring=is_recurring,
+            )
         turn.statistics.drop_suspicion()
 
     def _apply_stage(self, turn: _Turn, inquiry: Inquiry) -> None:
@@ -284,8 +299,9 @@ class ScriptGuard:
         self.finding = "worse"
         self._turn_changes.on_discard()
         self._history.forget_turn()
-        was_found_by_size = inquiry.jump is None or isinstance(inquiry, StepInquiry)
-        if not turn.earlier_losses and was_found_by_size:  # all values may be a spoilt model's
+        if inquiry.jump is not None and not isinstance(inquiry, StepInquiry):
+            self._history.on_undone(inquiry.jump)
+        elif not turn.earlier_losses:  # found by its size, so all values may be a spoilt model's
             self._history = type(self._history)()
         if inquiry.is_single_batch and not self._recovery.knows_optimizers:
             self._bad_momentum_steps = BAD_MOMENTUM_STEPS
@@ -293,7 +309,9 @@ class ScriptGuard:
     def _keep(self, inquiry: Inquiry) -> None:
         if inquiry.stage is Stage.UNKNOWN:
             self.finding = self.finding or "unknown"
-        if inquiry.is_single_batch and self._recovery.cut_moments():
+        if inquiry.is_single_batch and not inquiry.is_rare_class and self._recovery.cut_moments():
+            assert inquiry.jump is not None
+            self._history.on_undone(inquiry.jump)
             self.finding = self.finding or "moments"
             self.has_interfered = True
             self._history.add(inquiry.watched[-1])  # so that the batch is noticed again

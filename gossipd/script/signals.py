@@ -33,6 +33,8 @@ class StepSignals:
     """Keeps the values of steps unread, so that no step has to wait for the device."""
 
     def __init__(self, norms: GradientNorms, ranks: Ranks) -> None:
+        self.steps_since_gradient = math.inf
+        """How many steps have been read since the last one that showed a gradient."""
         self._norms = norms
         self._ranks = ranks
         self._losses: list[Any] = []
@@ -100,4 +102,7 @@ class StepSignals:
 
     def _read_gradients(self) -> list[float]:
         squares = [max(map(float, parts), default=-math.inf) for parts in self._gradients]
-        return [square for square in self._ranks.largest(squares) if square >= 0]
+        squares = self._ranks.largest(squares)
+        for square in squares:
+            self.steps_since_gradient = 0 if square >= 0 else self.steps_since_gradient + 1
+        return [square for square in squares if square >= 0]

@@ -30,7 +30,7 @@ class Silent:
         scaler = torch.amp.GradScaler(
             "cpu", 2.0**127, backoff_factor=2.0**-110, enabled=self.kind in ("scaler", "fused")
         )
-        is_unnamed = self.kind in ("unnamed", "by hand")
+        is_unnamed = self.kind in ("unnamed", "by hand", "replayed")
         peer = gossipd.attach(task.model, None if is_unnamed else optimizers, data_dir=folder)
 
         def backward():
@@ -49,7 +49,7 @@ class Silent:
                 optimizer.param_groups[0]["lr"] = rate
                 if self.kind == "closure":
                     optimizer.step(backward)
-                elif self.kind == "by hand":
+                elif self.kind == "by hand" or (self.kind == "replayed" and task.step >= 3):
                     for weight in weights:
                         if weight.grad is not None:
                             weight.detach().sub_(weight.grad, alpha=rate)
@@ -137,6 +137,27 @@ class HardBatches(Classes):
     def loss(self):
         labels = self.labels.roll(1) if self.step % 70 == 68 else self.labels
         return nn.functional.cross_entropy(self.logits(), labels)
+
+
+class WeightedClass(odd.Regression):
+    """One record in 23 batches is positive, and weighs as much as all the others."""
+
+    def new_model(self):
+        model = nn.Linear(8, 1)
+        nn.init.zeros_(model.weight)
+        nn.init.constant_(model.bias, -6.5)
+        return model
+
+    def loss(self):
+        labels = torch.zeros(32, 1)
+        labels[0] = self.step % 23 == 11
+        logits = self.model(0.5 * self.batch()[0] - labels)
+        weight = torch.tensor(23 * 32 - 1)
+        return nn.functional.binary_cross_entropy_with_logits(logits, labels, pos_weight=weight)
+
+    def error(self):
+        """The loss of a typical positive record."""
+        return nn.functional.softplus(-self.model(-torch.ones(8))).item()
 
 
 class Gan(odd.Regression):

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import torch
 
+import gossipd
 from gossipd.script import gradient_norms, signals
 from tests.gossipd import odd_scripts as odd
 from tests.gossipd import silent_scripts as silent
@@ -51,6 +52,7 @@ def test_a_healthy_script_keeps_its_bits(tmp_path, task, optimizer, loop, algori
     [
         (silent.Saturating, "sgd", "plain", "scaffold"),
         (silent.Saturating, "sgd", "by hand", "dpsgd"),
+        (odd.Regression, "sgd", "replayed", "dpsgd"),
         (silent.Saturating, "momentum", "two optimizers", "scaffold"),
         (silent.Classes, "momentum", "unnamed", "dpsgd"),
         (odd.Regression, "adam", "plain", "scaffold"),
@@ -75,11 +77,43 @@ def test_an_accident_does_not_reach_the_partner(tmp_path, task, optimizer, loop,
     [
         (silent.Saturating, "plain", {0: ("target", 999999)}),
         (silent.Classes, "by hand", {3: (1, 999999)}),
+        (odd.Regression, "replayed", {6: ("target", 999999)}),
     ],
 )
 def test_a_first_turn_that_wrecks_the_model_is_discarded(tmp_path, task, loop, accidents):
     outcome = odd.train_together(tmp_path, pair(task, "sgd", loop, accidents), rounds=2)
     assert "round 1 made the model worse" in outcome.warnings[0]
+
+
+def test_a_first_turn_that_was_compared_with_nothing_is_sent(learner, training):
+    def solve():
+        weight = torch.zeros(3)
+        peer = gossipd.attach({"weight": weight})
+        for _ in range(STEPS):
+            weight.fill_(70)
+            peer.step()
+        peer.wait()
+        return weight.tolist()
+
+    script = training(solve)
+    assert "sent unchecked" in str(run(learner, rounds=1)[0].outlier)
+    assert script.ended() == [70] * 3
+
+
+@pytest.mark.parametrize("loop", ["plain", "each loss"])
+@pytest.mark.parametrize(("optimizer", "max_error"), [("sgd", 0.5), ("adam", 6)])
+def test_a_weighted_class_is_taken_for_an_accident_only_once(tmp_path, optimizer, max_error, loop):
+    script = silent.Silent(silent.WeightedClass(optimizer, 0), loop)
+    outcome = odd.train_together(tmp_path, [script], rounds=9, algorithm="dpsgd")
+    assert sum("times as large" not in warning for warning in outcome.warnings) == 1
+    assert outcome.error < max_error
+
+
+@pytest.mark.parametrize(("optimizer", "value"), [("sgd", 999), ("adam", 99999)])
+def test_a_record_that_returns_in_each_epoch_is_caught_each_time(tmp_path, optimizer, value):
+    task = odd.Regression(optimizer, 0, dict.fromkeys((21, 42, 63), ("target", value)))
+    outcome = odd.train_together(tmp_path, [silent.Silent(task)], rounds=8, algorithm="dpsgd")
+    assert len(outcome.warnings) == 3
 
 
 @pytest.mark.parametrize("step", [0, 2, STEPS, 2 * STEPS - 1, 4 * STEPS - 1])

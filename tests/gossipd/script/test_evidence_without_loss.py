@@ -4,7 +4,12 @@ import pytest
 import torch
 
 from gossipd.script.evidence import Stage
-from gossipd.script.evidence_without_loss import GradientHistory, GradientInquiry, Movement
+from gossipd.script.evidence_without_loss import (
+    GradientHistory,
+    GradientInquiry,
+    Movement,
+    StepInquiry,
+)
 from gossipd.script.gradient_norms import GradientNorms
 from gossipd.script.optimizers import Optimizers
 
@@ -26,6 +31,17 @@ def test_only_a_worse_model_is_discarded(movement, squares, verdict):
         assert inquiry.stage not in (Stage.KEEP, Stage.WORSE)
         inquiry.add(square, steps_left=10, is_latest=True, is_due=True)
     assert inquiry.stage is verdict
+
+
+@pytest.mark.parametrize("further_steps", range(4))
+@pytest.mark.parametrize(("usual_change", "verdict"), [(0, Stage.UNKNOWN), (0.1, Stage.WORSE)])
+def test_an_unchecked_turn_is_discarded_only_after_smaller_ones(
+    usual_change, verdict, further_steps
+):
+    inquiry = StepInquiry(100, Movement.WRECKED, usual_change=usual_change, steps=10)
+    for _ in range(further_steps):
+        inquiry.add(inquiry.step_to(100), steps_left=10, is_latest=True, is_due=True)
+    assert inquiry.conclusion() is verdict
 
 
 def test_the_untrained_model_sets_the_scale_and_a_discarded_turn_does_not():
