@@ -18,7 +18,9 @@ has its own share of both, which follows the evidence:
   pushed the weight beyond them, and begins anew when c changes its sign;
 - the momentum's factor `beta` rises while the mean gradient says that the loss still falls along
   the momentum, and halves when it does not.
-Two further tests look at the whole model:
+Three further tests look at the whole model:
+- it *arrives* at an optimum if the mean gradient shrinks. No factor exceeds the ratio of its
+  squared norms, as in the conjugate gradients of Fletcher and Reeves;
 - it has *overshot* if the mean gradient opposes most of its last move. That lowers all gains;
 - it *retreats* if the mean gradient leads back to where it was many rounds ago. A GAN's players
   circle like that, although each move goes downhill. That halves the `limit` of all factors.
@@ -59,10 +61,10 @@ CAP = 2.0
 RISE = 0.25
 BACK_OFF = 0.5  # the share that is lost in a round with clear evidence of harm
 MAX_BETA = 0.8
-# Thresholds of `_opposition`, which healthy runs seldom reach. A retreat must last for two rounds.
+# Thresholds of `_opposition`, which noise seldom reaches. A retreat must last for two rounds.
 OVERSHOOT = 0.5
 RETREAT = 0.25
-SAMPLE_VALUES = 1 << 15  # both tests read at most so many weights
+SAMPLE_VALUES = 1 << 15  # the tests of the whole model read at most so many weights
 # Per round. Much slower than RISE, because a model retreats only in a part of each circle.
 LIMIT_RISE = 0.01
 PAST_ROUNDS = 20  # the time constant of the mean model to which a retreat leads
@@ -153,6 +155,8 @@ class Scaffold(Algorithm):
             memory |= self._next_history(mixed)
             share_with_tracker = self._split(mixed)[1]
             is_incomplete = bool(self.memory["has_tracker"][0] > share_with_tracker[0] + ALONE)
+        elif "momentum" in memory:  # or the next round would repeat this one's lookahead
+            memory["momentum"] = torch.zeros_like(memory["momentum"])
         self.incomplete_rounds = self.incomplete_rounds + 1 if is_incomplete else 0
         self.trainer.put(self.models(mixed), self.exchanged_ranges)
         self.memory = memory
@@ -230,11 +234,15 @@ class Scaffold(Algorithm):
     def _back_off(self, new: History, mean_gradient: Tensor) -> Memory:
         """Lower the gains and factors of `new` in place, by the evidence of the whole model.
         `mean_gradient` is a `_sample`. Returns what the next round's tests need."""
+        norm = mean_gradient.norm(dim=1, keepdim=True)
+        last_norm = self.memory.get("mean_norm", norm).cpu()
+        arrival_limit = (norm / (last_norm + TINY)).square()
+
         has_overshot = _opposition(mean_gradient, _sample(self._history.momentum)) > OVERSHOOT
         if has_overshot.any():
             # Near the optimum, tiny moves overshoot too, but the mean gradient is small then.
             correction_norm = _sample(new.correction).float().norm(dim=1, keepdim=True)
-            severity = mean_gradient.norm(dim=1, keepdim=True) / (correction_norm + TINY)
+            severity = norm / (correction_norm + TINY)
             new.gain.mul_((1 - BACK_OFF * has_overshot * severity.clamp(max=1)).to(STORED))
 
         start = _sample(self.memory["start"])
@@ -244,8 +252,13 @@ class Scaffold(Algorithm):
         is_retreating = torch.minimum(retreat, last_retreat) > RETREAT
         limit = self.memory.get("beta_limit", torch.tensor(MAX_BETA)).cpu()
         limit = torch.where(is_retreating, BACK_OFF * limit, limit + LIMIT_RISE).clamp(max=MAX_BETA)
-        new.beta.clamp_(max=limit.to(STORED))
-        return {"past": past.lerp(start, 1 / PAST_ROUNDS), "retreat": retreat, "beta_limit": limit}
+        new.beta.clamp_(max=torch.minimum(limit, arrival_limit).to(STORED))
+        return {
+            "past": past.lerp(start, 1 / PAST_ROUNDS),
+            "retreat": retreat,
+            "beta_limit": limit,
+            "mean_norm": norm,
+        }
 
     def _weights_in(self, vectors: Tensor) -> Tensor:
         """Return the exchanged weights of [n, …] on the CPU, without a copy if possible."""

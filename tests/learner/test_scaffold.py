@@ -29,6 +29,7 @@ def reference(gradients, w, x, lr):
     limit = 0.8
     past = x
     retreat = 0
+    last_size = 1
     while True:
         y = x
         d = 0
@@ -53,6 +54,9 @@ def reference(gradients, w, x, lr):
         limit = numpy.where(retreats, limit / 2, numpy.minimum(0.8, limit + 0.01))
         past = past + (x - past) / 20
         beta = numpy.minimum(numpy.where((w @ t) * m < 0, beta + 0.25, beta / 2), limit)
+        size = norm(w @ t, axis=1, keepdims=True) ** 2
+        beta = numpy.minimum(beta, size / last_size)
+        last_size = size
         m = mixed - x
         x = mixed
         yield x
