@@ -51,8 +51,8 @@ class Script(threading.Thread):
     def kill(self):
         """End at the next step, and attach to no later learner."""
         self.is_killed = True
-        if self.peer is not None:
-            self.peer._connection.attach = _no_daemon
+        if self.peer is not None and (training := self.peer._training) is not None:
+            training.connection.attach = _no_daemon
 
 
 def _no_daemon():

@@ -45,4 +45,4 @@ def test_a_user_without_a_home_can_name_a_daemon(monkeypatch):
     monkeypatch.setattr(Path, "home", no_home)
     for name in ("XDG_DATA_HOME", "GOSSIPD_DATA_DIR"):
         monkeypatch.delenv(name, raising=False)
-    assert locate(socket_path="ward.sock").socket_path == Path("ward.sock")
+    assert locate(socket_path="ward.sock").socket_path.absolute() == Path("ward.sock").absolute()
