@@ -86,16 +86,18 @@ def test_it_follows_its_equations(monkeypatch):
         torch.testing.assert_close(models, torch.from_numpy(next(expected)), rtol=1e-4, atol=1e-5)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "optimizer", [PLAIN, Optimizer(name="adam", lr=0.05, clip_norm=0, schedule="linear")]
 )
 def test_unequal_peers_come_much_closer_to_the_joint_optimum_than_with_dpsgd(optimizer):
-    problem = Quadratics.random(5)
-    errors = {}
-    for name in ("dpsgd", "scaffold"):
-        algorithm = begin(name, problem, optimizer=optimizer, local_steps=5, rounds=40)
-        models = play(algorithm, torch.full((5, 5), 1 / 5), range(1, 41))
-        errors[name] = float((models - problem.optimum()).norm())
+    errors = {"dpsgd": 0.0, "scaffold": 0.0}
+    for seed in range(8):
+        problem = Quadratics.random(5, seed=seed)
+        for name in errors:
+            algorithm = begin(name, problem, optimizer=optimizer, local_steps=5, rounds=40)
+            models = play(algorithm, torch.full((5, 5), 1 / 5), range(1, 41))
+            errors[name] += float((models - problem.optimum()).norm())
     assert errors["scaffold"] < errors["dpsgd"] / 4
 
 
