@@ -243,6 +243,7 @@ class _Script:
             counts_optimizer_steps=self.optimizers is not None,
             follows_clock=not self.whole_turns,
             why_uncorrected=IS_FLOWER if self.whole_turns else uncorrected,
+            reads_segment_names=True,
             has_nesterov_momentum=has_nesterov_momentum(self.optimizers),
             optimizer=self.optimizer_settings,
         )

@@ -20,7 +20,7 @@ from gossipd.script.protocol import (
 )
 from gossipd.script.ranks import Ranks, in_first_process
 from gossipd.script.runs import RunRequest
-from gossipd.script.segments import BYTES_PER_VALUE, Segments
+from gossipd.script.segments import BYTES_PER_VALUE, Segments, released_names
 from gossipd.script.tensors import Weights, dimension
 from gossipd.script.terminal import Waiting
 from gossipd.system import local_connections
@@ -93,7 +93,10 @@ def _attachment_from(reply: Message, channel: JsonChannel, weights: Weights) -> 
         ) from None
     shapes = [*weights.parameters, *(weights.buffers if welcome.exchanges_buffers else ())]
     size_bytes = BYTES_PER_VALUE * dimension(shapes)
-    segments = Segments(channel.segments, size_bytes, corrects=welcome.corrects_gradients)
+    names = welcome.segment_names or released_names(
+        has_delay=len(channel.segments) > 1, corrects=welcome.corrects_gradients
+    )
+    segments = Segments.map(dict(zip(names, channel.segments, strict=True)), size_bytes)
     return Attachment(welcome, channel, segments)
 
 

@@ -145,7 +145,8 @@ class Handover:
             parameters = self._trained.exchanged_parameters
             self._correction = GradientCorrection(self._optimizers, parameters, self._ranks)
         segments = attachment.segments
-        self._correction.begin_turn(None if is_zero or not segments else segments.gradient)
+        shared = None if is_zero or not segments else segments.correction or segments.gradient
+        self._correction.begin_turn(shared)
 
     def write_gradient(self, attachment: Attachment) -> bool:
         """Write the turn's mean gradient, if the learner wants one. Returns whether it has one."""

@@ -56,6 +56,7 @@ class Hello:
     """Whether the script can end a turn after a given time."""
     why_uncorrected: str | None = None
     """Why `scaffold` cannot correct the script's gradients; '' if it can."""
+    reads_segment_names: bool = False
     has_nesterov_momentum: bool = False
     optimizer: dict[str, str] = field(default_factory=dict)
     """The settings of its optimizers, by name."""
@@ -81,6 +82,8 @@ class Welcome:
     exchanges_buffers: bool
     needs_initial_weights: bool
     """Whether the script has to write its weights first, and then send `ready`."""
+    segment_names: tuple[str, ...] = ()
+    """In the order of the descriptors (`gossipd.script.segments`). Older daemons name none."""
     has_guard: bool = False
     """Whether the learner needs the `sizes` of each turn, and may send `undo`."""
     corrects_gradients: bool = False
@@ -152,6 +155,7 @@ _HELLO_KEYS: _Keys = {
     "real_steps": ("counts_optimizer_steps", bool),
     "by_clock": ("follows_clock", bool),
     "uncorrected": ("why_uncorrected", str),
+    "named_segments": ("reads_segment_names", bool),
     "nesterov": ("has_nesterov_momentum", bool),
     "optimizer": ("optimizer", _to_texts),
 }
@@ -161,6 +165,7 @@ _WELCOME_KEYS: _Keys = {
     "parts": ("parts", int),
     "buffers": ("exchanges_buffers", bool),
     "starts": ("needs_initial_weights", bool),
+    "segment_names": ("segment_names", _to_strings),
     "guards": ("has_guard", bool),
     "corrects": ("corrects_gradients", bool),
     "joint": ("has_secure_aggregation", bool),

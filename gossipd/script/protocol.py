@@ -3,12 +3,7 @@
 It is a local connection with one JSON object per line. On Windows, a message with descriptors names
 them in `handles` (`gossipd.system.channels`).
 
-The learner creates the shared memory, which has one or two segments:
-- `model`, float32 [dimension]. Only one side writes to it at a time: the script when the learner
-  asks for its weights, else the learner;
-- with `training.delay`, `sent`: a copy of what the script wrote last;
-- if gradients are corrected, `gradient`. Before a turn, the learner writes a correction and a
-  lookahead to it, each in bfloat16. After the turn, the script writes its mean gradient, float32.
+Tensors are in shared memory (`gossipd.script.segments`).
 
 From the script:
 - hello: see `gossipd.script.handshake`;
@@ -45,7 +40,7 @@ From the learner:
   - `seconds` > 0: train for that long instead, if possible with the learning rate multiplied by
     `share` (`gossipd.script.by_clock`);
   - `judges`: guard the turn (`gossipd.script.outliers`). `norm` is that of the model's parameters;
-  - `corrected`: use the correction in the segment `gradient` (`gossipd.script.correction`);
+  - `corrected`: use the segment `correction` (`gossipd.script.correction`);
 - write: write the weights to `model`, after `done` with at least one step; by the clock, first
   apply `carry` and `counts` (`gossipd.script.momentum`);
 - undo: in place of `write`, the turn is held back (`learner.script.outliers`);
@@ -76,7 +71,7 @@ VERSION = 3
 READ_BYTES = 1 << 16
 # The names and shapes of 100,000 tensors take about 10 MB.
 MAX_LINE_BYTES = 64 << 20
-MAX_SEGMENTS = 2
+MAX_SEGMENTS = 8
 
 Message = dict[str, Any]
 

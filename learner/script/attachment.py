@@ -98,7 +98,7 @@ class AttachedScript:
         has_grown = memory is not self._model.memory
         needs_weights = has_grown or not self._model.has_weights
         welcome = self._welcome(hello, self._run.name, self._model, needs_weights=needs_weights)
-        descriptors = memory.descriptors_for(corrects=welcome.corrects_gradients)
+        descriptors = [memory.descriptors[name] for name in welcome.segment_names]
         if has_grown:  # the script attaches again, to the learner that begins with these layers
             return welcome, descriptors
         self.hello = hello
@@ -122,12 +122,14 @@ class AttachedScript:
         welcome = replace(
             welcome,
             is_from_neighbour=hello.run.startswith(RECEIVED),
+            segment_names=("model",),
             has_guard=False,
             corrects_gradients=False,
             accepts_folder=False,
         )
         try:
-            channel.send("welcome", segments=model.memory.descriptors[:1], **welcome.to_message())
+            descriptors = [model.memory.descriptors["model"]]
+            channel.send("welcome", segments=descriptors, **welcome.to_message())
             channel.send("finish", model=0, replace=True, changed=[], reason=reason)
         except OSError as error:
             message = f"the script cannot get the model's memory ({error.strerror})"

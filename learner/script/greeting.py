@@ -10,6 +10,7 @@ import os
 from gossipd.messages import Message as OwnerMessage
 from gossipd.script.handshake import Hello, Welcome
 from gossipd.script.protocol import VERSION, Message
+from gossipd.script.segments import released_names, segment_names
 from learner.errors import LearnerError
 from learner.job.algorithms import QUASI_GLOBAL, SCAFFOLD
 from learner.job.settings import Job
@@ -42,6 +43,7 @@ NO_RUN = (
     "the network trains {}, but this script does not ask for it. It needs gossipd 0.5.0 or later,"
     " and the same calls of gossipd.config and gossipd.attach as the founder's script"
 )
+TOO_OLD_FOR_DELAY = "with training.delay, it needs gossipd 0.6.0 or later in its environment"
 NO_DELAY = "a private script ignores training.delay: it takes no step before that is counted"
 
 
@@ -56,6 +58,8 @@ def why_uncorrected(job: Job, hello: Hello) -> str:
         return ""
     if hello.why_uncorrected is None:
         return "its copy of gossipd is too old"
+    if job.training.delay and not hello.reads_segment_names:
+        return hello.why_uncorrected or TOO_OLD_FOR_DELAY
     return hello.why_uncorrected
 
 
@@ -112,6 +116,8 @@ def privacy_warnings(job: Job, hello: Hello) -> list[str]:
 
 def make_welcome(job: Job, hello: Hello, *, part: int, needs_weights: bool) -> Welcome:
     """Accept a script. With `needs_weights`, the run begins with the script's weights."""
+    corrects = job.algorithm.name == SCAFFOLD and not why_uncorrected(job, hello)
+    list_names = segment_names if hello.reads_segment_names else released_names
     return Welcome(
         pid=os.getpid(),
         part=part,
@@ -119,7 +125,8 @@ def make_welcome(job: Job, hello: Hello, *, part: int, needs_weights: bool) -> W
         exchanges_buffers=job.model.buffers == "average",
         needs_initial_weights=needs_weights,
         has_guard=job.training.guard,
-        corrects_gradients=job.algorithm.name == SCAFFOLD and not why_uncorrected(job, hello),
+        segment_names=list_names(has_delay=job.training.delay > 0, corrects=corrects),
+        corrects_gradients=corrects,
         has_secure_aggregation=job.privacy.secure_aggregation,
         continues_after_end=True,
         accepts_new_layers=True,

@@ -13,13 +13,14 @@ import torch
 from torch import Tensor, nn
 
 from gossipd.script.handshake import Hello
-from gossipd.script.segments import BYTES_PER_VALUE, Segments
+from gossipd.script.segments import BYTES_PER_VALUE, Segments, segment_names
 from gossipd.script.tensors import compared_name
 from gossipd.system.shared_memory import new_segment
 from learner.errors import LearnerError
 from learner.metadata.checkpoint_metadata import checkpoint_files
 from learner.model.vector import Entry, Layout
 from learner.protocol import tensors
+from learner.training.local_training import Correction
 
 # A checkpoint's tensors.
 LAYOUT_KEY = "script.layout"  # names and shapes as JSON, uint8
@@ -31,32 +32,40 @@ class SharedModel:
     """The model `x` in shared memory, float32 [1, d]."""
 
     def __init__(self, layout: Layout, *, has_delay: bool, corrects: bool = False) -> None:
-        """The script needs a second vector if it `has_delay`, or if the job `corrects` gradients.
-        Raises LearnerError (model) if there is too little memory."""
+        """Create the segments (`gossipd.script.segments`) of a job that `has_delay`, or `corrects`
+        gradients. Raises LearnerError (model) if there is too little memory."""
         size_bytes = BYTES_PER_VALUE * layout.dimension
         try:
-            count = 2 if has_delay or corrects else 1
-            self.descriptors = [new_segment(size_bytes) for _ in range(count)]
-            copies = [os.dup(descriptor) for descriptor in self.descriptors]
-            segments = Segments(copies, size_bytes, corrects=corrects)
+            names = segment_names(has_delay=has_delay, corrects=corrects)
+            self.descriptors = {name: new_segment(size_bytes) for name in names}
+            copies = {name: os.dup(descriptor) for name, descriptor in self.descriptors.items()}
+            segments = Segments.map(copies, size_bytes)
         except (OSError, ValueError) as error:
             raise LearnerError("model", f"no shared memory for {layout.text}: {error}") from error
         self.layout = layout
-        self.x = torch.frombuffer(segments.model, dtype=torch.float32)[None]
+        self.x = _row(segments.model, torch.float32, layout.dimension)
         self.gradient: Tensor | None = None
-        """A turn's mean gradient, float32 [1, trained]. Before the turn it has the `Correction`."""
-        if segments.gradient is not None:
-            whole = torch.frombuffer(segments.gradient, dtype=torch.float32)
-            self.gradient = whole[None, : layout.trained]
+        """A turn's mean gradient, float32 [1, trained]."""
+        self.correction: Correction | None = None
+        if segments.gradient is not None and segments.correction is not None:
+            self.gradient = _row(segments.gradient, torch.float32, layout.trained)
+            lookahead = segments.correction[torch.bfloat16.itemsize * layout.trained :]
+            self.correction = Correction(
+                _row(segments.correction, torch.bfloat16, layout.trained),
+                _row(lookahead, torch.bfloat16, layout.trained),
+            )
 
-    def descriptors_for(self, *, corrects: bool) -> list[int]:
-        """Return the segments for a script. One that corrects no gradients gets none for them."""
-        return self.descriptors if corrects or self.gradient is None else self.descriptors[:1]
+    def copy_correction_to_gradient(self) -> None:
+        """Put the correction where a script of release 0.5.0 reads it."""
+        assert self.correction is not None
+        assert self.gradient is not None
+        both = [self.correction.gradient, self.correction.lookahead]
+        torch.cat(both, 1, out=self.gradient.view(torch.bfloat16))
 
     def close(self) -> None:
         """No further script can get the memory."""
         while self.descriptors:
-            os.close(self.descriptors.pop())
+            os.close(self.descriptors.popitem()[1])
 
     def state(self, *, copy: bool) -> dict[str, Tensor]:
         """The model and its layout, for a checkpoint."""
@@ -71,6 +80,10 @@ class SharedModel:
                 bytearray(json.dumps(self.layout.rest).encode()), dtype=torch.uint8
             ),
         }
+
+
+def _row(memory: memoryview, dtype: torch.dtype, count: int) -> Tensor:
+    return torch.frombuffer(memory, dtype=dtype, count=count)[None]
 
 
 class NamedTensors(nn.Module):

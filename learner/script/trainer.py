@@ -258,6 +258,8 @@ class ScriptTrainer:
         delay = 0 if self.rate else training.delay
         judges = self.guard is not None and not self._job.privacy.active
         self._norm = 0.0 if self.guard is None else float(self.x[0, : self.layout.trained].norm())
+        if self._has_correction and not self._script.hello.reads_segment_names:
+            self.model.memory.copy_correction_to_gradient()
         self._script.send_with_model(
             "turn",
             round=self._round,
@@ -342,19 +344,24 @@ class ScriptTrainer:
         if start is not None:
             self.put(start.lerp_(parameters, scaling.stretch), (slice(0, self.layout.trained),))
 
+    def correction_buffers(self) -> Correction:
+        """Return the shared memory that the script reads, which is zero at first. Only the
+        algorithm writes it, between turns. It is new after the script has brought more layers."""
+        assert self.model.memory.correction is not None, "the job corrects no gradients"
+        return self.model.memory.correction
+
     def correct_by(self, correction: Correction | None) -> None:
-        """See CorrectsGradients."""
-        shared = self.model.memory.gradient
+        """See CorrectsGradients. The tensors of `correction_buffers` are not copied."""
+        shared = self.model.memory.correction
         self._has_correction = False
         self._has_gradient = False
         if shared is not None and correction is not None:
-            torch.cat(
-                [correction.gradient, correction.lookahead], 1, out=shared.view(torch.bfloat16)
-            )
+            shared.gradient.copy_(correction.gradient)  # torch skips a copy onto itself
+            shared.lookahead.copy_(correction.lookahead)
             self._has_correction = True
 
     def take_mean_gradient(self) -> Tensor | None:
-        """See CorrectsGradients. The next `correct_by` overwrites it."""
+        """See CorrectsGradients. It is shared memory, which stays as it is until the next `run`."""
         return self.model.memory.gradient if self._has_gradient else None
 
     def note_incomplete_rounds(self, count: int) -> None:
