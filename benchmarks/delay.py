@@ -24,7 +24,7 @@ from benchmarks.helpers.delaying_proxy import DelayingProxy
 from benchmarks.helpers.processes import machine
 from cli.local.daemons import LocalPeer, interrupt_on_sigterm, local_peer, wait_until
 from learner.errors import LearnerError
-from learner.job.algorithms import RUN_AHEAD
+from learner.job.fields import algorithms_with, averages_steps
 from learner.job.reading import job_from_table
 from overlay.addresses import split_address
 
@@ -104,7 +104,7 @@ def _train(job: dict[str, Any], trip_s: float) -> tuple[list[dict[str, Any]], fl
 def in_the_lab(rounds: int, seeds: range) -> None:
     """Print the mean accuracy of the seeds for each algorithm, topology and delay."""
     print(f"| algorithm, topology | {' | '.join(f'delay {d}' for d in LAB_DELAYS)} |")
-    for algorithm in RUN_AHEAD:
+    for algorithm in algorithms_with(averages_steps):
         for topology in ("complete", "ring"):
             other = {"algorithm": algorithm, "gossip": {"topology": topology}}
             cells = [

@@ -65,12 +65,7 @@ ALGORITHMS = tuple(TRAITS)
 GAINED = dict.fromkeys(
     ("consensus", "dgd", "dgd-classic", "gossip-learning", "gossip-nesterov"), ("over_rounds",)
 )
-# Algorithms that send only the weights that `model.trained` names.
-SEND_TRAINED = ("dpsgd", "qg-dsgdm", "scaffold")
-BY_FRAGMENTS = ("dpsgd", "qg-dsgdm")  # as it was released, for programs that import it
-# Algorithms with which the built-in trainer goes on during an exchange (`training.delay`).
-RUN_AHEAD = ("dpsgd", "qg-dsgdm")
-
+BY_FRAGMENTS = ("dpsgd", "qg-dsgdm")  # unused here; for programs that import it
 
 # Its steps are those of SGD with Nesterov momentum, so a script can do them with its own optimizer.
 QUASI_GLOBAL = "qg-dsgdm"

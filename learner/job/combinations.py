@@ -8,16 +8,16 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from gossipd.tasks import TASKS
-from learner.job.algorithms import (
-    QUASI_GLOBAL,
-    RUN_AHEAD,
-    SCAFFOLD,
-    SEND_TRAINED,
-    TRAITS,
-    Traits,
-    can_use_script,
-)
+from learner.job.algorithms import QUASI_GLOBAL, SCAFFOLD, TRAITS, Traits, can_use_script
 from learner.job.analysis import why_too_many_terms
+from learner.job.fields import (
+    ASYNC_DPSGD,
+    MEAN_GRADIENT,
+    algorithms_with,
+    averages_steps,
+    is_one_model,
+    why_whole,
+)
 from learner.job.references import is_code_reference
 from learner.job.sizes import weighs_records
 from learner.schema import Problem
@@ -41,18 +41,6 @@ FEATURES: dict[str, dict[str, Any]] = {
     "secure aggregation": {"privacy": {"secure_aggregation": True}},
     "own scripts": {"model": {"name": "script"}},
 }
-ASYNC_DPSGD = 'earlier versions know it without this; dpsgd with mode "async" is the same'
-
-# Algorithms whose messages can only be exchanged whole, and why.
-WHOLE = {
-    "sgp": "its masses belong to whole models",
-    "gossip-learning": "an age belongs to a whole model",
-    "gtadam": "its step sizes do not fit trackers of which a part was exchanged",
-    "gt-nsgdm": "rounds alternate between two vectors, and each would always send the same part",
-    "ad-psgd": ASYNC_DPSGD,
-}
-# Algorithms whose message is one model, of which the neighbours can keep a copy.
-ONE_MODEL = ("consensus", "dgd", "dgd-classic", "dpsgd", "qg-dsgdm", "gossip-nesterov")
 # Rules that work value by value, or ignore the neighbours' weights.
 WITHOUT_WEIGHTS = ("median", "trimmed-mean", "byzfl")
 MIN_ROUND_S = 0.1  # in shorter rounds, sites would tell their paces too often
@@ -102,9 +90,13 @@ def check_wire(job: Job, source: str) -> list[Problem]:
         found.append((reason, 'set gossip.wire = "fp32"'))
     if job.gossip.sends_changes and not found:
         is_own_topk = is_tolerant and wire == "topk"
-        if not (algorithm.name in ONE_MODEL or is_own_topk) or algorithm.weighting == "quality":
+        if (
+            not (is_one_model(job.message_fields) or is_own_topk)
+            or algorithm.weighting == "quality"
+        ):
             reason = f"{wire} sends changes of one model, and {algorithm.name} sends more than that"
-            found.append((reason, f'take one of {", ".join(ONE_MODEL)}, or gossip.wire = "int8"'))
+            fitting = ", ".join(algorithms_with(is_one_model))
+            found.append((reason, f'take one of {fitting}, or gossip.wire = "int8"'))
         if job.accelerates and not is_own_topk:
             reason = "algorithm.contraction needs every round's whole message"
             found.append((reason, 'leave it out, or set gossip.wire = "int8"'))
@@ -126,10 +118,10 @@ def check_fragments(job: Job, source: str) -> list[Problem]:
     if job.model.freezes:
         reason = "a job that trains few weights sends only these"
         found.append((reason, f'set model.trained = "all", {one}'))
-    if job.algorithm.name == SCAFFOLD:
-        reason = f"{SCAFFOLD} renews the correction of every weight in every round"
+    if MEAN_GRADIENT in job.message_fields:
+        reason = f"{job.algorithm.name} renews the correction of every weight in every round"
         found.append((reason, f'take "dpsgd", {one}'))
-    if reason := WHOLE.get(job.algorithm.name, ""):
+    if reason := why_whole(job.message_fields):
         found.append((f"{job.algorithm.name} needs whole messages: {reason}",
                       f"take another algorithm, {one}"))  # fmt: skip
     if job.accelerates:
@@ -154,7 +146,7 @@ def check_personal(job: Job, source: str) -> list[Problem]:
                       "leave it out, and write gossipd.attach(model[:-1])"))  # fmt: skip
     if job.model.name == "values":
         found.append(("the model values has no layers", "leave it out"))
-    if reason := WHOLE.get(job.algorithm.name, ""):
+    if reason := why_whole(job.message_fields):
         found.append((f"{job.algorithm.name} needs whole messages: {reason}",
                       f"take another algorithm, {without}"))  # fmt: skip
     if job.accelerates:
@@ -177,10 +169,11 @@ def check_delay(job: Job, source: str) -> list[Problem]:
         found.append(("must be less than training.local_steps", f"at most {most}"))
     if not job.trains_script and training.mode != "sync":
         found.append(("gains nothing in async mode, where no round waits", "leave it out"))
-    elif name == SCAFFOLD or (not job.trains_script and name not in RUN_AHEAD):
+    elif not job.trains_script and not averages_steps(job.message_fields):
         needs = "may need" if is_code_reference(name) else "needs"
         reason = f"{name} {needs} the result of an exchange before its next step"
-        found.append((reason, f"take {' or '.join(RUN_AHEAD)}, or leave it out"))
+        fitting = " or ".join(algorithms_with(averages_steps))
+        found.append((reason, f"take {fitting}, or leave it out"))
     return [Problem(source, "training.delay", *problem) for problem in found]
 
 
@@ -326,7 +319,7 @@ def added_in_13(job: Job) -> list[str]:
     """The settings of a job that peers of protocol version 12 refuse together."""
     gossip, short = job.gossip, job.gossip.wire != "fp32"
     name, is_own = job.algorithm.name, job.algorithm.name not in TRAITS
-    is_known = name in SEND_TRAINED or (is_own and job.traits.over_rounds)
+    is_known = averages_steps(job.message_fields) or (is_own and job.traits.over_rounds)
     is_plain = is_known and job.algorithm.weighting == "equal"
     if weighs_records(job):
         return [f"algorithm.weighting=samples with {name}"]

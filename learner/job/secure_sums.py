@@ -12,6 +12,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from learner.job.fields import algorithms_with, averages_updates
 from learner.job.references import is_code_reference
 from learner.schema import Problem
 
@@ -25,8 +26,6 @@ MAX_MEMBERS = 16
 # A round that draws this share of a site's records repeats. Sampling without replacement leaves
 # (1 − share) of the variance of independent draws. The exact value is a guess.
 MAX_RECORDS = 0.8
-# They need only the mean of all messages.
-ALGORITHMS = ("dpsgd", "qg-dsgdm", "gossip-nesterov", "scaffold")
 WIRES = ("fp32", "bf16", "auto")
 KEY = "privacy.secure_aggregation"
 
@@ -46,11 +45,12 @@ def check_secure_sums(job: Job, source: str) -> list[Problem]:
         return []
     algorithm, gossip, training = job.algorithm, job.gossip, job.training
     found: list[tuple[str, str, str]] = []
-    if algorithm.name not in ALGORITHMS:
+    if not averages_updates(job.message_fields):
         reason = f"{algorithm.name} needs more than the mean of all models"
         if is_code_reference(algorithm.name):
             reason = "an algorithm from outside could need each member's own message"
-        found.append(("algorithm.name", reason, f"take one of {', '.join(ALGORITHMS)}"))
+        fitting = ", ".join(algorithms_with(averages_updates))
+        found.append(("algorithm.name", reason, f"take one of {fitting}"))
     if algorithm.weighting == "quality":
         reason = "quality weighs each neighbour's own model, which no member gets"
         found.append(("algorithm.weighting", reason, 'take "equal" or "samples"'))

@@ -16,9 +16,10 @@ from functools import partial
 from typing import Any
 
 from gossipd.bases.pin import Base
-from learner.job.algorithms import ALGORITHMS, QUASI_GLOBAL, SEND_TRAINED, Traits, those, traits_of
+from learner.job.algorithms import ALGORITHMS, QUASI_GLOBAL, Traits, those, traits_of
 from learner.job.brought_code import is_brought
 from learner.job.data_sources import DOWNLOAD, is_local
+from learner.job.fields import FIELDS, Fields, averages_steps
 from learner.job.references import call, is_code_reference
 from learner.job.sections.data import AUGMENTATIONS, Data, Partition
 from learner.job.sections.experiment import Experiment
@@ -388,6 +389,11 @@ class Job:
         return traits_of(self.algorithm.name, self.algorithm.traits)
 
     @property
+    def message_fields(self) -> Fields:
+        """The fields of its algorithm's message. None are known of a class from outside."""
+        return FIELDS.get(self.algorithm.name, ())
+
+    @property
     def only_averages(self) -> bool:
         """Whether a round averages the models by W and tolerates small changes of them."""
         by_graph = self.algorithm.weighting != "quality"
@@ -404,7 +410,7 @@ class Job:
     @property
     def sends_trained_part(self) -> bool:
         """Whether messages leave out the weights that `model.trained` freezes."""
-        by_parts = self.algorithm.name in SEND_TRAINED and self.algorithm.weighting != "quality"
+        by_parts = averages_steps(self.message_fields) and self.algorithm.weighting != "quality"
         return by_parts and self.model.freezes
 
     @property

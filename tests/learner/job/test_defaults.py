@@ -66,7 +66,6 @@ def test_scaffold_is_the_default_and_follows_the_samples(sections, script, weigh
         ({"privacy": {"mechanism": "records"}}, "priva"),
         ({"robust": {"liars": 1}}, "robust"),
         ({"training": {"mode": "async"}}, "async"),
-        ({"training": {"delay": 2}}, "delay"),
         ({"gossip": {"fragments": 2}}, "fragments"),
         ({"gossip": {"wire": "topk"}}, "topk"),
     ],

@@ -1,0 +1,113 @@
+"""The named fields of each algorithm's message, and what follows from them. No torch.
+
+The job's checks ask here what an algorithm goes with. `learner.model.part` gives the fields their
+places in a message, and `learner.exchange.wire_format` their bytes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+
+
+class Kind(Enum):
+    """What an exchange may do with the values of a field."""
+
+    STATE = auto()
+    """They last from round to round, like weights. So the difference of two sent values can be
+    added later, and a neighbour can keep a copy of them."""
+    ROUND = auto()
+    """Each round makes them anew, like gradients. They are only averaged as they were sent."""
+    EXACT = auto()
+    """The same, and never rounded: scalars, and BatchNorm's statistics, whose variances must stay
+    above zero."""
+
+
+class Update(Enum):
+    """What has made the round's change of a model that is sent."""
+
+    STEPS = auto()
+    OUTER_OPTIMIZER = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Field:
+    """A vector or a scalar in a message."""
+
+    name: str
+    kind: Kind
+    codec: str = ""
+    """If it is not the job's `gossip.wire`."""
+    update: Update | None = None
+    """Only of a model that has all of the round's training in it."""
+    why_whole: str = ""
+    """Why a message with this field cannot leave out some of the weights."""
+
+
+Fields = tuple[Field, ...]
+
+
+def exact(name: str, *, why_whole: str = "") -> Field:
+    """Return a field that travels in float32 in every job."""
+    return Field(name, Kind.EXACT, "fp32", why_whole=why_whole)
+
+
+MODEL = Field("model", Kind.STATE)
+TRAINED_MODEL = replace(MODEL, update=Update.STEPS)
+ROUND_MODEL = Field("model", Kind.ROUND)  # its mean is only an input of the next model
+TRACKER = Field("tracker", Kind.ROUND)
+MEAN_GRADIENT = Field("gradient", Kind.ROUND, "fast int8")
+HAS_GRADIENT = exact("has gradient")
+LOG_NORM = exact("log norm")
+
+ASYNC_DPSGD = 'earlier versions know it without this; dpsgd with mode "async" is the same'
+_ADAPTIVE = "its step sizes do not fit trackers of which a part was exchanged"
+_ALTERNATING = "rounds alternate between two vectors, and each would always send the same part"
+
+FIELDS: dict[str, Fields] = {
+    "consensus": (MODEL,),
+    "dgd": (MODEL,),
+    "dgd-classic": (MODEL,),
+    "dpsgd": (TRAINED_MODEL,),
+    "ad-psgd": (replace(TRAINED_MODEL, why_whole=ASYNC_DPSGD),),
+    "qg-dsgdm": (TRAINED_MODEL,),
+    "d2": (ROUND_MODEL,),
+    "exact-diffusion": (ROUND_MODEL,),
+    "gt": (ROUND_MODEL, TRACKER),
+    "gt-atc": (ROUND_MODEL, TRACKER),
+    "gtadam": (ROUND_MODEL, replace(TRACKER, why_whole=_ADAPTIVE)),
+    "gt-nsgdm": (Field("tracker or model", Kind.ROUND, why_whole=_ALTERNATING),),
+    "sgp": (ROUND_MODEL, exact("mass", why_whole="its masses belong to whole models")),
+    "gossip-learning": (TRAINED_MODEL, exact("age", why_whole="an age belongs to a whole model")),
+    "gradient-gossip": (Field("gradient", Kind.ROUND),),
+    "gossip-nesterov": (replace(MODEL, update=Update.OUTER_OPTIMIZER),),
+    "noloco": (ROUND_MODEL, Field("update", Kind.ROUND)),
+    "scaffold": (TRAINED_MODEL, HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT),
+}
+
+
+def why_whole(fields: Fields) -> str:
+    """Say why such a message cannot have fragments or personal layers, or return ''."""
+    return next((field.why_whole for field in fields if field.why_whole), "")
+
+
+def is_one_model(fields: Fields) -> bool:
+    """Whether neighbours can keep a copy of the message, so that only its changes travel."""
+    return [field.kind for field in fields] == [Kind.STATE] and not why_whole(fields)
+
+
+def averages_updates(fields: Fields) -> bool:
+    """Whether the next model is the plain mean of the peers' updated ones, as in a masked sum."""
+    return any(field.update for field in fields) and not why_whole(fields)
+
+
+def averages_steps(fields: Fields) -> bool:
+    """Whether these updates are sums of local steps. Then frozen weights need not travel, and
+    further steps can be taken during the exchange."""
+    return averages_updates(fields) and fields[0].update is Update.STEPS
+
+
+def algorithms_with(rule: Callable[[Fields], bool]) -> list[str]:
+    """Return the names of the built-in algorithms whose fields pass one of the rules above."""
+    return [name for name, fields in FIELDS.items() if rule(fields)]
