@@ -1,36 +1,55 @@
-"""Measure the memory of peers that train a large model by fragments, while one of them crashes.
+"""Measure what a round of a large model costs each owner, beside gossipd 0.5.0 and dpsgd.
 
-    python -m benchmarks.large_model [--parameters N] [--fragments N] [--rounds N] [--json]
+    python -m benchmarks.large_model [--cases 10 25 100 10x6] [--only default 0.5.0 dpsgd]
+                                     [--rounds N] [--no-device] [--json]
 
-Three daemons on this machine run a training script each, which has random weights in bfloat16 and
-does little but wait. Halfway one daemon is killed (SIGKILL), and three rounds later it is started
-again. A peer's memory is that of its daemon, learner and script together, where shared pages count
-once. Exit code 0 if it stays below 5 GB, all three peers finish, and no other peer was ever
-declared dead.
+A case is millions of weights, and after an x the neighbours if there are several. All owners run on
+this machine, each with a daemon and a training script. 0.5.0 comes from the git history, and runs
+where it fits into the memory.
+
+- Memory is the peak of a whole run, over an owner's processes, without what the script needed
+  before `attach`. Shared pages count once. It is sampled every 20 ms.
+- CPU time and standstill are those of a round without its steps. The ten measured rounds have one
+  checkpoint. With more owners than cores, the standstill includes the wait for a core.
+- The script does not evaluate, so a finished run offers one model.
+
+The last column is the default job's figure divided by its bound. Exit code 0 if none is above 1.
 """
 
 from __future__ import annotations
 
 import argparse
-import contextlib
 import json
-import statistics
+import os
+import subprocess
 import sys
 import tempfile
-import threading
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from benchmarks.helpers.processes import descendants, machine, pss_mb
-from cli.local.daemons import LocalPeer, interrupt_on_sigterm, is_finished, local_peer, wait_until
+from benchmarks.helpers.processes import machine
+from benchmarks.helpers.round_costs import Costs, measure, with_program
+from cli.local.daemons import interrupt_on_sigterm
 
-BOUND_GB = 5.0
-PEERS = ("a", "b", "c")
-KILLED, AWAY_ROUNDS = "c", 3
-LIMIT_S = 1800.0
-SAMPLE_S = 0.5
+ROOT = Path(__file__).parents[1]
+DEFAULT = "default"
+RELEASE = "0.5.0"
+PLAIN = "dpsgd"
+WAYS = (RELEASE, PLAIN, DEFAULT)
+RELEASE_COMMIT = "e15a8e4d"
+MESSAGE_MODELS = 1.25  # scaffold sends float32 weights and an int8 gradient
+# An owner's memory with its script's, in models and beside them: to see whether a case fits.
+NEEDED_MODELS = {RELEASE: 28, PLAIN: 13, DEFAULT: 14}
+NEEDED_MB = 600
+
+MEMORY = "memory beyond the script's own, MB"
+CPU = "CPU time of a round without its steps, s"
+STANDSTILL = "the script stands still a round, s"
+DISK = "disk of a finished run, MB"
+DEVICE_BOUNDS = {"kernels per step": 20.0, "blocking copies per round": 50.0}
+RATIO = "of the bound"
+
+Table = dict[str, dict[str, Any]]  # by column, then by row
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -40,120 +59,115 @@ def main(argv: list[str] | None = None) -> int:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--parameters", type=float, default=500e6)
-    parser.add_argument("--fragments", type=int, default=20)
-    parser.add_argument("--rounds", type=int, default=16)
-    parser.add_argument("--step-s", type=float, default=1.0, help="duration of a step")
-    parser.add_argument("--steps", type=int, default=10, help="steps per round")
+    cases = [(10.0, 1), (25.0, 1), (100.0, 1), (10.0, 6)]
+    parser.add_argument("--cases", nargs="*", type=case, default=cases)
+    parser.add_argument("--only", nargs="+", choices=WAYS, default=WAYS)
+    parser.add_argument("--rounds", type=int, default=12, help="all but two are measured")
+    parser.add_argument("--no-device", action="store_true", help="leave out the device's counts")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     arguments = parser.parse_args(argv)
+    if arguments.rounds < 3:
+        parser.error("--rounds must be at least 3")
     interrupt_on_sigterm()
-    result = {"machine": machine(), **measure(arguments)}
-    print(json.dumps(result, indent=None if arguments.json else 2))
-    is_small = max(result["peak_gb"].values()) < BOUND_GB
-    return 0 if is_small and not result["false_deaths"] and result["finished"] else 1
+    about = machine()
+    tables: dict[str, Table] = {}
+
+    def add(title: str, table: Table) -> None:
+        tables[title] = table
+        if not arguments.json:
+            print(_markdown(title, table), flush=True)
+
+    with tempfile.TemporaryDirectory(prefix="gossipd-") as folder:
+        sources = {way: _unpack(Path(folder)) if way == RELEASE else ROOT for way in arguments.only}
+        for millions, neighbours in arguments.cases:
+            title = f"{millions:g} million weights, {neighbours + 1} owners"
+            add(title, _measure_case(sources, millions, neighbours, arguments.rounds))
+        if not arguments.no_device:
+            add("ResNet-50 on a device", _count_on_device(sources))
+    if arguments.json:
+        print(json.dumps({"machine": about, **tables}))
+    return int(any(ratio > 1 for table in tables.values() for ratio in table[RATIO].values()))
 
 
-def measure(arguments: argparse.Namespace) -> dict[str, Any]:
-    """All results. Raises PeerFailed, TimeoutError."""
-    job = {
-        "model": {"name": "script"},
-        "training": {"rounds": arguments.rounds, "local_steps": arguments.steps, "min_peers": 2},
-        "gossip": {"fragments": arguments.fragments, "wire": "bf16"},
-    }
-    trial = f"-m benchmarks.helpers.large_model_trial {arguments.parameters:.0f} {arguments.step_s}"
-    flags = ["--train", f"{sys.executable} {trial}"]
-    with tempfile.TemporaryDirectory(prefix="gossipd-") as name, ExitStack() as stack:
-        peers: dict[str, LocalPeer] = {}
-        memory = Memory(peers)
-        stack.enter_context(memory.watched())
+def case(text: str) -> tuple[float, int]:
+    """Parse '10x6' into millions of weights and neighbours. Raises ValueError."""
+    millions, _, neighbours = text.partition("x")
+    return float(millions), int(neighbours or 1)
 
-        def start(peer: str) -> None:
-            peers[peer] = stack.enter_context(local_peer(peer, Path(name) / peer, flags))
 
-        start(PEERS[0])
-        peers[PEERS[0]].call("job.submit", job=job)
-        flags += ["--join", peers[PEERS[0]].ticket]
-        for peer in PEERS[1:]:
-            start(peer)
-        half = arguments.rounds // 2
-        _wait_for(peers, half)
-        killed = peers.pop(KILLED)
-        killed.kill()
-        _wait_for(peers, half + AWAY_ROUNDS)
-        states = {peer: _states(daemon) for peer, daemon in peers.items()}
-        start(KILLED)
-        wait_until(
-            lambda: all(is_finished(_status(peer)) for peer in peers.values()), LIMIT_S, "the end"
+def _unpack(folder: Path) -> Path:
+    archive = subprocess.check_output(["git", "-C", ROOT, "archive", RELEASE_COMMIT])
+    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    return folder
+
+
+def _measure_case(sources: dict[str, Path], millions: float, neighbours: int, rounds: int) -> Table:
+    model_mb = 4 * millions
+    further_mb = (neighbours - 1) * MESSAGE_MODELS * model_mb
+    machine_mb = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 1e6
+    table: Table = {}
+    for way, source in sources.items():
+        needed_mb = (neighbours + 1) * (NEEDED_MODELS[way] * model_mb + further_mb + NEEDED_MB)
+        if needed_mb > 0.85 * machine_mb:
+            table[way] = {"algorithm": f"not run: needs {needed_mb / 1000:.0f} GB"}
+            continue
+        costs = measure(
+            source,
+            algorithm=PLAIN if way == PLAIN else "",
+            weights=int(millions * 1e6),
+            neighbours=neighbours,
+            rounds=rounds,
         )
-        deaths = [
-            event["data"]["name"]
-            for daemon in peers.values()
-            for event in daemon.events("member.dead")
-        ]
-        history = peers[PEERS[0]].call("metrics.get", limit=1000)["history"]
-        return {
-            "parameters": int(arguments.parameters),
-            "fragments": arguments.fragments,
-            "rounds": {peer: _status(daemon)["round"] for peer, daemon in peers.items()},
-            "round_s": round(statistics.median(row["round_s"] for row in history), 2),
-            "local_s": round(statistics.median(row["local_s"] for row in history), 2),
-            "wait_s": round(statistics.median(row["wait_s"] for row in history), 2),
-            "mix_s": round(statistics.median(row["mix_s"] for row in history), 2),
-            "mixed": [row["mixed"] for row in history],
-            "peak_gb": {peer: round(peak, 2) for peer, peak in memory.peaks.items()},
-            "at_peak_mb": memory.parts,
-            "states_after_kill": states,
-            "false_deaths": [peer for peer in deaths if peer != KILLED],
-            "finished": all(_status(peer)["state"] == "finished" for peer in peers.values()),
-        }
+        table[way] = _column(costs)
+    bounds = {MEMORY: 9 * model_mb + 350 + further_mb, DISK: 1.2 * model_mb}
+    if CPU in table.get(RELEASE, {}):
+        bounds |= {row: table[RELEASE][row] / 3 for row in (CPU, STANDSTILL)}
+    return _with_bounds(table, bounds)
 
 
-class Memory:
-    """The highest memory of each peer in GB, and that of its processes at this time in MB."""
-
-    def __init__(self, peers: dict[str, LocalPeer]) -> None:
-        self.peaks: dict[str, float] = {}
-        self.parts: dict[str, list[int]] = {}
-        self._peers, self._is_over = peers, threading.Event()
-
-    @contextmanager
-    def watched(self) -> Iterator[None]:
-        """Measure until the `with` block ends."""
-        thread = threading.Thread(target=self._watch)
-        thread.start()
-        try:
-            yield
-        finally:
-            self._is_over.set()
-            thread.join()
-
-    def _watch(self) -> None:
-        while not self._is_over.wait(SAMPLE_S):
-            for name, peer in list(self._peers.items()):
-                with contextlib.suppress(OSError):  # a process has ended
-                    pids = [peer.process.pid, *descendants(peer.process.pid)]
-                    parts = [round(pss_mb(pid)) for pid in pids]
-                    if sum(parts) / 1000 > self.peaks.get(name, 0.0):
-                        self.peaks[name], self.parts[name] = sum(parts) / 1000, parts
+def _column(costs: Costs) -> dict[str, Any]:
+    return {
+        "algorithm": costs.algorithm,
+        "messages mixed a round": costs.mixed,
+        MEMORY: sum(costs.memory_mb.values()),
+        **{f"- {name}, MB": size for name, size in costs.memory_mb.items()},
+        "- rounds before this peak": costs.peak_round,
+        CPU: sum(costs.cpu_s.values()),
+        **{f"- {name}, s": seconds for name, seconds in costs.cpu_s.items()},
+        STANDSTILL: costs.standstill_s,
+        DISK: costs.disk_mb,
+        "- while it can be continued, MB": costs.disk_last_mb,
+    }
 
 
-def _wait_for(peers: dict[str, LocalPeer], number: int) -> None:
-    """Wait until all peers have completed a round."""
-    wait_until(
-        lambda: all((_status(peer).get("round") or 0) >= number for peer in peers.values()),
-        LIMIT_S,
-        f"round {number}",
-        poll_s=0.5,
-    )
+def _count_on_device(sources: dict[str, Path]) -> Table:
+    table: Table = {}
+    for way, source in sources.items():
+        program = [sys.executable, "-P", str(ROOT / "benchmarks/helpers/device_counts.py")]
+        command = [*with_program(source), *program, PLAIN if way == PLAIN else "scaffold"]
+        counts = json.loads(subprocess.check_output(command))
+        table[way] = {row: counts[row.replace(" ", "_")] for row in DEVICE_BOUNDS}
+    return _with_bounds(table, DEVICE_BOUNDS)
 
 
-def _status(peer: LocalPeer) -> dict[str, Any]:
-    return peer.ask("train.status") or {}
+def _with_bounds(table: Table, bounds: dict[str, float]) -> Table:
+    figures = table.get(DEFAULT, {})
+    ratios = {row: figures[row] / bound for row, bound in bounds.items() if row in figures}
+    return table | {"bound": bounds, RATIO: ratios}
 
 
-def _states(peer: LocalPeer) -> dict[str, str]:
-    return {member["name"]: member["state"] for member in peer.call("overlay.members")}
+def _markdown(title: str, table: Table) -> str:
+    lines = [f"| {title} | {' | '.join(table)} |", "|---|" + "--:|" * len(table)]
+    for row in dict.fromkeys(row for column in table.values() for row in column):
+        cells = [_cell(column.get(row, "")) for column in table.values()]
+        lines.append(f"| {row} | {' | '.join(cells)} |")
+    return "\n".join(lines) + "\n"
+
+
+def _cell(value: float | str) -> str:
+    if isinstance(value, float):
+        return f"{value:.2f}" if abs(value) < 10 else f"{value:.0f}"
+    return str(value)
 
 
 if __name__ == "__main__":

@@ -116,7 +116,7 @@ def _text(name: str, found: Any) -> str:
 
 def training(parameters: int) -> tuple[str, ...]:
     """Flags for a peer whose script trains so many parameters."""
-    return ("--train", f"{sys.executable} -m benchmarks.helpers.large_model_trial {parameters} 0.2")
+    return ("--train", f"{sys.executable} -m benchmarks.helpers.waiting_trial {parameters} 0.2")
 
 
 # Routers.

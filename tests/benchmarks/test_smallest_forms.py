@@ -112,8 +112,12 @@ FORMS = [
     Form("large_crash --cases 1/2 --trials 1 --profile local --quiet-s 0", "1 of 2 #"),
     Form("lab --rounds 1", "cnn: # %…linear: # rounds a second"),
     Form(
-        "large_model --parameters 1e4 --fragments 2 --rounds 8 --steps 1 --step-s 0.2",
+        "fragment_memory --parameters 1e4 --fragments 2 --rounds 8 --steps 1 --step-s 0.2",
         '"round_s": #…"peak_gb": { "a": #…"false_deaths"',
+    ),
+    Form(
+        "large_model --cases 0.01 --only default --rounds 3 --no-device",
+        "algorithm | scaffold…own, MB | # | # | #…finished run, MB | # | # | #",
     ),
     Form("links --mb 1 --pairs 1 --dials 1", "link_ready_ms: #…tls 1 in # # # #…tcp 1 out # # # #"),
     Form(

@@ -1,7 +1,7 @@
-"""A training script for `benchmarks.large_model`: random weights in bfloat16, and steps that wait
-and change one tensor.
+"""A training script for `benchmarks.fragment_memory`: random weights in bfloat16, and steps that
+wait and change one tensor.
 
-python -m benchmarks.helpers.large_model_trial PARAMETERS STEP_S
+python -m benchmarks.helpers.waiting_trial PARAMETERS STEP_S
 """
 
 from __future__ import annotations
