@@ -106,7 +106,7 @@ def _rounded(
 ) -> tuple[float, float]:
     """The bytes of a round's message, and the seconds to encode and decode it."""
     exact = layout.dimension - layout.trained
-    wire = WireFormat(gossip["wire"], layout.dimension, exact=exact, seed=1)
+    wire = WireFormat.of_model(gossip["wire"], layout.dimension, exact=exact, seed=1)
     began = time.perf_counter()
     message = wire.encode(after[None], part=0, round=1)
     wire.decode(message, 1)

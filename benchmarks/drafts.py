@@ -145,7 +145,7 @@ def trained(setting: Setting, way: str, stop_after: int | None = None) -> Result
         peers.step()
         messages += sum(map(len, weights.at(number).rows))
     values = peers.x.shape[1]
-    share = WireFormat(job.gossip.wire, values, exact=0, seed=0).size_bytes / (4 * values)
+    share = WireFormat.of_model(job.gossip.wire, values, exact=0, seed=0).size_bytes / (4 * values)
     before = fmean(measure(peers).accuracy)
     sent = share * messages / count + peers.merge()
     merged = measure(peers)

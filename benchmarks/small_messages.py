@@ -138,8 +138,8 @@ def _bytes(outcome: Outcome, *, neighbours: int) -> int:
     if job.gossip.sends_changes:
         message = TopK(values, exact=0, fraction=fraction, wire=wire).changes_bytes
     else:
-        message = WireFormat(wire, values, exact=0, seed=1).size_bytes
-    merged = WireFormat(merging_job(job).gossip.wire, values, exact=0, seed=1).size_bytes
+        message = WireFormat.of_model(wire, values, exact=0, seed=1).size_bytes
+    merged = WireFormat.of_model(merging_job(job).gossip.wire, values, exact=0, seed=1).size_bytes
     return rounds * neighbours * message + (outcome.models_sent - rounds) * merged
 
 

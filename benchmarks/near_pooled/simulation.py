@@ -43,6 +43,7 @@ class ScriptTraining:
         self.round_steps = round_steps
         self.steps_done = 0
         self._script = script
+        self._correction = Correction.zeros(1, self.layout.trained)
         self._hook: GradientCorrection | None = None
 
         tensors = model.state_dict(keep_vars=True)
@@ -57,6 +58,9 @@ class ScriptTraining:
 
     def begin(self, round: int, *, rests: bool = False) -> None:
         self.steps_done = 0
+
+    def correction_buffers(self) -> Correction:
+        return self._correction
 
     def correct_by(self, correction: Correction | None) -> None:
         if self._hook is None:  # as in a script, the other algorithms get none

@@ -7,30 +7,21 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
-from typing import Any, Protocol
+from typing import Any
 
 import numpy
 import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
+from learner.aggregation.pieces import PIECE_VALUES, Vector
 from learner.errors import LearnerError
 
 SAMPLED_VALUES, BLOCK_VALUES = 1 << 16, 1 << 10
-# Pieces of this size stay in the processor's cache, and PyTorch starts no threads for them, which
-# would be slow if several learners share the cores.
-PIECE_VALUES = 1 << 15
-# The same for float64 in numpy: these need no new pages, and BLAS starts no threads for them.
+# Pieces of float64 in numpy. They need no new pages, and BLAS starts no threads for them.
 COMPARED_VALUES = 1 << 13
 # Up to this size, all of a shortened message is decoded faster than its sampled blocks one by one.
 DECODED_VALUES = 1 << 19
-
-
-class Vector(Protocol):
-    """A tensor [m], or anything else that can be read in pieces (`wire_format`)."""
-
-    def __getitem__(self, part: slice) -> Tensor:
-        """The values from part.start, a multiple of BLOCK_VALUES, to part.stop, as float32."""
 
 
 def weighted_mean(
@@ -43,41 +34,11 @@ def weighted_mean(
     return mixed
 
 
-def weighted_sum(
-    size: int, terms: Sequence[tuple[float, Vector]], out: Tensor | None = None
-) -> Tensor:
-    """Σ weight · vector, float32 [size], in one pass over all vectors. `out` is none of them."""
-    mixed = torch.empty(size) if out is None else out
-    first, *weights = (weight for weight, _ in terms)
-    vectors = (mixed, *(vector for _, vector in terms))
-    for piece, own, *others in zip(*(_pieces(vector, size) for vector in vectors), strict=True):
-        torch.mul(own, first, out=piece)
-        for weight, other in zip(weights, others, strict=True):
-            piece.add_(other, alpha=weight)
-    return mixed
-
-
-def _pieces(vector: Vector, size: int) -> Iterable[Tensor]:
-    """A vector with `size` values in pieces of PIECE_VALUES."""
-    if isinstance(vector, Tensor):
-        return (vector,) if size <= PIECE_VALUES else torch.split(vector, PIECE_VALUES)
-    starts = range(0, size, PIECE_VALUES)
-    return (vector[slice(start, min(size, start + PIECE_VALUES))] for start in starts)
-
-
 def exact_sum(vector: Tensor) -> float:
     """The sum of [m] in float64. In pieces, because PyTorch would convert all values at once, and
     on the CPU, because some devices have no float64."""
     pieces = torch.split(vector, PIECE_VALUES)
     return float(sum(piece.cpu().sum(dtype=torch.float64) for piece in pieces))
-
-
-def stacked(vectors: Sequence[Vector], size: int) -> Tensor:
-    """A copy of the vectors, float32 [n, size]."""
-    rows = torch.empty(len(vectors), size)
-    for row, vector in zip(rows, vectors, strict=True):
-        row.copy_(vector[slice(0, size)])
-    return rows
 
 
 def consensus_distance(vectors: Sequence[Vector], size: int) -> float | None:
@@ -104,12 +65,6 @@ def consensus_distance(vectors: Sequence[Vector], size: int) -> float | None:
             mean += first
             mean_square += float(mean @ mean)
     return math.sqrt(spread / mean_square) if mean_square > 0 else None
-
-
-def read(vector: Vector, part: slice) -> Tensor:
-    """The values of any part of a vector."""
-    start = part.start - part.start % BLOCK_VALUES
-    return vector[slice(start, part.stop)][part.start - start :]
 
 
 def _sample(x: Vector, size: int) -> Iterable[NDArray[Any]]:

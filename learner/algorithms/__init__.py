@@ -10,7 +10,8 @@ from learner.algorithms.base import Algorithm
 from learner.algorithms.momentum import DSquared, ExactDiffusion, QGDSGDm
 from learner.algorithms.outer import GossipNesterov, NoLoCo
 from learner.algorithms.push_sum import AgeMerging, StochasticGradientPush
-from learner.algorithms.scaffold import Scaffold
+from learner.algorithms.round import Round
+from learner.algorithms.scaffold import Scaffold, ScaffoldRound
 from learner.algorithms.tracking import AdaptThenCombine, GradientTracking, GTAdam, GTNSGDm
 from learner.errors import LearnerError
 from learner.job import settings as job
@@ -52,6 +53,11 @@ def build(trainer: LocalTraining, settings: job.Job) -> Algorithm:
     _check(load(name, kind="job"), settings)
     made: Algorithm = call(name, settings.algorithm.options, trainer, settings)
     return made
+
+
+def round_of(algorithm: Algorithm) -> Round:
+    """Return what runs an algorithm's rounds. A derived class gets the released calls."""
+    return ScaffoldRound(algorithm) if type(algorithm) is Scaffold else Round(algorithm)
 
 
 def _check(found: object, settings: job.Job) -> None:

@@ -4,14 +4,15 @@ Theory of operation. A round is `local`, an exchange, `mix`. `local` returns the
 float32 [m]: the exchanged vectors (d values each), then the scalars. The caller exchanges a part of
 it (`message`, `learner.model.part`), computes W @ messages and passes the result to `receive`. All
 methods work on n stacked peers, [n, …]. So the same object serves a peer in the network (n = 1, it
-only knows its row of W) and the laboratory (all peers at once).
+only knows its row of W) and the laboratory (all peers at once). Both call it through
+`learner.algorithms.round`.
 
 Rules kept here:
 - an algorithm depends neither on the network nor on the laboratory, and treats each row separately;
 - models and memory are on the trainer's device (but see `mixing_device`); `message` and `receive`
   convert from and to the messages on the CPU;
 - its state between rounds is tensors [n, …] in `memory`. They are replaced, never changed in place,
-  so that a copy of the dictionary is a copy of the state;
+  so that a copy of the dictionary is a copy of the state. Only `scaffold.ScaffoldRound` differs;
 - `restart` resets state whose sum over all peers must stay constant, because the peers changed;
 - a class that also derives from `finishing.Finishes` gets a call after the last round;
 - users derive from these classes: a member without an underscore stays, and so do the calls that
@@ -30,6 +31,7 @@ from torch import Tensor
 from learner.algorithms.by_clock import RoundClock
 from learner.data.dataset import Dataset
 from learner.job import settings as job
+from learner.job.fields import Field, Kind, exact
 from learner.job.references import check_tensor
 from learner.model.fragments import Fragments, Ranges, take_to_cpu
 from learner.model.part import Part
@@ -168,16 +170,15 @@ class Algorithm(abc.ABC):
 
     def part(self, round: int) -> Part:
         """What a round exchanges of a message."""
-        counts = {
-            "vectors": len(self.exchanged),
-            "models": self.takes_over and not self.settings.accelerates,
-            "scalars": len(self.scalars),
-        }
+        fields = [Field(name, Kind.ROUND) for name in self.exchanged]
+        if self.takes_over and not self.settings.accelerates:
+            fields[0] = Field(fields[0].name, Kind.STATE)
+        fields += map(exact, self.scalars)
         fragments = self.fragments
         is_plain = self.settings.gossip.wire == "fp32" and fragments.count == 1
         if is_plain and not self.settings.sends_trained_part and not fragments.personal:
-            return Part.whole(fragments, **counts)
-        return Part.of(fragments, round, **counts)
+            return Part.whole(fragments, fields)
+        return Part.of(fragments, round, fields)
 
     def as_message(self) -> Tensor:
         """The models as a message, float32 [n, m] on the CPU, if the algorithm sends one model."""

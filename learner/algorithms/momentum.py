@@ -63,7 +63,7 @@ class QGDSGDm(Algorithm):
         return lr
 
     def steps_ahead(self, steps: int) -> None:
-        """See `ahead.OwnStepsAhead`."""
+        """See `round.OwnStepsAhead`."""
         beta, device = self.settings.optimizer.momentum, mixing_device(self)
         memory = {name: kept.to(device) for name, kept in self.memory.items()}
         sent = self.x.to(device, copy=True)

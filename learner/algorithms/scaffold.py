@@ -11,21 +11,8 @@ An outer Nesterov momentum (Douillard et al., "DiLoCo", 2023) makes up for the s
 follows the change of the mixed model, so it has no owner's bias. It moves the weights within a
 round's first step, so a mixed model is a plain average, and keeps the bounds that scripts clamp to.
 
-Both are a round old, so both can harm. Only the own gradient can resist c, and Adam follows even a
-tiny c at full speed. So c is capped, for each weight, at a multiple of |d|. Besides, each weight
-has its own share of both, which follows the evidence:
-- the `gain` of c rises while the weight still drifts away from the partners'. It falls when c has
-  pushed the weight beyond them, and begins anew when c changes its sign;
-- the momentum's factor `beta` rises while the mean gradient says that the loss still falls along
-  the momentum, and halves when it does not.
-Three further tests look at the whole model:
-- it *arrives* at an optimum if the mean gradient shrinks. No factor exceeds the ratio of its
-  squared norms, as in the conjugate gradients of Fletcher and Reeves;
-- it has *overshot* if the mean gradient opposes most of its last move. That lowers all gains;
-- it *retreats* if the mean gradient leads back to where it was many rounds ago. A GAN's players
-  circle like that, although each move goes downhill. That halves the `limit` of all factors.
-With gains and factors at zero, this is D-PSGD. All evidence comes from the models and trackers, so
-it needs no loss, and nothing further leaves a peer.
+Only the own gradient can resist c, and Adam follows even a tiny c at full speed. So c is capped,
+for each weight, at a multiple of |d|. `scaffold_evidence` lowers c and the momentum further.
 
 Rules kept here:
 - d comes from real gradients, and is divided by the steps that were really taken;
@@ -40,14 +27,27 @@ Rules kept here:
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, fields
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from functools import lru_cache
 
 import torch
 from torch import Tensor
 
+from learner.aggregation.pieces import Chain, Computed, Vector, dense, pieces, read, shifted
 from learner.algorithms.base import Algorithm, Memory
+from learner.algorithms.round import Round, edit_pieces, places
+from learner.algorithms.scaffold_evidence import (
+    RISE,
+    TINY,
+    Limits,
+    judge_model,
+    update_beta,
+    update_gain,
+)
 from learner.job import settings as job
-from learner.model.fragments import Ranges, put, take_to_cpu
+from learner.job.fields import FIELDS, HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT, Field
+from learner.model.fragments import take_to_cpu
 from learner.model.part import Part
 from learner.training.local_training import Correction, CorrectsGradients, LocalTraining
 
@@ -56,18 +56,7 @@ from learner.training.local_training import Correction, CorrectsGradients, Local
 KEPT = 0.9
 # The largest correction, as a multiple of the own mean gradient. It can at most reverse that.
 CAP = 2.0
-# A gain or a factor rises by so much in a round with clear evidence, and the first gain is that.
-# Twice as much lets the weights oscillate at a constant learning rate.
-RISE = 0.25
-BACK_OFF = 0.5  # the share that is lost in a round with clear evidence of harm
-MAX_BETA = 0.8
-# Thresholds of `_opposition`, which noise seldom reaches. A retreat must last for two rounds.
-OVERSHOOT = 0.5
-RETREAT = 0.25
 SAMPLE_VALUES = 1 << 15  # the tests of the whole model read at most so many weights
-# Per round. Much slower than RISE, because a model retreats only in a part of each circle.
-LIMIT_RISE = 0.01
-PAST_ROUNDS = 20  # the time constant of the mean model to which a retreat leads
 # A norm is far above another one if it is so many times as large. A guess: healthy ones vary less.
 MAX_JUMP = 10.0
 # The norm with which the next one is compared grows by at most this factor a round. So a new scale
@@ -75,265 +64,335 @@ MAX_JUMP = 10.0
 MAX_GROWTH = 2.0
 MAX_AGE = 2  # of a correction in rounds, so that it outlasts one round that is missed or held back
 # The partners have changed a tracker by less than this share of its norm: there were none.
-ALONE = 1e-4
-# Values that are computed at a time, so that a large model needs no temporary copies.
-PIECE_VALUES = 1 << 15
-STORED = torch.bfloat16  # of the memory; the tracker travels in 8 bits anyway
-TINY = torch.finfo(torch.float32).tiny
+# Rounding it to bfloat16 alone can change it so much.
+ALONE = 2**-8
+SHARE_ERROR = 1e-4  # of a sum of mixing weights
 
-
-@dataclass(frozen=True, slots=True)
-class History:
-    """What a peer keeps for each weight that it exchanges, [n, w] each."""
-
-    correction: Tensor
-    gain: Tensor
-    momentum: Tensor
-    beta: Tensor
-
-    @classmethod
-    def first(cls, like: Tensor) -> History:
-        """Before the first exchange. These tensors take no memory."""
-        zeros = torch.zeros((), dtype=STORED).expand(like.shape)
-        gain = torch.tensor(RISE, dtype=STORED).expand(like.shape)
-        return cls(zeros, gain, zeros, zeros)
-
-    def tensors(self) -> Memory:
-        """Return the tensors by name."""
-        return {field.name: getattr(self, field.name) for field in fields(self)}
-
-    def piece(self, part: slice) -> History:
-        """Return a copy of some columns, in float32."""
-        return History(*(tensor[:, part].float() for tensor in self.tensors().values()))
+# The memory has these for the w exchanged weights, bfloat16 [n, w], with these first values.
+# Besides, `capped` is what the steps add to their gradients, [n, trained].
+HISTORY = {"correction": 0.0, "gain": RISE, "momentum": 0.0, "beta": 0.0}
+# It has these only from `snapshot` to `apply`. Checkpoints of 0.5.0 may have a `tracker`.
+OF_THE_MESSAGE = ("gradient", "has_tracker", "tracker")
 
 
 class Scaffold(Algorithm):
-    """See the module. A message has the exchanged values of the model, 1 or 0 for whether there is
-    a tracker, the logarithm of its norm or 0, and the tracker."""
+    """The algorithm with the methods that users may override. `ScaffoldRound` does the work."""
 
     exchanged = ("model", "gradient")
-    scalars = ("has gradient", "log norm")
+    scalars = (HAS_GRADIENT.name, LOG_NORM.name)
     takes_over = True
     only_averages = True
 
     def __init__(self, trainer: LocalTraining, settings: job.Job) -> None:
         super().__init__(trainer, settings)
-        assert isinstance(trainer, CorrectsGradients)
-        self._corrected: CorrectsGradients = trainer
         self.incomplete_rounds = 0
         """In how many successive rounds the first peer has had a tracker, and a partner none."""
 
     def part(self, round: int) -> Part:
-        return Part.with_tracker(self.fragments, scalars=len(self.scalars))
+        return Part.packed(self.fragments, FIELDS["scaffold"])
 
     def models(self, messages: Tensor) -> Tensor:
         return messages[:, : self.fragments.values]
 
     def local(self, round: int) -> Tensor:
-        self._round = round
-        if "round" in self.memory and not 0 <= round - int(self.memory["round"][0]) <= MAX_AGE:
-            self.memory = {}
-        if "start" not in self.memory:  # else the round was resumed from a checkpoint
-            self.memory = self.memory | {"start": take_to_cpu(self.x, self._weight_ranges)}
-        self._corrected.correct_by(self._correction())
-        self._take_steps()
-        gradient = self._corrected.take_mean_gradient()
-
-        message = torch.zeros(len(self.x), self.message_values, dtype=self.x.dtype)
-        self.models(message).copy_(take_to_cpu(self.x, self.exchanged_ranges))
-        if gradient is None:
-            self.memory = _without(self.memory, "tracker", "has_tracker")
-        else:
-            self._add_tracker(message, self._weights_in(gradient))
-        return message
+        message = ScaffoldRound(self).snapshot(round)
+        return dense(message, self.message_values)
 
     def mix(self, mixed: Tensor) -> None:
-        mixed = mixed.cpu()
-        memory = _without(self.memory, "start", "tracker", "has_tracker")
-        is_incomplete = False
-        if "tracker" in self.memory:
-            memory |= self._next_history(mixed)
-            share_with_tracker = self._split(mixed)[1]
-            is_incomplete = bool(self.memory["has_tracker"][0] > share_with_tracker[0] + ALONE)
-        elif "momentum" in memory:  # or the next round would repeat this one's lookahead
-            memory["momentum"] = torch.zeros_like(memory["momentum"])
-        self.incomplete_rounds = self.incomplete_rounds + 1 if is_incomplete else 0
-        self.trainer.put(self.models(mixed), self.exchanged_ranges)
-        self.memory = memory
+        ScaffoldRound(self, in_place=False).apply(mixed.cpu())
+
+    def state(self, *, copy: bool = True) -> dict[str, Tensor]:
+        state = super().state(copy=copy)
+        if copy:
+            return state | {
+                name: state[name].clone() for name in state if name.startswith("memory.")
+            }
+        return _without(state, "memory.gradient")  # a resumed round does not read it
+
+
+@dataclass(frozen=True, slots=True)
+class Trackers:
+    """The `mean` of the trackers, Wt, bfloat16 [n, trained]; zero where it is not used. The
+    others are [n, 1]: the `share` of the peers that have a tracker, and 1 if the mean `is_used`."""
+
+    mean: Tensor
+    share: Tensor
+    is_used: Tensor
+
+
+class ScaffoldRound(Round):
+    """The rounds of `scaffold`, piece by piece. A message has the exchanged values of the model, 1
+    or 0 for whether there is a tracker, the logarithm of its norm or 0, and the tracker."""
+
+    algorithm: Scaffold
+
+    def __init__(self, algorithm: Scaffold, *, in_place: bool = True) -> None:
+        """Unless `in_place`, the memory's tensors are replaced, as derived classes expect."""
+        super().__init__(algorithm)
+        assert isinstance(algorithm.trainer, CorrectsGradients)
+        self._corrected: CorrectsGradients = algorithm.trainer
+        self._in_place = in_place
+        message = algorithm.part(1)
+        self._starts = {field.name: span.start for field, span in message.spans()}
+        self._weight_count = message.lead
+        self._ranges = algorithm.exchanged_ranges  # the weights, and then the averaged buffers
+        trained = algorithm.trainer.layout.trained
+        self._weight_ranges = tuple(part for part in self._ranges if part.start < trained)
+
+    # Before the exchange.
+
+    def snapshot(self, round: int, *, copy: bool = True) -> Vector:
+        """The message is never a copy: it reads the model, the gradient and the correction."""
+        algorithm = self.algorithm
+        self._begin(round)
+        self._corrected.correct_by(self._correction())
+        algorithm._take_steps()  # noqa: SLF001 (derived classes may use any public name)
+        gradient = self._corrected.take_mean_gradient()
+
+        model = [(part.stop - part.start, algorithm.x[:, part].cpu()) for part in self._ranges]
+        if gradient is None:
+            count = len(algorithm.scalars) + self._weight_count
+            return Chain([*model, (count, torch.zeros(()).expand(len(algorithm.x), count))])
+        has_tracker = self._keep_gradient(gradient, round)
+        tracker = self._own_tracker()
+        norm = _norm(tracker[part] for part in pieces(0, self._weight_count))
+        log_norm = has_tracker * (norm + TINY).log()
+        return Chain([*model, (1, has_tracker), (1, log_norm), (self._weight_count, tracker)])
+
+    def _begin(self, round: int) -> None:
+        """Keep the weights from which the round starts."""
+        memory = _without(self.algorithm.memory, *OF_THE_MESSAGE)
+        head_start = memory.pop("ahead.change", None)
+        if "round" in memory and not 0 <= round - int(memory["round"][0]) <= MAX_AGE:
+            memory = {}
+        if "start" not in memory:  # else the round was resumed from a checkpoint
+            memory["start"] = self._copy_weights()
+            if head_start is not None:
+                memory["start"] -= head_start
+        self.algorithm.memory = memory
 
     def _correction(self) -> Correction | None:
-        """Compute what the steps of this round add to their gradients and weights."""
-        if "correction" not in self.memory:
+        """Fill the trainer's buffers with what the steps add to their gradients and weights."""
+        memory = self.algorithm.memory
+        if "capped" not in memory:
             return None
-        history = self._history
-        gradient, lookahead = torch.zeros(2, len(self.x), self.trainer.layout.trained, dtype=STORED)
-        if "cap" in self.memory:  # checkpoints of 0.5.0 have none
-            cap = self.memory["cap"].cpu()
-            capped = history.correction.abs().clamp_(max=cap).copysign_(history.correction)
-            put(gradient, self._weight_ranges, capped.mul_(history.gain))
-        put(lookahead, self._weight_ranges, history.beta * history.momentum)
-        return Correction(gradient, lookahead)
+        buffers = self._corrected.correction_buffers()
+        buffers.gradient.copy_(memory["capped"])  # usually the same tensor, which costs nothing
+        history = self._history()
+        for place in places(self._weight_ranges):
+            beta = history["beta"][:, place.in_message]
+            momentum = history["momentum"][:, place.in_message]
+            torch.mul(beta, momentum, out=buffers.lookahead[:, place.in_model])
+        return buffers
 
-    def _add_tracker(self, message: Tensor, gradient: Tensor) -> None:
-        """Write the tracker into the message. `gradient`, float32 [n, w], is used up."""
-        norm = gradient.norm(dim=1, keepdim=True).nan_to_num(math.inf, math.inf)
-        usual = self.memory.get("norm", norm).cpu()
+    def _keep_gradient(self, gradient: Tensor, round: int) -> Tensor:
+        """Keep the mean gradient until `apply`. Returns whether it is sound, [n, 1] of 1 or 0."""
+        gradient = self._weights_in(gradient)
+        norm = _norm([gradient]).nan_to_num(math.inf, math.inf)
+        usual = self.algorithm.memory.get("norm", norm).cpu()
         usual = torch.where(usual > 0, usual, norm)
-        has_tracker = norm.isfinite() & (norm <= MAX_JUMP * usual)
-        cap = gradient.to(STORED, copy=True).abs_().mul_(CAP).masked_fill_(~has_tracker, 0.0)
-        gradient.add_(self._history.correction, alpha=KEPT).masked_fill_(~has_tracker, 0.0)
-        tracker = gradient.to(STORED)
-        _, flag, log_norm, sent = self._split(message)
-        flag.copy_(has_tracker)
-        log_norm.copy_(has_tracker * (gradient.norm(dim=1, keepdim=True) + TINY).log())
-        sent.copy_(tracker)
-        self.memory = self.memory | {
-            "cap": cap,
-            "tracker": tracker,
-            "has_tracker": flag.clone(),
+        is_sound = norm.isfinite() & (norm <= MAX_JUMP * usual)
+        has_tracker = is_sound.to(gradient.dtype)
+        self.algorithm.memory = self.algorithm.memory | {
+            "gradient": gradient if is_sound.all() else gradient.where(is_sound, 0.0),
+            "has_tracker": has_tracker,
             "norm": torch.minimum(norm, MAX_GROWTH * usual),
-            "round": torch.full((len(message), 1), self._round),
+            "round": torch.full((len(gradient), 1), round),
         }
+        return has_tracker
 
-    def _next_history(self, mixed: Tensor) -> Memory:
-        """Compute the memory after this round, from W @ messages."""
-        weights, share_with_tracker, log_norms, trackers = self._split(mixed)
-        own_tracker = self.memory["tracker"].cpu()
-        norm = trackers.norm(dim=1, keepdim=True)
-        # One tracker that is far above the others raises their mean, but hardly their geometric
-        # mean.
-        is_sound = norm <= MAX_JUMP * (log_norms / (share_with_tracker + TINY)).exp()
-        is_used = self.memory["has_tracker"].cpu() * is_sound
-        own_weights = self._weights_in(self.x)
+    def _own_tracker(self) -> Vector:
+        """Return t = d + λc, or zeros for a peer whose gradient is not sound."""
+        gradient = self.algorithm.memory["gradient"].cpu()
+        kept = KEPT * self.algorithm.memory["has_tracker"].cpu()
+        correction = self._history()["correction"]
+        return Computed(
+            lambda part: torch.addcmul(gradient[:, part], correction[:, part].float(), kept)
+        )
 
-        def tracker_change(part: slice) -> Tensor:
-            change: Tensor = trackers[:, part] - share_with_tracker * own_tracker[:, part]
-            return change.mul_(is_used)
+    def _take_steps_ahead(self, steps: int) -> None:
+        """They keep the old correction, and count for the next round's gradient and change."""
+        sent = self._copy_weights()
+        self._corrected.correct_by(self._correction())
+        self.algorithm.trainer.run(steps)
+        change = self._copy_weights().sub_(sent)
+        self.algorithm.memory = self.algorithm.memory | {"ahead.change": change}
 
-        changes = [tracker_change(part).norm(dim=1) for part in _pieces(weights)]
-        has_partner = torch.stack(changes).norm(dim=0) > ALONE * norm[:, 0]
+    # After the exchange.
 
-        tensors = {name: torch.empty_like(own_tracker) for name in self._history.tensors()}
-        for part in _pieces(weights):
-            old = self._history.piece(part)
-            start = self.memory["start"][:, part].cpu() + old.beta * old.momentum
-            mean_gradient = trackers[:, part] * has_partner[:, None]
-            new = _updated(
-                old,
-                own_step=own_weights[:, part] - start,
-                joint_step=weights[:, part] - start,
-                own_tracker=own_tracker[:, part],
-                tracker_change=tracker_change(part),
+    def apply(self, mixed: Vector) -> None:
+        algorithm = self.algorithm
+        memory = _without(algorithm.memory, "start", *OF_THE_MESSAGE)
+        is_incomplete = False
+        if "gradient" in algorithm.memory:
+            trackers, limits = self._survey(mixed)
+            history = self._writable_history()
+            self._update(history, mixed, trackers, limits)
+            memory |= history | limits.memory
+            is_incomplete = bool(
+                algorithm.memory["has_tracker"][0].cpu() > trackers.share[0] + SHARE_ERROR
+            )
+        else:
+            self._put_model(mixed)
+            if "momentum" in memory:  # or the next round would repeat this one's lookahead
+                memory["momentum"] = torch.zeros_like(memory["momentum"])
+        algorithm.incomplete_rounds = algorithm.incomplete_rounds + 1 if is_incomplete else 0
+        algorithm.memory = memory
+
+    def _survey(self, mixed: Vector) -> tuple[Trackers, Limits]:
+        """The first pass: mix the trackers, and judge them and the whole model."""
+        memory = self.algorithm.memory
+        # No step reads the lookahead before the next `snapshot` has written it.
+        mean = self._corrected.correction_buffers().lookahead
+
+        def mix_trackers() -> Iterator[Tensor]:
+            for place in places(self._weight_ranges):
+                piece = self._read(mixed, MEAN_GRADIENT, place.in_message)
+                mean[:, place.in_model] = piece
+                yield piece
+
+        norm = _norm(mix_trackers())
+        share = self._read(mixed, HAS_GRADIENT, slice(0, 1))
+        # A tracker far above the others raises their mean, but hardly their geometric mean.
+        geometric_norm = (self._read(mixed, LOG_NORM, slice(0, 1)) / (share + TINY)).exp()
+        is_sound = memory["has_tracker"].cpu() * (norm <= MAX_JUMP * geometric_norm)
+
+        history = self._history()
+        kept = KEPT * _sample(history["correction"])
+        mean_gradient = _sample(self._weights_in(mean))
+        change = mean_gradient - share * (_sample(memory["gradient"]) + kept)
+        has_partner = change.norm(dim=1) > ALONE * mean_gradient.norm(dim=1)
+        is_used = is_sound * has_partner[:, None]
+        limits = judge_model(
+            memory,
+            start=_sample(memory["start"]),
+            momentum=_sample(history["momentum"]),
+            correction=kept + is_used * change,
+            mean_gradient=is_used * mean_gradient,
+        )
+        if not is_used.all():
+            mean.masked_fill_(is_used == 0, 0.0)
+        return Trackers(mean, share, is_used), limits
+
+    @torch.inference_mode()
+    def _update(self, history: Memory, mixed: Vector, trackers: Trackers, limits: Limits) -> None:
+        """The second pass: change the model and the `history` in place. The vector `mixed`
+        reads this peer's model, so each piece is read before it is written."""
+        start = self.algorithm.memory["start"].cpu()
+        gradients = self.algorithm.memory["gradient"].cpu()
+        # c ← λc + Wt − share·(d + λc). If Wt is not used, c only fades.
+        of_gradient = -trackers.share * trackers.is_used
+        of_correction = KEPT * (1 + of_gradient)
+        for place, x in edit_pieces(self.algorithm.trainer, self._ranges):
+            part = place.in_message
+            mixed_x = read(mixed, part)
+            if part.start >= self._weight_count:  # averaged buffers
+                x.copy_(mixed_x)
+                continue
+            stored = {name: history[name][:, part] for name in HISTORY}
+            correction, gain, momentum, beta = (piece.to(x.dtype) for piece in stored.values())
+            mean_gradient = trackers.mean[:, place.in_model].to(x.dtype)
+
+            drift = x - mixed_x
+            x.copy_(mixed_x)
+            move = x - start[:, part]
+            joint_step = torch.addcmul(move, beta, momentum, value=-1)
+            update_beta(beta, momentum=momentum, mean_gradient=mean_gradient)
+            stored["beta"].copy_(beta.clamp_(max=limits.max_beta))
+            stored["momentum"].copy_(move)
+
+            gradient = gradients[:, part]
+            next_correction = torch.addcmul(mean_gradient, gradient, of_gradient)
+            next_correction.addcmul_(correction, of_correction)
+            update_gain(
+                gain,
+                correction=correction,
+                next_correction=next_correction,
+                drift=drift,
+                joint_step=joint_step,
+                own_gradient=gradient,
                 mean_gradient=mean_gradient,
             )
-            for name, tensor in new.tensors().items():
-                tensors[name][:, part] = tensor
-        mean_gradient = _sample(trackers) * has_partner[:, None]
-        return tensors | self._back_off(History(**tensors), mean_gradient)
+            stored["gain"].copy_(gain.mul_(limits.gain_factor))
+            stored["correction"].copy_(next_correction)
+            cap = gradient.abs().mul_(CAP)
+            history["capped"][:, place.in_model] = next_correction.clamp_(-cap, cap).mul_(gain)
 
-    def _back_off(self, new: History, mean_gradient: Tensor) -> Memory:
-        """Lower the gains and factors of `new` in place, by the evidence of the whole model.
-        `mean_gradient` is a `_sample`. Returns what the next round's tests need."""
-        norm = mean_gradient.norm(dim=1, keepdim=True)
-        last_norm = self.memory.get("mean_norm", norm).cpu()
-        arrival_limit = (norm / (last_norm + TINY)).square()
+    def apply_late(self, share: float | Tensor, mine: Vector, theirs: Vector) -> None:
+        """Only the models are exchanged. In the laboratory, the other peers' `share` is 0."""
+        for place, x in edit_pieces(self.algorithm.trainer, self._ranges):
+            part = place.in_message
+            is_buffer = part.start >= self._weight_count
+            x.add_(share * (read(theirs, part) - (x if is_buffer else read(mine, part))))
 
-        has_overshot = _opposition(mean_gradient, _sample(self._history.momentum)) > OVERSHOOT
-        if has_overshot.any():
-            # Near the optimum, tiny moves overshoot too, but the mean gradient is small then.
-            correction_norm = _sample(new.correction).float().norm(dim=1, keepdim=True)
-            severity = norm / (correction_norm + TINY)
-            new.gain.mul_((1 - BACK_OFF * has_overshot * severity.clamp(max=1)).to(STORED))
+    def savepoint(self, sent: Vector) -> Callable[[], None]:
+        """There is no copy of the memory, so after a failed `apply` it begins anew."""
 
-        start = _sample(self.memory["start"])
-        past = self.memory.get("past", start).cpu()
-        retreat = _opposition(mean_gradient, start - past)
-        last_retreat = self.memory.get("retreat", retreat).cpu()
-        is_retreating = torch.minimum(retreat, last_retreat) > RETREAT
-        limit = self.memory.get("beta_limit", torch.tensor(MAX_BETA)).cpu()
-        limit = torch.where(is_retreating, BACK_OFF * limit, limit + LIMIT_RISE).clamp(max=MAX_BETA)
-        new.beta.clamp_(max=torch.minimum(limit, arrival_limit).to(STORED))
-        return {
-            "past": past.lerp(start, 1 / PAST_ROUNDS),
-            "retreat": retreat,
-            "beta_limit": limit,
-            "mean_norm": norm,
-        }
+        def undo() -> None:
+            self.algorithm.memory = {}
+            self._put_model(sent)
+
+        return undo
+
+    # The tensors.
+
+    def _read(self, messages: Vector, field: Field, part: slice) -> Tensor:
+        """Return a piece of one field, [n, k]."""
+        values = read(messages, shifted(part, self._starts[field.name]))
+        return values if values.dim() == 2 else values[None]
+
+    def _put_model(self, messages: Vector) -> None:
+        for place, x in edit_pieces(self.algorithm.trainer, self._ranges):
+            x.copy_(read(messages, place.in_message))
 
     def _weights_in(self, vectors: Tensor) -> Tensor:
         """Return the exchanged weights of [n, …] on the CPU, without a copy if possible."""
         ranges = self._weight_ranges
         return vectors[:, ranges[0]].cpu() if len(ranges) == 1 else take_to_cpu(vectors, ranges)
 
-    def _split(self, messages: Tensor) -> tuple[Tensor, Tensor, Tensor, Tensor]:
-        """Return views of the weights [n, w], the two scalars [n, 1] and the trackers [n, w]."""
-        count = self.part(1).coarse
-        flags, log_norms = messages[:, -count - 2 : -count].chunk(2, dim=1)
-        return messages[:, :count], flags, log_norms, messages[:, -count:]
+    def _copy_weights(self) -> Tensor:
+        return take_to_cpu(self.algorithm.x, self._weight_ranges)
 
-    @property
-    def _history(self) -> History:
-        if "correction" not in self.memory:
-            return History.first(self.memory["start"])
-        return History(*(self.memory[field.name].cpu() for field in fields(History)))
+    def _history(self) -> Memory:
+        """Return the tensors of HISTORY. Before the first exchange, they take no memory."""
+        memory = self.algorithm.memory
+        if "correction" in memory:
+            return {name: memory[name].cpu() for name in HISTORY}
+        like = self._corrected.correction_buffers().gradient
+        shape = len(like), self._weight_count
+        return {name: like.new_tensor(first).expand(shape) for name, first in HISTORY.items()}
 
-    @property
-    def _weight_ranges(self) -> Ranges:
-        """The exchanged values of a model without its averaged buffers."""
-        trained = self.trainer.layout.trained
-        return tuple(part for part in self.exchanged_ranges if part.start < trained)
-
-
-def _updated(
-    old: History,
-    *,
-    own_step: Tensor,
-    joint_step: Tensor,
-    own_tracker: Tensor,
-    tracker_change: Tensor,
-    mean_gradient: Tensor,
-) -> History:
-    """Compute the history after a round, weight by weight. `own_step` is the change by the local
-    steps, and `joint_step` that of the mixed model; both without the lookahead."""
-    beta = old.beta
-    # From 1, where the own gradients still move the weight away from the partners', to −1, where
-    # the correction does.
-    drift = (own_step - joint_step) / (own_step.abs() + joint_step.abs() + TINY)
-    drift *= old.correction.sign()
-    # Change the corrected gradient by no more than its size. Near the optimum it is far smaller
-    # than the correction, and whole steps of the gain would keep the weight from settling.
-    corrected = own_tracker + (old.gain - KEPT) * old.correction
-    drift *= ((corrected.abs() + mean_gradient.abs()) / (old.correction.abs() + TINY)).clamp(max=1)
-    gain = (old.gain + torch.where(drift > 0, RISE, BACK_OFF) * drift).clamp(0, 1)
-    correction = KEPT * old.correction + tracker_change
-    has_turned = correction * old.correction < 0
-    descends = mean_gradient * old.momentum < 0
-    return History(
-        correction=correction,
-        gain=gain.masked_fill_(has_turned, 0.0),
-        momentum=beta * old.momentum + joint_step,
-        beta=torch.where(descends, beta + RISE, BACK_OFF * beta),
-    )
+    def _writable_history(self) -> Memory:
+        """Return the tensors that `apply` changes in place."""
+        history = self._history()
+        capped = self._corrected.correction_buffers().gradient
+        if not self._in_place or "correction" not in self.algorithm.memory:
+            history = {
+                name: old.clone(memory_format=torch.contiguous_format)
+                for name, old in history.items()
+            }
+        return history | {"capped": capped if self._in_place else torch.zeros_like(capped)}
 
 
-def _opposition(gradient: Tensor, move: Tensor) -> Tensor:
-    """Measure whether the loss rises along a move, [n, 1]: 1 if it does so along every weight's
-    part of the move, and −1 if it falls along every one."""
-    slopes = gradient * move
-    return slopes.sum(1, keepdim=True) / (slopes.abs().sum(1, keepdim=True) + TINY)
+def _norm(parts: Iterable[Tensor]) -> Tensor:
+    """Return each peer's Euclidean norm, [n, 1], from the pieces of the vectors."""
+    with torch.inference_mode():
+        norms = [torch.linalg.vector_norm(piece, dim=1) for piece in parts]
+    norm: Tensor = torch.stack(norms, 1).norm(dim=1, keepdim=True)
+    return norm
 
 
 def _sample(values: Tensor) -> Tensor:
-    """Take evenly spaced columns of [n, w], on the CPU."""
+    """Copy evenly spaced columns of [n, w], as float32 on the CPU."""
     count = values.shape[1]
-    if count > SAMPLE_VALUES:
-        values = values[:, torch.arange(SAMPLE_VALUES) * count // SAMPLE_VALUES]
-    return values.cpu()
+    if count <= SAMPLE_VALUES:
+        return values.to("cpu", torch.float32, copy=True)
+    return values.cpu().gather(1, _sampled_columns(count).expand(len(values), -1)).float()
 
 
-def _pieces(values: Tensor) -> list[slice]:
-    """Cut the columns of [n, w] into pieces."""
-    return [slice(at, at + PIECE_VALUES) for at in range(0, values.shape[1], PIECE_VALUES)]
+@lru_cache(maxsize=1)
+def _sampled_columns(count: int) -> Tensor:
+    return torch.arange(SAMPLE_VALUES) * count // SAMPLE_VALUES
 
 
 def _without(memory: Memory, *names: str) -> Memory:

@@ -21,6 +21,7 @@ from dataclasses import replace
 import torch
 from torch import Tensor
 
+from learner.aggregation.pieces import dense
 from learner.errors import LearnerError
 from learner.exchange.mixing import Mixture
 from learner.exchange.top_k import NO_PLACES, Copy, TopK
@@ -101,7 +102,8 @@ class Copies:
             del self._theirs[senders[row]]
         weights = zip(senders, mean.weights, strict=True)
         theirs = [(weight, self._theirs[peer][1]) for peer, weight in weights if weight]
-        return replace(mean, vector=self._top_k.mix(mean.vector[0], self._own, theirs)[None])
+        values = dense(mean.vector, self._values)
+        return replace(mean, vector=self._top_k.mix(values, self._own, theirs))
 
     def meet(self, command: Meet, payload: Received) -> Tensor:
         """The values of two whole copies, float32 [2, m]: this peer's, and a neighbour's, which is

@@ -26,14 +26,15 @@ import torch
 from torch import Tensor
 
 from gossipd.tasks.task import Task
+from learner.aggregation.pieces import stacked
 from learner.algorithms.base import Algorithm
+from learner.algorithms.round import edit_pieces
 from learner.data.dataset import Dataset
 from learner.data.disk.readers import select
 from learner.data.read_ahead import portion_size
 from learner.exchange.evidence import Mean, tail_of_test
 from learner.exchange.interface import Share
 from learner.job.settings import Job
-from learner.model.fragments import take_to_cpu
 from learner.protocol.messages import HARMS, HELPS, OTHER_CLASSES, UNSURE, Judged
 from learner.training.evaluation import Evaluation, losses
 from learner.training.objective import Objective
@@ -117,7 +118,7 @@ class Influence:
         self._objective = Objective.of(job)
         self._rows = self._compared(len(data.y_test))
         self._verdicts = Verdicts()
-        self._next: tuple[str, Share] | None = None
+        self._next: tuple[str, Tensor, float] | None = None
 
     def keep(self, peer: str, share: Share | None) -> None:
         """A neighbour's share in the mixture that has just become the model."""
@@ -125,29 +126,35 @@ class Influence:
         is_one = len(algorithm.exchanged) == 1 or algorithm.part(1).is_whole
         has_model = algorithm.exchanged[0] == "model" and is_one and not self._job.traits.pushes
         is_mixed = share is not None and 0 < share.weight < 1
-        self._next = (peer, share) if share and is_mixed and has_model and is_known else None
+        self._next = None
+        if share and is_mixed and has_model and is_known:
+            theirs = stacked([share.message], algorithm.fragments.values)
+            self._next = peer, theirs, share.weight
 
     def judge(self) -> Judged:
         """Compare the model with and without the share that was kept."""
         kept, self._next = self._next, None
         began = time.perf_counter()
-        if kept is None or (pair := self._losses(kept[1])) is None:
+        if kept is None or (pair := self._losses(*kept[1:])) is None:
             return Judged()
         found = self._verdicts.add(kept[0], *pair)
         return replace(found, seconds=time.perf_counter() - began)
 
-    def _losses(self, share: Share) -> tuple[Losses, Losses] | None:
-        """The losses without and with a neighbour's share."""
+    def _losses(self, model: Tensor, weight: float) -> tuple[Losses, Losses] | None:
+        """The losses without and with the share of a neighbour's `model`, float32 [1, …]. That is
+        used up: it holds this peer's model meanwhile."""
         trainer, ranges = self._algorithm.trainer, self._algorithm.exchanged_ranges
-        now = take_to_cpu(trainer.x, ranges)
-        theirs = share.message[:, : now.shape[1]]
-        with_it = self._evaluate()
-        trainer.put(now + share.weight / (1 - share.weight) * (now - theirs), ranges)
+        if (with_it := self._evaluate()) is None:
+            return None
+        for place, x in edit_pieces(trainer, ranges):
+            step = weight / (1 - weight) * (x - model[:, place.in_message])
+            model[:, place.in_message] = x
+            x.add_(step)
         try:
             without = self._evaluate()
         finally:
-            trainer.put(now, ranges)
-        return None if with_it is None or without is None else (without, with_it)
+            trainer.put(model, ranges)
+        return None if without is None else (without, with_it)
 
     def _evaluate(self) -> Losses | None:
         """The current model's losses; None if there are none to compare."""

@@ -1,7 +1,7 @@
 """What a session needs of an exchange: `peer.GossipExchange` mixes the neighbours' messages, and
 `learner.sums.exchange.SumExchange` gets only their masked sum.
 
-A round is `forget`, `begin_round`, `message`, `hand_over`, the exchange's own commands, `complete`.
+A round is `forget`, `begin_round`, `snapshot`, `hand_over`, the exchange's own commands, `apply`.
 The exchange also decides which model the other commands see (`serving`), and what of the training
 is stored (`state`). So no command has to know what may leave this peer.
 """
@@ -13,8 +13,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Protocol
 
-from torch import Tensor
-
+from learner.aggregation.pieces import Vector
 from learner.exchange.copies import Copies
 from learner.protocol.channel import Received
 from learner.protocol.messages import Meet, Message, Mix, Reply, RunLocal
@@ -27,9 +26,9 @@ NO_PAYLOAD = memoryview(b"")
 
 @dataclass(frozen=True, slots=True)
 class Share:
-    """A neighbour's message in a mixture, float32 [1, m], and its weight there."""
+    """A neighbour's message in a mixture, float32 [m], and its weight there."""
 
-    message: Tensor
+    message: Vector
     weight: float
 
 
@@ -63,21 +62,20 @@ class Exchange(Protocol):
     def begin_round(self) -> Callable[[], None]:
         """The local work begins. Returns what to call if it fails."""
 
-    def message(self, round: int) -> Tensor:
+    def snapshot(self, round: int) -> Vector:
         """Do the algorithm's local work. Its message, float32 [1, m], may be the model itself."""
 
-    def hand_over(self, message: Tensor, command: RunLocal, steps: int) -> memoryview:
+    def hand_over(self, message: Vector, command: RunLocal, steps: int) -> memoryview:
         """Take the message, which so many `steps` have made. Returns the payload of LocalDone."""
 
     def answer(self, command: SumCommand, payload: Received, done_rounds: int) -> Answer:
         """Carry out a command that only this kind of exchange has."""
 
-    def complete(self, command: Mix, payload: Received) -> Completed:
+    def apply(self, command: Mix, payload: Received) -> Completed:
         """Give the algorithm the round's result."""
 
-    def pair(self, command: Meet, payload: Received) -> tuple[Tensor, Tensor] | None:
-        """Both messages of an exchange over several rounds, float32 [1, m] each; None if one is not
-        finite."""
+    def apply_late(self, command: Meet, payload: Received) -> bool:
+        """Take in an exchange over several rounds. Returns False if a message is not finite."""
 
     # The model outside the rounds.
 

@@ -16,9 +16,9 @@ from torch import Tensor
 
 from learner.aggregation.distances import exact_norm
 from learner.aggregation.mean import finite_rows
+from learner.aggregation.pieces import dense
 from learner.algorithms.averaging import DPSGD
 from learner.attacks.live_attacker import Attacker
-from learner.errors import LearnerError, on_error
 from learner.exchange.peer import GossipExchange
 from learner.exchange.wire_format import inbox_view
 from learner.job.merging import merging_job
@@ -75,7 +75,7 @@ class Merging:
 
     def offer(self, command: OfferMerge) -> tuple[MergeOffered, memoryview]:
         """What the model is compared by, and the message for the others."""
-        message = self._exchange.message(command.step)
+        message = dense(self._exchange.snapshot(command.step), self._algorithm.message_values)
         payload, digest = self._exchange.send(message, command.step, command.lie_to), ""
         if self._can_be_identical:
             digest = hashlib.sha256(payload[: self.message_bytes]).hexdigest()[:32]
@@ -90,14 +90,8 @@ class Merging:
         if command.takes:
             return self._take(inbox_view(payload, 1, self.message_bytes // 4))
         mix = Mix(command.step, command.own_weight, command.weights, senders=command.senders)
-        with on_error(self._exchange.savepoint()):
-            outcome = self._exchange.mix(mix, payload)
-            mixture = outcome.mixture
-            self._exchange.forget()
-            if not all(finite_rows(mixture.vector)):
-                raise LearnerError("model", "the average of the models is not finite")
-        self._algorithm.receive(mixture.vector)
-        return Merged(outcome.distance, mixture.rejected)
+        mixed = self._exchange.apply(mix, payload)
+        return Merged(mixed.distance, mixed.rejected)
 
     def _take(self, model: Tensor) -> Merged:
         """Replace the model by float32 [1, m], unless that is not finite."""

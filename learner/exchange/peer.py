@@ -1,7 +1,7 @@
 """What a peer sends in a round, and how it mixes the messages that arrive.
 
-Where the message is the model, the mixture is written over the model, and the message is what a
-failed command puts back. So such a round copies the model once, to shared memory.
+A round copies its message once: it is encoded into the memory that the daemon sends it from. The
+neighbours' messages are read where the daemon has received them, and mixed as `apply` reads them.
 
 An attacker (for tests) sends forged messages, but mixes like an honest peer.
 """
@@ -11,20 +11,30 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 
-import torch
 from torch import Tensor
 
-from learner.aggregation.mean import Vector, check_weights, consensus_distance, finite_rows, stacked
-from learner.algorithms.base import Algorithm, is_built_in
+from learner.aggregation.mean import check_weights, consensus_distance
+from learner.aggregation.pieces import Vector, dense, first_row
+from learner.algorithms import round_of
+from learner.algorithms.base import Algorithm
 from learner.attacks.live_attacker import Attacker
 from learner.errors import LearnerError, on_error
+from learner.exchange.codecs import is_finite
 from learner.exchange.copies import Copies
 from learner.exchange.interface import NO_PAYLOAD, Answer, Completed, Share
-from learner.exchange.mixing import Late, Law, Mixture, offered, with_differences
-from learner.exchange.wire_format import format_of
+from learner.exchange.mixing import (
+    Difference,
+    Mixer,
+    Mixture,
+    as_if_current,
+    offered,
+    with_sender,
+    with_step,
+)
+from learner.exchange.wire_format import WireFormat
 from learner.job.settings import Job
 from learner.protocol.channel import Received
 from learner.protocol.messages import Meet, Message, Mix, RunLocal
@@ -37,13 +47,18 @@ logger = logging.getLogger("learner")
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """A round's message, float32 [1, m], and the same as its receivers see it: None if they see the
+    """A round's message, float32 [m], and the same as its receivers see it: None if they see the
     values themselves."""
 
     round: int
-    message: Tensor
-    shortened: Vector | None = None
+    message: Vector
+    seen: Vector | None = None
     lie_to: tuple[str, ...] = ()
+
+    @property
+    def lasting(self) -> Vector:
+        """The message in a form that `apply` leaves as it is. A computed one reads the model."""
+        return self.message if self.seen is None or isinstance(self.message, Tensor) else self.seen
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,21 +88,22 @@ class GossipExchange:
         self._job, self._algorithm, self._part = job, algorithm, part
         self.is_async = job.training.mode == "async"
         exchanged = algorithm.part(1)  # parts have the same size in all rounds
-        values, exact, self._momentary = exchanged.values, exchanged.exact, exchanged.momentary
+        self._size = exchanged.values
+        self._not_additive = exchanged.not_additive
         wire = job.gossip.wire
         self.copies: Copies | None = None
         if job.gossip.sends_changes:
             start = algorithm.as_message()[0] if wire == "sparse" else None
             fraction = job.gossip.sent_fraction
-            self.copies = Copies(values, exact=exact, fraction=fraction, wire=wire, start=start)
+            self.copies = Copies(
+                self._size, exact=exchanged.exact, fraction=fraction, wire=wire, start=start
+            )
             wire = "fp32"
-        self._wire = format_of(wire, exchanged, seed=job.seed)
-        self._law = Law(algorithm)
+        self._wire = WireFormat(wire, exchanged, seed=job.seed)
+        self._round = round_of(algorithm)
+        self._mixer = Mixer(algorithm, self._size)
         self._sent: Sent | None = None
-        is_direct = is_built_in(algorithm) and self.copies is None and not self.is_async
-        self._keeps_only_payload = is_direct and self._wire.is_exact
-        is_model = algorithm.only_averages and exchanged.is_whole and not algorithm.scalars
-        self._mixes_in_place = is_direct and is_model and algorithm.x.device.type == "cpu"
+        self._keeps_only_payload = self._wire.is_exact and self.copies is None and not self.is_async
 
     @property
     def message_bytes(self) -> int:
@@ -124,114 +140,99 @@ class GossipExchange:
         """Returns a function that undoes the local work."""
         return self._algorithm.savepoint(mixes=False)
 
-    def message(self, round: int) -> Tensor:
-        """Do the algorithm's local work. Its message, float32 [1, m], may be the model itself, so
-        `keep` or `send` has to follow before that changes."""
-        if self._keeps_only_payload:
-            return self._algorithm.message(round, copy=False)
-        return self._algorithm.message(round)  # a class from outside may not know `copy`
+    def snapshot(self, round: int) -> Vector:
+        """Take the round's steps. The message, float32 [1, m], may be the model itself, so
+        `hand_over` has to follow before that changes."""
+        return self._round.snapshot(round, copy=not self._keeps_only_payload)
 
-    def hand_over(self, message: Tensor, command: RunLocal, steps: int) -> memoryview:
-        """`send` the message, or `keep` it in an async job."""
+    def hand_over(self, message: Vector, command: RunLocal, steps: int) -> memoryview:
+        """`send` the message. In an async job, it is kept, and sent after the mixing."""
         if not self.is_async:
             return self.send(message, command.round, command.lie_to)
-        self.keep(message, command.round, command.lie_to)
+        self._sent = Sent(command.round, first_row(message), lie_to=command.lie_to)
         return NO_PAYLOAD
 
     def answer(self, command: SumCommand, payload: Received, done_rounds: int) -> Answer:
         """Raises LearnerError (job): it has no commands of its own."""
         raise LearnerError("job", f"{type(command).__name__} needs privacy.secure_aggregation")
 
-    def complete(self, command: Mix, payload: Received) -> Completed:
-        """`mix`, and give the algorithm the mixture. After an error, nothing has changed."""
-        with on_error(self.savepoint()):
-            outcome = self.mix(command, payload)
-            mixture = outcome.mixture
-            sent = self.send_mixed(mixture) if self.is_async else NO_PAYLOAD
-            self._algorithm.receive(mixture.vector)
-            self._algorithm.trainer.check()
-        self.forget()
-        return Completed(outcome.distance, mixture.weights, mixture.rejected, outcome.judged, sent)
-
-    def keep(self, message: Tensor, round: int, lie_to: tuple[str, ...]) -> None:
-        """In async jobs, a round's message, float32 [1, m], is sent after the mixing."""
-        self._sent = Sent(round, message, lie_to=lie_to)
-
-    def send_mixed(self, mixture: Mixture) -> memoryview:
-        """As `send`, with the models that result from the mixing."""
-        assert self._sent is not None
-        message = offered(self._sent.message, mixture.vector, self._momentary)
-        return self.send(message, self._sent.round, self._sent.lie_to)
-
-    def send(self, message: Tensor, round: int, lie_to: tuple[str, ...]) -> memoryview:
+    def send(self, message: Vector, round: int, lie_to: tuple[str, ...]) -> memoryview:
         """The payload of a round's message, float32 [1, m], and of the forged ones for `lie_to`."""
+        own = first_row(message)
         if self.copies is not None:
-            payload, copy = self.copies.send(message, round)
-            self._sent = Sent(round, message, copy[0])
+            payload, copy = self.copies.send(dense(message, self._size), round)
+            self._sent = Sent(round, own, copy[0])
             return payload
-        rows = message
+        rows = [own]
         if self.attacker is not None:
-            rows = torch.cat([message, self.attacker.forge(message, lie_to, round)])
-        payload = self._pool.copy(self._wire.encode(rows, part=self._part, round=round))
+            rows.extend(self.attacker.forge(dense(message, self._size), lie_to, round))
+        payload = self._pool.allocate(len(rows) * self._wire.size_bytes)
+        self._wire.encode(rows, part=self._part, round=round, out=payload)
         seen = self._wire.messages(payload, len(rows))[0]
-        if isinstance(seen, Tensor):  # exact: keep only the copy that the neighbours read
-            self._sent = Sent(round, seen[None])
-        else:
-            self._sent = Sent(round, message, seen)
+        self._sent = Sent(round, seen) if self._wire.is_exact else Sent(round, own, seen)
         return payload
 
-    def pair(self, command: Meet, payload: Received) -> tuple[Tensor, Tensor] | None:
-        """Both messages of an exchange over several rounds, float32 [1, m] each; None if one is not
-        finite."""
-        if self.copies is None:
-            messages = self._wire.decode(payload, 2)
-        else:
-            messages = self.copies.meet(command, payload)
-        return (messages[:1], messages[1:]) if all(finite_rows(messages)) else None
-
-    def savepoint(self) -> Callable[[], None]:
-        """A function that undoes `mix` and the algorithm's `receive`. If the message is the model,
-        this needs no other copy of it."""
-        algorithm, sent = self._algorithm, self._sent
-        if sent is None or not self._mixes_in_place:
-            return algorithm.savepoint(mixes=True)
-        memory = dict(algorithm.memory)
-
-        def undo() -> None:
-            algorithm.memory = memory
-            algorithm.trainer.put(sent.message)
-
-        return undo
-
-    def mix(self, command: Mix, payload: Received) -> Outcome:
-        """Mix the messages in `payload` with the one that was sent. The mixture may be written
-        over the model (see `savepoint`). Raises LearnerError."""
+    def apply(self, command: Mix, payload: Received) -> Completed:
+        """Mix the messages in `payload` with the one that was sent, and give the algorithm the
+        mixture. After an error, the model is the one that was sent."""
         sent = self._sent
         if sent is None or command.round != sent.round:
             raise LearnerError(
                 "job", f"round {command.round} cannot be mixed: its local work has not been done"
             )
+        outcome = self._mix(sent, command, payload)
+        mixture = outcome.mixture
+        mixed = mixture.vector
+        reply = NO_PAYLOAD
+        with on_error(self._round.savepoint(sent.lasting)):
+            if self.is_async:
+                mixed = dense(mixed, self._size)[None]
+                message = offered(dense(sent.message, self._size)[None], mixed, self._not_additive)
+                reply = self.send(message, sent.round, sent.lie_to)
+            self._round.apply(mixed)
+            self._algorithm.trainer.check()
+        self.forget()
+        return Completed(outcome.distance, mixture.weights, mixture.rejected, outcome.judged, reply)
+
+    def apply_late(self, command: Meet, payload: Received) -> bool:
+        """See `Exchange`."""
+        mine: Vector
+        theirs: Vector
+        if self.copies is None:
+            mine, theirs = self._wire.messages(payload, 2)
+        else:
+            mine, theirs = self.copies.meet(command, payload)
+        if not (is_finite(mine, self._size) and is_finite(theirs, self._size)):
+            return False
+        with on_error(self._algorithm.savepoint(mixes=True)):
+            self._round.apply_late(command.share, mine, theirs)
+            self._algorithm.trainer.check()
+        return True
+
+    def _mix(self, sent: Sent, command: Mix, payload: Received) -> Outcome:
+        """Check the messages, and choose their weights. This does not change the model."""
         averaged = len(command.weights) - self._compared(command)
         row_weights = command.weights[:averaged]
         check_weights(command.own_weight, row_weights, push=self._algorithm.traits.pushes)
-        own, seen, whole = sent.message[0], sent.shortened, slice(0, sent.message.shape[1])
+        own = sent.message
+        seen = sent.seen
         received, earlier, steps = self._decode(command, payload, own)
         mix = partial(
-            self._law.mix, own_weight=command.own_weight, weights=row_weights, round=sent.round
+            self._mixer.mix, own_weight=command.own_weight, weights=row_weights, round=sent.round
         )
         if self.copies is None:
-            out = self._algorithm.x[0] if self._mixes_in_place else None
-            mixture = mix(own, received[:averaged], seen=seen, out=out)
-            if earlier:
-                triples = zip(command.weights[averaged:], received[averaged:], earlier, strict=True)
-                mixture = with_differences(mixture, list(triples), self._momentary)
+            mixture = mix(own, received[:averaged], seen=seen)
+            idle = zip(command.weights[averaged:], received[averaged:], earlier, strict=True)
+            for weight, theirs, mine in idle:
+                difference = Difference(theirs, mine, self._not_additive)
+                mixture = with_sender(mixture, difference, weight, self._size)
         else:
-            assert isinstance(seen, Tensor)
+            assert seen is not None
             mixture = self.copies.mix(mix(seen, received), command.senders)
-            mixture.vector.add_(own - seen)
-        for step in (step[whole][None] for step in steps):
-            if all(finite_rows(step)):
-                mixture = replace(mixture, vector=mixture.vector + step)
+            mixture = with_step(mixture, Difference(own, seen, ()))  # what was not sent yet
+        for step in steps:
+            if is_finite(step, self._size):
+                mixture = with_step(mixture, step)
         if mixture.rejected:
             logger.warning(
                 "round %d: %d of %d vectors hold NaN or infinity and are left out",
@@ -240,14 +241,14 @@ class GossipExchange:
 
         if self.attacker is not None:
             senders = zip(command.senders, received, strict=True)
-            self.attacker.observe({peer: message[whole] for peer, message in senders})
+            self.attacker.observe({peer: dense(message, self._size) for peer, message in senders})
         weights, judged = mixture.weights or command.weights, None
         rows = [row for row in range(len(received)) if row not in mixture.rejected]
         if (
             command.judged in command.senders[:averaged]
             and (row := command.senders.index(command.judged)) in rows
         ):
-            judged = Share(stacked([received[row]], len(own)), weights[row])
+            judged = Share(received[row], weights[row])
         if self._job.robust.active:  # a model that the rule has left out may be made up
             rows = [row for row in rows if weights[row] > 0]
         compared = [own if seen is None else seen, *(received[row] for row in rows)]
@@ -259,7 +260,7 @@ class GossipExchange:
         return 0 if self.is_async else len(command.sizes[len(command.weights) :])
 
     def _decode(
-        self, command: Mix, payload: Received, own: Tensor
+        self, command: Mix, payload: Received, own: Vector
     ) -> tuple[Sequence[Vector], Sequence[Vector], Sequence[Vector]]:
         """Return the neighbours' messages, the own ones with which the last of them are compared,
         and the steps that are added without a weight (see `Mix`)."""
@@ -271,7 +272,10 @@ class GossipExchange:
         received = vectors[:count]
         if self.is_async:
             pairs = zip(received, vectors[count:end], strict=True)
-            received = [Late(theirs, mine, own, self._momentary) for theirs, mine in pairs]
+            received = [
+                as_if_current(theirs, mine=mine, own=own, not_additive=self._not_additive)
+                for theirs, mine in pairs
+            ]
             return received, (), vectors[end:]
         return received, vectors[count:end], vectors[end:]
 

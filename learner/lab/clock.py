@@ -21,9 +21,11 @@ import torch
 from torch import Tensor
 
 from learner import algorithms
+from learner.aggregation.pieces import dense
+from learner.algorithms import round_of
 from learner.algorithms.finishing import finish
 from learner.data.dataset import Dataset
-from learner.exchange.mixing import Late, Law, offered
+from learner.exchange.mixing import Mixer, as_if_current, offered
 from learner.exchange.wire_format import WireFormat
 from learner.job.settings import Job
 from learner.lab.sites import Sites
@@ -65,11 +67,11 @@ class Asynchronous:
         self.peers = [algorithms.build(trainer, job) for trainer in trainers]
         self._sites = Sites(job, parts)
         self._sites.add(range(len(parts)), weights)
-        self._laws = [Law(algorithm) for algorithm in self.peers]
+        self._mixers = [Mixer(algorithm, algorithm.message_values) for algorithm in self.peers]
         self._work = list(work) or [1.0] * len(parts)
         part = self.peers[0].part(1)
-        self._momentary = part.momentary
-        self._wire = WireFormat(job.gossip.wire, part.values, exact=part.exact, seed=job.seed)
+        self._not_additive = part.not_additive
+        self._wire = WireFormat(job.gossip.wire, part, seed=job.seed)
         self._offered: dict[int, Tensor] = {}  # each peer's newest message, as the others see it
         self._steps: list[dict[int, Step]] = [{} for _ in parts]  # by neighbour
         self.completed = [0] * len(parts)
@@ -136,11 +138,11 @@ class Asynchronous:
         algorithm, number = self.peers[peer], self.completed[peer] + 1
         self._sites.tell(algorithm.trainer)
         algorithm.trainer.begin(number, rests=algorithm.settings.rests(number))
-        own = algorithm.message(number)
+        own = dense(round_of(algorithm).snapshot(number), algorithm.message_values)
         mixed = self._mixed(peer, number, own)
-        sent = self._wire.encode(offered(own, mixed, self._momentary), part=peer, round=number)
+        sent = self._wire.encode(offered(own, mixed, self._not_additive), part=peer, round=number)
         self._offered[peer] = self._wire.decode(sent, 1)[0]
-        algorithm.receive(mixed)
+        round_of(algorithm).apply(mixed)
         algorithm.trainer.check()
         self.completed[peer] = number
         self._exchange(peer, number)
@@ -172,9 +174,12 @@ class Asynchronous:
         if not steps:
             return own
         self.staleness[peer] = sum(number - 1 - step.sent for step in steps) / len(steps)
-        received = [Late(step.theirs, step.mine, own[0], self._momentary) for step in steps]
-        law, weights = self._laws[peer], [step.weight for step in steps]
-        mixture = law.mix(
+        received = [
+            as_if_current(step.theirs, mine=step.mine, own=own[0], not_additive=self._not_additive)
+            for step in steps
+        ]
+        mixer, weights = self._mixers[peer], [step.weight for step in steps]
+        mixture = mixer.mix(
             own[0], received, own_weight=1 - sum(weights), weights=weights, round=number
         )
-        return mixture.vector
+        return dense(mixture.vector, own.shape[1])[None]

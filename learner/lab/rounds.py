@@ -18,14 +18,15 @@ from torch import Tensor
 
 from learner import algorithms
 from learner.aggregation.guard import guard
+from learner.aggregation.pieces import dense
 from learner.aggregation.rules import average_of, rule_of
-from learner.algorithms.ahead import run_ahead
+from learner.algorithms import round_of
 from learner.algorithms.averaging import Consensus
 from learner.algorithms.base import Algorithm
 from learner.algorithms.finishing import finish
 from learner.data.dataset import Dataset
 from learner.exchange.top_k import NO_PLACES, Copy, TopK
-from learner.exchange.wire_format import format_of
+from learner.exchange.wire_format import WireFormat
 from learner.job.merging import EQUAL, MAX_PASSES, merging_job, robust_exchanges
 from learner.job.settings import Job
 from learner.job.sizes import are_told, weighs_records
@@ -147,8 +148,8 @@ class Lockstep:
         for (group, is_there), rows in zip(there, self._by_group(mixed), strict=True):
             if is_there:
                 if self._job.runs_ahead(self.round):
-                    run_ahead(group)
-                group.receive(rows)
+                    round_of(group).overlap()
+                round_of(group).apply(rows)
                 group.trainer.check()
         self._take_losses()
         for peer in self.present:
@@ -197,7 +198,9 @@ class Lockstep:
                 group.trainer.begin(self.round, rests=self._job.rests(self.round))
         return self._stacked(
             [
-                group.message(self.round) if is_there else self._blank(group)
+                dense(round_of(group).snapshot(self.round), group.message_values)
+                if is_there
+                else self._blank(group)
                 for group, is_there in there
             ]
         )
@@ -213,13 +216,12 @@ class Lockstep:
             mine[list(exchange.pair)] = exchange.messages
             theirs[list(exchange.pair)] = exchange.messages.flip(0)
             sizes = torch.tensor([[float(self._sites.of(peer))] for peer in exchange.pair])
-            shares[list(exchange.pair)] = sizes.flip(0) / sizes.sum()
+            shares[list(exchange.pair)] = (
+                sizes.flip(0) / sizes.sum() if weighs_records(self._job) else 0.5
+            )
         rows = zip(self.groups, *map(self._by_group, (shares, mine, theirs)), strict=True)
         for group, share, own, other in rows:
-            if weighs_records(self._job):
-                group.meet_by(share, own, other)
-            else:
-                group.meet(own, other)
+            round_of(group).apply_late(share, own, other)
 
     def _apply_churn(self) -> None:
         self._join_and_leave(*self._faults.churn(self.round))
@@ -270,7 +272,7 @@ class Lockstep:
         gossip = self._job.gossip
         if gossip.sends_changes:
             return self._as_copied(messages, part.exact)
-        wire = format_of(gossip.wire, part, seed=self._job.seed)
+        wire = WireFormat(gossip.wire, part, seed=self._job.seed)
         if wire.is_exact:
             return messages
         rows = [

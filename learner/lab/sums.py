@@ -17,6 +17,7 @@ from collections.abc import Collection, Sequence
 import torch
 from torch import Tensor
 
+from learner.algorithms import round_of
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
 from learner.job import secure_sums
@@ -113,7 +114,7 @@ class MaskedSums(Lockstep):
         for peer, (algorithm, is_in) in enumerate(self._groups_and_presence(self.group)):
             start, memory = starts[peer]
             if is_in:
-                algorithm.receive(rows[peer])
+                round_of(algorithm).apply(rows[peer])
                 if isinstance(algorithm, HasOwnMomentum):
                     algorithm.share_momentum(start, memory)
                 algorithm.trainer.check()

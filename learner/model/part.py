@@ -1,47 +1,41 @@
-"""Which values of a message travel in a round: all of them, a fragment of each vector, or only the
-trained weights.
+"""Which values of a message travel in a round, and to which field (`learner.job.fields`) each
+belongs. They are all values, a fragment of each vector, or only the trained weights.
 
 Rules kept here:
-- algorithms make and read whole messages, and know nothing of parts;
+- `Algorithm.local` and `mix` make and read whole messages, and know nothing of parts;
 - the part follows from the job and the round, so its receivers know it, too;
-- values that must arrive exactly are its last ones: averaged buffers, because a variance that was
-  rounded to 0 ruins a model, and scalars. Only messages of several vectors that travel whole and
-  unrounded keep their own order, which earlier versions expect. Only `coarse` values follow them.
+- a vector's averaged buffers are an exact field of their own;
+- the order of the fields is part of the protocol.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from torch import Tensor
 
+from learner.job.fields import Field, Kind, exact
 from learner.model.fragments import Fragments, Ranges, replaced, take
+
+BUFFERS = exact("buffers")
 
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """The `ranges` of a message with `size` values. The last `exact` values in them are exact, the
-    first `lead` ones belong to the message's first vector.
-
-    Of a model, the difference of two values as they were sent can be added later on. Not so of the
-    values in `momentary`: averaged buffers (a variance could become negative), scalars, and vectors
-    that each round makes anew, such as gradients.
-
-    After all of these come `coarse` values, which travel in few bits whatever the job's wire is."""
+    """The `ranges` of a message with `size` values. They travel as `fields`, each with its number
+    of values. The first `lead` ones belong to the message's first vector."""
 
     ranges: Ranges
     size: int
-    exact: int
+    fields: tuple[tuple[Field, int], ...]
     lead: int
-    momentary: Ranges
-    coarse: int = 0
 
     @classmethod
-    def of(
-        cls, fragments: Fragments, round: int, *, vectors: int, models: int, scalars: int
-    ) -> Part:
-        """What a round exchanges of `vectors`, each with these fragments, and the scalars. The
-        first `models` of them last from round to round."""
+    def of(cls, fragments: Fragments, round: int, fields: Sequence[Field]) -> Part:
+        """A round's fragment of each vector: the weights of all, their buffers, and the scalars."""
+        vectors = [field for field in fields if field.kind is not Kind.EXACT]
+        scalars = fields[len(vectors) :]
         length = fragments.trained + fragments.fixed + fragments.buffers
         weights: list[slice] = []
         buffers: list[slice] = []
@@ -51,35 +45,63 @@ class Part:
         ranges = [
             slice(start + piece.start, start + piece.stop)
             for pieces in (weights, buffers)
-            for start in range(0, vectors * length, length)
+            for start in range(0, len(vectors) * length, length)
             for piece in pieces
         ]
-        size = vectors * length + scalars
-        if scalars:
-            ranges.append(slice(size - scalars, size))
-        exact, lead = vectors * fragments.exact + scalars, fragments.values - fragments.exact
-        values = vectors * lead + exact
-        momentary = [slice(models * lead, vectors * lead), slice(values - exact, values)]
-        return cls(_joined(ranges), size, exact, lead, _joined(momentary))
+        size = len(vectors) * length + len(scalars)
+        ranges.append(slice(size - len(scalars), size))
+        lead = fragments.values - fragments.exact
+        sized = [(field, lead) for field in vectors]
+        sized.append((BUFFERS, len(vectors) * fragments.exact))
+        sized += [(field, 1) for field in scalars]
+        return cls(_joined(ranges), size, tuple(sized), lead)
 
     @classmethod
-    def whole(cls, fragments: Fragments, *, vectors: int, models: int, scalars: int) -> Part:
+    def whole(cls, fragments: Fragments, fields: Sequence[Field]) -> Part:
         """All values in the message's own order."""
-        length = fragments.trained + fragments.fixed + fragments.buffers
-        size = vectors * length + scalars
-        ends = range(length, size - scalars + 1, length)
-        momentary = [slice(models * length, vectors * length), slice(size - scalars, size)]
-        momentary += [slice(end - fragments.buffers, end) for end in ends]
-        return cls((slice(0, size),), size, scalars, length, _joined(momentary))
+        weights = fragments.trained + fragments.fixed
+        sized = []
+        for field in fields:
+            if field.kind is Kind.EXACT:
+                sized.append((field, 1))
+            else:
+                sized += [(field, weights), (BUFFERS, fragments.buffers)]
+        return cls._of_all(sized, lead=weights + fragments.buffers)
 
     @classmethod
-    def with_tracker(cls, fragments: Fragments, *, scalars: int) -> Part:
-        """A message that has only what travels: a fragment of the model, scalars, and a coarse
-        value for each weight in the fragment."""
+    def packed(cls, fragments: Fragments, fields: Sequence[Field]) -> Part:
+        """A message that has only what travels. Only its first vector, the model, has buffers."""
         weights = fragments.values - fragments.exact
-        size = fragments.values + scalars + weights
-        momentary = (slice(weights, size),)
-        return cls((slice(0, size),), size, fragments.exact + scalars, weights, momentary, weights)
+        sized = [(field, 1 if field.kind is Kind.EXACT else weights) for field in fields]
+        sized.insert(1, (BUFFERS, fragments.exact))
+        return cls._of_all(sized, lead=weights)
+
+    @classmethod
+    def _of_all(cls, fields: Sequence[tuple[Field, int]], *, lead: int) -> Part:
+        size = sum(count for _, count in fields)
+        return cls((slice(0, size),), size, tuple(fields), lead)
+
+    def spans(self) -> Iterator[tuple[Field, slice]]:
+        """Yield the fields that have values, each with its place among those that travel."""
+        start = 0
+        for field, count in self.fields:
+            if count:
+                yield field, slice(start, start + count)
+            start += count
+
+    def count(self, kind: Kind) -> int:
+        """How many values of a kind travel."""
+        return sum(count for field, count in self.fields if field.kind is kind)
+
+    @property
+    def exact(self) -> int:
+        """How many values are never rounded."""
+        return self.count(Kind.EXACT)
+
+    @property
+    def not_additive(self) -> Ranges:
+        """The values that travel and are no state, so that a late difference means nothing."""
+        return _joined([span for field, span in self.spans() if field.kind is not Kind.STATE])
 
     @property
     def values(self) -> int:

@@ -18,8 +18,6 @@ from gossipd.messages import NO_MESSAGE, Message
 from gossipd.private import Secret
 from gossipd.script import frozen
 from learner import algorithms
-from learner.algorithms.ahead import run_ahead
-from learner.algorithms.base import is_built_in
 from learner.algorithms.by_clock import RoundClock
 from learner.algorithms.finishing import Finishes, finish
 from learner.algorithms.scaffold import Scaffold
@@ -33,7 +31,6 @@ from learner.exchange.merging import Merging
 from learner.exchange.peer import GossipExchange
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
-from learner.job.sizes import weighs_records
 from learner.model import checkpoint
 from learner.model.vector import Layout
 from learner.privacy import budget
@@ -216,7 +213,7 @@ class Session:
             if command.sites and isinstance(self._trainer, FollowsSites):
                 self._trainer.use_sites(command.records, command.sites)
             self._trainer.begin(command.round, rests=command.rests)
-            message = self._exchange.message(command.round)
+            message = self._exchange.snapshot(command.round)
             self._trainer.check()
         progress, loss = self._take_progress()
         sent = self._exchange.hand_over(message, command, progress.steps)
@@ -243,7 +240,7 @@ class Session:
         trainer.between_steps = self._between_steps_ahead
         try:
             with self._model.undone_on_error(mixes=False):
-                run_ahead(self._algorithm)
+                algorithms.round_of(self._algorithm).overlap()
         finally:
             trainer.between_steps = self._between_steps
         self._ahead_s = self._pauses.worked_s
@@ -251,7 +248,7 @@ class Session:
 
     def mix(self, command: messages.Mix, payload: Received) -> Answer:
         self._pauses.begin_work()
-        done = self._exchange.complete(command, payload)
+        done = self._exchange.apply(command, payload)
         self._influence.keep(command.judged, done.judged)
         if self._script is not None and isinstance(self._algorithm, Scaffold):
             self._script.note_incomplete_rounds(self._algorithm.incomplete_rounds)
@@ -272,15 +269,7 @@ class Session:
         return self._exchange.answer(command, payload, self.round)
 
     def meet(self, command: messages.Meet, payload: Received) -> Answer:
-        if (pair := self._exchange.pair(command, payload)) is None:
-            return messages.Met(rejected=True), NO_PAYLOAD
-        with self._model.undone_on_error(mixes=True):
-            if weighs_records(self._job) or is_built_in(self._algorithm):
-                self._algorithm.meet_by(command.share, *pair)
-            else:
-                self._algorithm.meet(*pair)
-            self._trainer.check()
-        return messages.Met(rejected=False), NO_PAYLOAD
+        return messages.Met(rejected=not self._exchange.apply_late(command, payload)), NO_PAYLOAD
 
     def finish(self, command: messages.Finish, payload: Received) -> Answer:
         was_called = self._model.awaits_finish

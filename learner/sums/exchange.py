@@ -27,6 +27,8 @@ import torch
 from torch import Tensor
 
 from gossipd.messages import Message
+from learner.aggregation.pieces import Vector, dense
+from learner.algorithms import round_of
 from learner.algorithms.base import Algorithm, Memory
 from learner.errors import LearnerError, on_error
 from learner.exchange.copies import Copies
@@ -131,14 +133,15 @@ class SumExchange:
         self._round = _Round(self._start.copy_(x), dict(self._algorithm.memory))
         return self.forget
 
-    def message(self, round: int) -> Tensor:
+    def snapshot(self, round: int) -> Tensor:
         """Do the algorithm's local work."""
-        return self._algorithm.message(round, copy=False)
+        return dense(round_of(self._algorithm).snapshot(round, copy=False), self._words.values)
 
-    def hand_over(self, message: Tensor, command: messages.RunLocal, steps: int) -> memoryview:
+    def hand_over(self, message: Vector, command: messages.RunLocal, steps: int) -> memoryview:
         """Make the update and its key. Nothing is sent."""
         round = self._round
         assert round is not None
+        assert isinstance(message, Tensor)
         round.number, round.message, round.steps = command.round, message, steps
         round.joint = self._values.as_message(self._values.take(round.start))
         try:
@@ -177,7 +180,7 @@ class SumExchange:
             round.share, round.slice, round.slices = None, None, ()
             return failed(str(error)), NO_PAYLOAD
 
-    def complete(self, command: messages.Mix, payload: Received) -> Completed:
+    def apply(self, command: messages.Mix, payload: Received) -> Completed:
         """Make the next joint model, or return to the last one if the round does not count."""
         if not command.counts:
             self.forget()
@@ -192,13 +195,13 @@ class SumExchange:
             masked_sum.add_mean(joint, round.slices, round.group, self._words, mixed[0].numpy())
             update.keep_gradients(round.group, mixed[0].numpy())
             self._values.mend(mixed[0])
-            self._algorithm.receive(mixed)
+            round_of(self._algorithm).apply(mixed)
             if isinstance(self._algorithm, HasOwnMomentum):
                 self._algorithm.share_momentum(round.start, round.memory)
         self._round, self._digest = None, ""
         return Completed(distance=0.0)  # all members have the same bits
 
-    def pair(self, command: messages.Meet, payload: Received) -> tuple[Tensor, Tensor] | None:
+    def apply_late(self, command: messages.Meet, payload: Received) -> bool:
         """Raises LearnerError (job)."""
         raise LearnerError("job", NOT_HERE.format("an exchange in a pair"))
 

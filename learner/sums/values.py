@@ -10,6 +10,7 @@ from torch import Tensor
 from torch.nn.functional import pad
 
 from learner.algorithms.base import Algorithm
+from learner.job.fields import Kind
 from learner.model.fragments import take
 from learner.sums.masked_sum import PIECE, Words
 
@@ -24,8 +25,8 @@ class JointValues:
         bits = 16 if algorithm.settings.gossip.wire == "bf16" else 32
         message = algorithm.part(1)
         self._further = message.values - fragments.values  # scalars and gradients, after the model
-        exact = fragments.exact + self._further - message.coarse
-        self.words = Words(message.values, exact, bits, message.coarse, len(algorithm.scalars))
+        gradients = message.count(Kind.ROUND)
+        self.words = Words(message.values, message.exact, bits, gradients, len(algorithm.scalars))
         self._ranges = fragments.ranges(1)
         self._is_whole = fragments.values == layout.dimension
         self._variances = torch.empty(0, dtype=torch.long)  # their places in a message

@@ -13,6 +13,8 @@ class GradientCorrection:
     """The sum of a round's gradients, float32 [n, trained], and their correction."""
 
     def __init__(self) -> None:
+        self.delay = 0
+        """How many of the round's steps come before its lookahead is known."""
         self._is_on = False
         self._correction: Correction | None = None
         self._total: Tensor | None = None
@@ -36,7 +38,7 @@ class GradientCorrection:
         if self._correction is None:
             return
         gradients += self._correction.gradient
-        if self._steps == 1:
+        if self._steps == self.delay + 1:
             weights += self._correction.lookahead.to(weights.device)
 
     def take_mean(self) -> Tensor | None:
@@ -46,13 +48,18 @@ class GradientCorrection:
         self._correction = None
         self._total = None
         self._steps = 0
+        self.delay = 0
         return mean
 
     def state(self) -> State:
         """Return the sum of a round in progress. The algorithm gives the correction again."""
         if self._total is None:
             return {}
-        return {"total": self._total, "steps": torch.tensor([self._steps])}
+        return {
+            "total": self._total,
+            "steps": torch.tensor([self._steps]),
+            "delay": torch.tensor([self.delay]),
+        }
 
     def restore(self, state: State, device: torch.device) -> None:
         """The inverse of `state`."""
@@ -60,3 +67,4 @@ class GradientCorrection:
         if state:
             self._total = state["total"].to(device, copy=True)
             self._steps = int(state["steps"])
+            self.delay = int(state.get("delay", 0))  # checkpoints of 0.5.0 have none

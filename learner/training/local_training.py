@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Protocol, runtime_checkable
 
+import torch
 from torch import Tensor, nn
 
 from learner.data.dataset import Dataset
@@ -16,6 +17,7 @@ from learner.model.vector import Layout
 from learner.training.evaluation import Evaluation
 
 State = dict[str, Tensor]
+CORRECTION_DTYPE = torch.bfloat16  # enough for gradients that have travelled in 8 bits
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,17 +61,27 @@ class Correction:
     gradient: Tensor
     lookahead: Tensor
 
+    @classmethod
+    def zeros(cls, peers: int, trained: int) -> Correction:
+        """Return new tensors on the CPU."""
+        return cls(*(torch.zeros(peers, trained, dtype=CORRECTION_DTYPE) for _ in range(2)))
+
 
 @runtime_checkable
 class CorrectsGradients(Protocol):
     """A trainer for `learner.algorithms.scaffold`."""
+
+    def correction_buffers(self) -> Correction:
+        """Return the tensors that `correct_by` takes without a copy. They are the same each time,
+        zero at first, and only the algorithm changes them."""
 
     def correct_by(self, correction: Correction | None) -> None:
         """Correct the steps of this round; None is zero."""
 
     def take_mean_gradient(self) -> Tensor | None:
         """After the round's steps, return the mean of their gradients without the correction,
-        float32 [n, layout.trained]. None if there was no step, or its gradients are not known."""
+        float32 [n, layout.trained]. None if there was no step, or its gradients are not known.
+        It stays as it is until the next round begins."""
 
 
 class LocalTraining(Protocol):

@@ -121,6 +121,7 @@ class Trainer:
         self.lr_share = 1.0  # of the schedule's rate; a round by the clock sets it for its steps
         self.guard: BatchGuard | None = None  # only a peer in the network gets one
         self._correction = GradientCorrection()
+        self._correction_buffers: Correction | None = None
         self._ahead: Ahead | None = None
         self._told: tuple[int, int] | None = None
         self._take_sites(None)
@@ -215,6 +216,7 @@ class Trainer:
         steps, trained = min(self._training.delay, self.round_steps - 1), self.layout.trained
         sent, done, earlier = self.x.to(CPU, copy=True), self._steps, len(self._losses)
         self._steps = self._round * self.round_steps
+        self._correction.delay = steps
         yield steps
         self.check()
         x = self.x.cpu()
@@ -236,6 +238,12 @@ class Trainer:
         trained = self.layout.trained
         self._correction.apply(gradients[:, :trained], self.x[:, :trained])
         return gradients
+
+    def correction_buffers(self) -> Correction:
+        """See CorrectsGradients."""
+        if self._correction_buffers is None:
+            self._correction_buffers = Correction.zeros(len(self), self.layout.trained)
+        return self._correction_buffers
 
     def correct_by(self, correction: Correction | None) -> None:
         """See CorrectsGradients."""

@@ -88,7 +88,7 @@ async def test_a_job_gives_the_same_models_live_and_in_the_laboratory(
     peers, algorithm, monkeypatch
 ):
     # In bfloat16, a difference in the last bit of a float32 can round to one of 0.4 %.
-    monkeypatch.setattr("learner.algorithms.scaffold.STORED", torch.float32)
+    monkeypatch.setattr("learner.training.local_training.CORRECTION_DTYPE", torch.float32)
     job = job_of(algorithm)
     models, names, network = await live(peers, job)
     expected = in_the_lab(job, names, network)

@@ -8,7 +8,8 @@ import torch
 from numpy.linalg import norm
 
 from learner.algorithms import scaffold
-from learner.exchange.wire_format import format_of
+from learner.exchange.wire_format import WireFormat
+from learner.job.fields import FIELDS
 from learner.job.settings import Optimizer
 from learner.model.fragments import Fragments
 from learner.model.part import Part
@@ -27,6 +28,7 @@ def reference(gradients, w, x, lr):
     c = capped = m = beta = numpy.zeros_like(x)
     gain = numpy.full_like(x, 0.25)
     limit = 0.8
+    earned = 0
     past = x
     retreat = 0
     last_size = 1
@@ -54,6 +56,9 @@ def reference(gradients, w, x, lr):
         limit = numpy.where(retreats, limit / 2, numpy.minimum(0.8, limit + 0.01))
         past = past + (x - past) / 20
         beta = numpy.minimum(numpy.where((w @ t) * m < 0, beta + 0.25, beta / 2), limit)
+        descent = -opposition(w @ t, m)
+        earned = numpy.clip(earned + numpy.where(descent > 0, 0.3, 0.03) * descent, 0, 0.8)
+        beta = numpy.minimum(beta, earned)
         size = norm(w @ t, axis=1, keepdims=True) ** 2
         beta = numpy.minimum(beta, size / last_size)
         last_size = size
@@ -72,8 +77,8 @@ def corrections(peers):
 
 
 def test_it_follows_its_equations(monkeypatch):
-    monkeypatch.setattr(scaffold, "STORED", torch.float32)
-    monkeypatch.setattr(scaffold, "PIECE_VALUES", 3)
+    monkeypatch.setattr("learner.training.local_training.CORRECTION_DTYPE", torch.float32)
+    monkeypatch.setattr("learner.aggregation.pieces.PIECE_VALUES", 3)
     problem = Quadratics.random(5)
     algorithm = begin("scaffold", problem, local_steps=STEPS)
 
@@ -188,16 +193,16 @@ def test_a_round_that_is_resumed_between_two_steps_has_the_same_bits():
 
 @pytest.mark.parametrize(("wire", "error"), [("fp32", 0), ("bf16", 0.02), ("int8", 0.04)])
 def test_gradients_travel_in_8_bits_with_scales_of_their_own(wire, error):
-    part = Part.with_tracker(Fragments(1, trained=70_001, buffers=3), scalars=1)
+    part = Part.packed(Fragments(1, trained=70_001, buffers=3), FIELDS["scaffold"])
     generator = torch.Generator().manual_seed(0)
     messages = torch.randn(2, part.size, generator=generator)
-    messages[:, -part.coarse :] *= 1e-6
-    wire_format = format_of(wire, part, seed=1)
+    messages[:, -70_001:] *= 1e-6
+    wire_format = WireFormat(wire, part, seed=1)
     payload = wire_format.encode(messages, part=0, round=1)
     errors = (wire_format.decode(payload, 2) - messages).abs()
     assert errors[:, :70_001].max() <= error
-    assert not errors[:, 70_001:70_005].any()
-    assert errors[:, 70_005:].max() < 4e-8
+    assert not errors[:, 70_001:70_006].any()
+    assert errors[:, 70_006:].max() < 4e-8
     assert wire_format.size_bytes < 1.26 * 4 * 70_004
     vector = wire_format.messages(payload, 2)[1]
     pieces = [vector[slice(at, min(part.size, at + 32_768))] for at in range(0, part.size, 32_768)]

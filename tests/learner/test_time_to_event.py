@@ -195,10 +195,9 @@ def test_a_neighbour_is_judged_by_the_events(sign, events, verdict):
         for algorithm, exchange, _ in peers:
             algorithm.trainer.begin(number)
             sent.append(exchange.send(algorithm.message(number), number, ()))
-        for (algorithm, exchange, influence), theirs in zip(peers, sent[::-1], strict=True):
+        for (_, exchange, influence), theirs in zip(peers, sent[::-1], strict=True):
             mix = messages.Mix(number, 0.5, (0.5,), senders=("other",), judged="other")
-            outcome = exchange.mix(mix, memoryview(theirs))
-            algorithm.receive(outcome.mixture.vector)
+            outcome = exchange.apply(mix, memoryview(theirs))
             influence.keep("other", outcome.judged)
         found = peers[0][2].judge()
     assert (found.verdict if found.peer else None) == verdict, found

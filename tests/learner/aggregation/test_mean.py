@@ -56,7 +56,7 @@ def test_the_consensus_distance_keeps_its_digits_however_close_the_models_are(si
 
 def test_the_consensus_distance_of_shortened_messages_is_that_of_their_values(monkeypatch):
     rows = torch.randn(3, 70_001, generator=torch.Generator().manual_seed(1))
-    wire = WireFormat("int8", rows.shape[1], exact=5, seed=0)
+    wire = WireFormat.of_model("int8", rows.shape[1], exact=5, seed=0)
     payload = wire.encode(rows, part=0, round=1)
     expected = mixing.consensus_distance(wire.decode(payload, 3), rows.shape[1])
     assert mixing.consensus_distance(wire.messages(payload, 3), rows.shape[1]) == expected

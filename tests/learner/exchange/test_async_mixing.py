@@ -8,7 +8,7 @@ import torch
 from learner import algorithms
 from learner.exchange.peer import GossipExchange
 from learner.job.settings import Algorithm, Gossip, Job, Robust, Training
-from learner.protocol.messages import Mix
+from learner.protocol.messages import Mix, RunLocal
 
 WEIGHTS = (0.25, 0.5)
 JOB = Job(algorithm=Algorithm("dpsgd"), training=Training(mode="async"))
@@ -20,10 +20,11 @@ def mixed(job, trainer, message, theirs, mine, steps=()):
     exchange = GossipExchange(job, algorithm, part=0)
     command = Mix(1, 1 - sum(WEIGHTS), WEIGHTS, len(steps), senders=("a", "b"))
     payload = torch.cat([theirs, mine, *(step[None] for step in steps)])
-    exchange.keep(message, 1, ())
-    mixture = exchange.mix(command, bytearray(payload.numpy().tobytes())).mixture
-    sent = torch.frombuffer(exchange.send_mixed(mixture), dtype=torch.float32)
-    return mixture.vector[0], sent, algorithm.part(1)
+    received = []
+    algorithm.mix = received.append
+    exchange.hand_over(message, RunLocal(1), steps=1)
+    done = exchange.apply(command, bytearray(payload.numpy().tobytes()))
+    return received[0][0], torch.frombuffer(done.payload, dtype=torch.float32), algorithm.part(1)
 
 
 def random(rows, values):
@@ -75,13 +76,10 @@ def test_shortened_messages_lose_nothing_of_the_own_model(make_trainer):
     algorithm = algorithms.build(trainer, job)
     exchange = GossipExchange(job, algorithm, part=0)
     own = algorithm.part(1).take(random(1, trainer.layout.dimension))
-    exchange.keep(own, 1, ())
-    alone = exchange.mix(Mix(1, 1.0, ()), bytearray()).mixture
-    assert torch.equal(alone.vector, own)
-    message = bytearray(exchange.send_mixed(alone))
+    exchange.hand_over(own, RunLocal(1), steps=1)
+    message = bytearray(exchange.apply(Mix(1, 1.0, ()), bytearray()).payload)
+    assert torch.equal(trainer.x, own)
     assert len(message) == exchange.message_bytes < own.nbytes
-    exchange.keep(own, 2, ())
-    same = exchange.mix(Mix(2, 0.5, (0.5,), senders=("a",)), bytearray(message + message)).mixture
-    torch.testing.assert_close(
-        same.vector[:, : algorithm.part(1).lead], own[:, : algorithm.part(1).lead]
-    )
+    exchange.hand_over(own, RunLocal(2), steps=1)
+    exchange.apply(Mix(2, 0.5, (0.5,), senders=("a",)), message + message)
+    torch.testing.assert_close(trainer.x, own)

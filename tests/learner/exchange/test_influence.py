@@ -60,12 +60,9 @@ def judged(labels, *, gossip=PLAIN, algorithm="dpsgd", rounds=10, samples=500):
         for trainer, algorithm, exchange, _ in (one, other):
             trainer.begin(number)
             sent.append(exchange.send(algorithm.message(number), number, ()))
-        for (_, algorithm, exchange, influence), theirs in zip(
-            (one, other), reversed(sent), strict=True
-        ):
+        for (_, _, exchange, influence), theirs in zip((one, other), reversed(sent), strict=True):
             mix = Mix(number, 0.5, (0.5,), senders=("other",), judged="other")
-            outcome = exchange.mix(mix, memoryview(theirs))
-            algorithm.receive(outcome.mixture.vector)
+            outcome = exchange.apply(mix, memoryview(theirs))
             influence.keep("other", outcome.judged)
         before = one[0].x.clone()
         found = one[3].judge()

@@ -4,6 +4,7 @@ import pytest
 import torch
 
 from learner.errors import LearnerError
+from learner.exchange.codecs import is_finite
 from learner.exchange.wire_format import WireFormat, inbox_view
 
 VALUES = 1000
@@ -18,7 +19,7 @@ def messages():
     ("kind", "size", "error"), [("fp32", 4000, 0.0), ("bf16", 2000, 0.004), ("int8", 1040, 0.02)]
 )
 def test_messages_have_their_size_and_arrive_within_an_error(messages, kind, size, error):
-    wire = WireFormat(kind, VALUES, exact=0, seed=1)
+    wire = WireFormat.of_model(kind, VALUES, exact=0, seed=1)
     payload = wire.encode(messages, part=0, round=1)
     assert (len(payload), wire.size_bytes) == (3 * size, size)
     arrived = wire.decode(payload, 3)
@@ -26,14 +27,32 @@ def test_messages_have_their_size_and_arrive_within_an_error(messages, kind, siz
     assert float((arrived - messages).abs().max()) <= error * float(messages.abs().max())
 
 
-def test_fp32_is_not_copied(messages):
-    wire = WireFormat("fp32", VALUES, exact=0, seed=1)
+def test_fp32_is_read_without_a_copy(messages):
+    wire = WireFormat.of_model("fp32", VALUES, exact=0, seed=1)
+    payload = wire.encode(messages, part=0, round=1)
+    arrived = wire.messages(payload, 3)
+    payload[:4] = bytes(4)
+    assert arrived[0][0] == 0
+
+
+def test_int8_in_pieces_has_the_bytes_of_one_piece(messages, monkeypatch):
+    wire = WireFormat.of_model("int8", VALUES, exact=3, seed=1)
+    whole = wire.encode(messages, part=0, round=1)
+    monkeypatch.setattr("learner.aggregation.pieces.PIECE_VALUES", 256)
+    assert wire.encode(messages, part=0, round=1) == whole
+
+
+@pytest.mark.parametrize("kind", ["fp32", "bf16", "int8"])
+def test_values_that_are_not_finite_show_in_every_codec(messages, kind):
+    wire = WireFormat.of_model(kind, VALUES, exact=3, seed=1)
+    messages[0, 500] = torch.nan
+    messages[1, -1] = torch.inf
     arrived = wire.messages(wire.encode(messages, part=0, round=1), 3)
-    assert arrived[0].data_ptr() == messages.data_ptr()
+    assert [is_finite(message, VALUES) for message in arrived] == [False, False, True]
 
 
 def test_int8_rounds_without_bias_and_the_same_at_every_repetition(messages):
-    wire = WireFormat("int8", VALUES, exact=0, seed=1)
+    wire = WireFormat.of_model("int8", VALUES, exact=0, seed=1)
 
     def sent(round):
         return wire.decode(wire.encode(messages, part=0, round=round), 3)
@@ -45,13 +64,13 @@ def test_int8_rounds_without_bias_and_the_same_at_every_repetition(messages):
 
 
 def test_zeros_stay_zeros():
-    wire = WireFormat("int8", 5, exact=0, seed=1)
+    wire = WireFormat.of_model("int8", 5, exact=0, seed=1)
     assert wire.decode(wire.encode(torch.zeros(1, 5), part=0, round=1), 1).tolist() == [[0] * 5]
 
 
 @pytest.mark.parametrize("kind", ["fp32", "bf16", "int8"])
 def test_a_payload_of_another_length_is_refused(kind):
-    wire = WireFormat(kind, VALUES, exact=0, seed=1)
+    wire = WireFormat.of_model(kind, VALUES, exact=0, seed=1)
     assert wire.decode(bytearray(), 0).shape == (0, VALUES)
     with pytest.raises(LearnerError, match="the peers' models differ"):
         wire.decode(bytearray(12), 1)
@@ -60,7 +79,7 @@ def test_a_payload_of_another_length_is_refused(kind):
 @pytest.mark.parametrize("kind", ["bf16", "int8"])
 @pytest.mark.parametrize(("values", "exact"), [(1000, 7), (1000, 8), (999, 0), (999, 3)])
 def test_averaged_buffers_are_never_rounded(messages, kind, values, exact):
-    wire = WireFormat(kind, values, exact=exact, seed=1)
+    wire = WireFormat.of_model(kind, values, exact=exact, seed=1)
     messages = messages[:, :values]
     arrived = wire.decode(wire.encode(messages, part=0, round=1), 3)
     rounded = values - exact

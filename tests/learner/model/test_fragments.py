@@ -1,6 +1,7 @@
 import pytest
 import torch
 
+from learner.job.fields import MODEL, TRACKER, exact
 from learner.model.fragments import Fragments, put, take
 from learner.model.part import Part
 
@@ -28,7 +29,7 @@ def test_personal_values_are_never_exchanged():
     vectors = torch.arange(11.0)[None]
     assert take(vectors, fragments.ranges(1)).tolist() == [[2, 3, 7, 8, 10]]
     assert (fragments.values, fragments.exact) == (5, 3)
-    part = Part.of(fragments, 1, vectors=2, models=1, scalars=1)
+    part = Part.of(fragments, 1, [MODEL, TRACKER, exact("mass")])
     both = torch.arange(23.0)[None]
     assert part.take(both).tolist() == [[2, 3, 13, 14, 7, 8, 10, 18, 19, 21, 22]]
     assert (part.lead, part.exact) == (2, 7)

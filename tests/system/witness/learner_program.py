@@ -18,7 +18,7 @@ def patch() -> None:
     from learner.sums.exchange import SumExchange
 
     record, orders, streams = Record(), read_orders(), masked_sum._streams
-    hand_over, mask, complete = SumExchange.hand_over, SumExchange._mask, SumExchange.complete
+    hand_over, mask, apply = SumExchange.hand_over, SumExchange._mask, SumExchange.apply
     first = {}
 
     def recording_hand_over(exchange, message, command, steps):
@@ -39,15 +39,15 @@ def patch() -> None:
         record.add("masked", round=command.round, key=update.key, **facts)
         return shares
 
-    def recording_complete(exchange, command, payload):
-        round, done = exchange._round, complete(exchange, command, payload)
+    def recording_apply(exchange, command, payload):
+        round, done = exchange._round, apply(exchange, command, payload)
         if command.counts:
             joint, members = exchange._trainer.x.numpy().tobytes(), len(round.group)
             record.add("summed", round=command.round, joint=joint, members=members)
         return done
 
     SumExchange.hand_over, SumExchange._mask = recording_hand_over, recording_mask
-    SumExchange.complete = recording_complete
+    SumExchange.apply = recording_apply
 
 
 if __name__ == "__main__":

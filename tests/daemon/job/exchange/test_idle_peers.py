@@ -14,7 +14,7 @@ from daemon.job.exchange.inbox import Gathered, Received
 from daemon.job.exchange.interface import Trained
 from daemon.job.exchange.outbox import Outgoing
 from daemon.job.state.messages import MIX, Announce
-from learner.exchange.mixing import Mixture, with_differences
+from learner.exchange.mixing import Difference, Mixture, with_sender
 from learner.job.reading import job_from_table
 from learner.protocol.messages import LocalDone, RunLocal
 
@@ -168,7 +168,8 @@ def test_a_claim_to_be_idle_changes_nothing_in_other_jobs_and_rounds(sections):
 
 def test_differences_leave_out_buffers_and_messages_that_are_not_finite():
     mine = torch.full((2,), 9.0)
-    compared = [(0.25, torch.full((2,), torch.nan), mine), (0.25, torch.ones(2), mine)]
-    mixture = with_differences(Mixture(torch.ones(1, 2), (0.5,)), compared, (slice(1, 2),))
-    assert mixture.vector.tolist() == [[-1, 1]]
+    mixture = Mixture(torch.ones(2), (0.5,))
+    for theirs in (torch.full((2,), torch.nan), torch.ones(2)):
+        mixture = with_sender(mixture, Difference(theirs, mine, (slice(1, 2),)), 0.25, size=2)
+    assert mixture.vector[0:2].tolist() == [-1, 1]
     assert (mixture.weights, mixture.rejected) == ((0.5, 0, 0.25), (1,))

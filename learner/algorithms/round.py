@@ -1,0 +1,128 @@
+"""The two verbs of a round, for a peer in the network and for the laboratory.
+
+`snapshot` takes the round's steps and returns the message. `apply` takes in what the exchange has
+brought. With `training.delay`, the first steps of the next round come between the two, and their
+change is added to the mixed model. Waiting for the exchange is a delay of zero steps.
+
+`Round` carries out the verbs with the methods of `Algorithm`, which users may have overridden and
+which need whole tensors. `learner.algorithms.scaffold.ScaffoldRound` works piece by piece instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Protocol, runtime_checkable
+
+from torch import Tensor
+
+from learner.aggregation.pieces import Vector, dense, pieces, shifted, write
+from learner.algorithms.base import Algorithm, is_built_in
+from learner.job.sizes import weighs_records
+from learner.model.fragments import Ranges
+from learner.training.local_training import LocalTraining, RunsAhead
+
+
+@runtime_checkable
+class OwnStepsAhead(Protocol):
+    """An algorithm whose steps are not those of the job's optimizer."""
+
+    def steps_ahead(self, steps: int) -> None:
+        """Take the first `steps` steps of the next round. `mix` has not been called yet."""
+
+
+class Round:
+    """The rounds of an algorithm's n peers. All state is in the algorithm and its trainer. The
+    methods raise LearnerError."""
+
+    def __init__(self, algorithm: Algorithm) -> None:
+        self.algorithm = algorithm
+
+    def snapshot(self, round: int, *, copy: bool = True) -> Vector:
+        """Take the steps of a round, and return the messages [n, m], which are valid until `apply`.
+        Without `copy` they may be the models themselves."""
+        if copy or not is_built_in(self.algorithm):  # a class from outside may not know `copy`
+            return self.algorithm.message(round)
+        return self.algorithm.message(round, copy=False)
+
+    def overlap(self) -> None:
+        """Let the built-in trainer take the steps of `training.delay`; a script does that by
+        itself. Until the next round begins, the trainer keeps their change beside the models."""
+        trainer = self.algorithm.trainer
+        assert isinstance(trainer, RunsAhead)
+        with trainer.ahead() as steps:
+            self._take_steps_ahead(steps)
+
+    def apply(self, mixed: Vector) -> None:
+        """Take in W @ messages. If these are the model, they are computed over it."""
+        algorithm = self.algorithm
+        if self._writes_over_model and not isinstance(mixed, Tensor):
+            mixed = write(mixed, algorithm.x[0])
+        algorithm.receive(self._whole(mixed))
+
+    def apply_late(self, share: float | Tensor, mine: Vector, theirs: Vector) -> None:
+        """Take in an exchange with one neighbour that took several rounds (`Algorithm.meet_by`)."""
+        pair = self._whole(mine).clone(), self._whole(theirs).clone()  # a class may keep them
+        if weighs_records(self.algorithm.settings) or is_built_in(self.algorithm):
+            self.algorithm.meet_by(share, *pair)
+        else:
+            self.algorithm.meet(*pair)
+
+    def savepoint(self, sent: Vector) -> Callable[[], None]:
+        """Return a function that undoes `apply` for a single peer, which has `sent` this message.
+        If that is the model, this needs no other copy of it."""
+        algorithm = self.algorithm
+        if not self._writes_over_model:
+            return algorithm.savepoint(mixes=True)
+        memory = dict(algorithm.memory)
+
+        def undo() -> None:
+            algorithm.memory = memory
+            algorithm.trainer.put(self._whole(sent))
+
+        return undo
+
+    def _take_steps_ahead(self, steps: int) -> None:
+        if isinstance(self.algorithm, OwnStepsAhead):
+            self.algorithm.steps_ahead(steps)
+        else:
+            self.algorithm.trainer.run(steps)
+
+    def _whole(self, messages: Vector) -> Tensor:
+        """Return a tensor [n, m], also for one peer's vector."""
+        values = dense(messages, self.algorithm.message_values)
+        return values if values.dim() == 2 else values[None]
+
+    @property
+    def _writes_over_model(self) -> bool:
+        algorithm = self.algorithm
+        is_model = algorithm.only_averages and not algorithm.scalars and algorithm.part(1).is_whole
+        return is_model and is_built_in(algorithm) and algorithm.x.device.type == "cpu"
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """Where a piece of the exchanged values is in a model, and where in a message."""
+
+    in_model: slice
+    in_message: slice
+
+
+def places(ranges: Ranges, *, start: int = 0) -> Iterator[Place]:
+    """Cut ranges of a model into pieces. In a message they follow each other, from `start`."""
+    for values in ranges:
+        for part in pieces(values.start, values.stop):
+            yield Place(part, shifted(part, start - values.start))
+        start += values.stop - values.start
+
+
+def edit_pieces(trainer: LocalTraining, ranges: Ranges) -> Iterator[tuple[Place, Tensor]]:
+    """Yield the pieces of these ranges of the models, [n, k] on the CPU, for the caller to change
+    in place. The trainer gets each range when its last piece is done."""
+    start = 0
+    for part in ranges:
+        values = trainer.x[:, part].cpu()
+        for place in places((part,), start=start):
+            yield place, values[:, shifted(place.in_model, -part.start)]
+        trainer.put(values, (part,))
+        start += values.shape[1]

@@ -1,0 +1,134 @@
+"""How much of its correction c and its momentum each weight gets in `scaffold`.
+
+Both are a round old, so both can harm. Each weight has its own share of them, which follows the
+evidence:
+- the `gain` of c rises while the weight still drifts away from the partners'. It falls when c has
+  pushed the weight beyond them, and begins anew when c changes its sign;
+- the momentum's factor `beta` rises while the mean gradient says that the loss still falls along
+  the momentum, and halves when it does not.
+Four further tests look at the whole model:
+- it *descends* if the loss falls along most of its last move. That raises a limit of all factors,
+  which begins at zero. So a model whose learning rate is too high never gets momentum;
+- it *arrives* at an optimum if the mean gradient shrinks. No factor exceeds the ratio of its
+  squared norms, as in the conjugate gradients of Fletcher and Reeves;
+- it has *overshot* if the mean gradient opposes most of its last move. That lowers all gains;
+- it *retreats* if the mean gradient leads back to where it was many rounds ago. A GAN's players
+  circle like that, although each move goes downhill. That halves a second limit of all factors.
+With gains and factors at zero, `scaffold` is D-PSGD. All evidence comes from the messages, so it
+needs no loss, and nothing further leaves a peer.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import torch
+from torch import Tensor
+from torch.nn.functional import leaky_relu_
+
+from learner.algorithms.base import Memory
+
+# A gain or a factor rises by so much in a round with clear evidence, and the first gain is that.
+# Twice as much lets the weights oscillate at a constant learning rate.
+RISE = 0.25
+BACK_OFF = 0.5  # the share that is lost in a round with clear evidence of harm
+MAX_BETA = 0.8
+# The first limit falls slowly, because with just the right momentum a model ascends slightly.
+DESCENT_RISE = 0.3
+DESCENT_FALL = 0.03
+# Thresholds of `_opposition`, which noise seldom reaches. A retreat must last for two rounds.
+OVERSHOOT = 0.5
+RETREAT = 0.25
+# Per round. Much slower than RISE, because a model retreats only in a part of each circle.
+RECOVERY = 0.01
+PAST_ROUNDS = 20  # the time constant of the mean model to which a retreat leads
+TINY = torch.finfo(torch.float32).tiny
+ZERO = torch.zeros(())  # a Python number would be converted again for each piece
+
+
+def update_gain(
+    gain: Tensor,
+    *,
+    correction: Tensor,
+    next_correction: Tensor,
+    drift: Tensor,
+    joint_step: Tensor,
+    own_gradient: Tensor,
+    mean_gradient: Tensor,
+) -> None:
+    """Change the gains of a piece in place. `drift` is the own model less the mixed one, and
+    `joint_step` the change of the mixed model without the lookahead. Both are used up."""
+    own_step = drift + joint_step
+    evidence = drift.div_(own_step.abs_().add_(joint_step.abs_()))
+    # Change the corrected gradient by no more than its size. Near the optimum it is far smaller
+    # than the correction, and whole steps of the gain would keep the weight from settling.
+    size = torch.addcmul(own_gradient, gain, correction).abs_().add_(mean_gradient.abs())
+    # From 1, where the own gradients still move the weight away from the partners', to −1, where
+    # the correction does. A weight without a step or a correction has 0.
+    evidence.mul_(size.div_(correction).nan_to_num_(0, 0, 0).clamp_(-1, 1)).nan_to_num_(0)
+    gain.add_(leaky_relu_(evidence, BACK_OFF / RISE), alpha=RISE).clamp_(0, 1)
+    keeps_sign = (correction * next_correction).ge_(ZERO)
+    gain.mul_(keeps_sign)
+
+
+def update_beta(beta: Tensor, *, momentum: Tensor, mean_gradient: Tensor) -> None:
+    """Change the factors of a piece in place."""
+    ascends = (mean_gradient * momentum).ge_(ZERO)  # 1 or 0: `where` would take much longer
+    beta.addcmul_(beta, ascends, value=-BACK_OFF)
+    descends = ascends.eq_(ZERO)
+    beta.add_(descends, alpha=RISE)
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """What the tests of the whole model allow, [n, 1] each, and the `memory` for the next ones."""
+
+    gain_factor: Tensor
+    max_beta: Tensor
+    memory: Memory
+
+
+def judge_model(
+    memory: Memory, *, start: Tensor, momentum: Tensor, correction: Tensor, mean_gradient: Tensor
+) -> Limits:
+    """Test the whole model by a sample of its weights, [n, s] each. `start` and `momentum` are
+    those with which the round began, and `correction` is the next one."""
+
+    def last(name: str, default: Tensor) -> Tensor:
+        return memory.get(name, default).cpu()
+
+    descent = -_opposition(mean_gradient, momentum)
+    change = torch.where(descent > 0, DESCENT_RISE, DESCENT_FALL) * descent
+    descent_limit = (last("limit", torch.zeros(1)) + change).clamp(0, MAX_BETA)
+
+    norm = mean_gradient.norm(dim=1, keepdim=True)
+    arrival_limit = (norm / (last("mean_norm", norm) + TINY)).square().nan_to_num(0)
+
+    # Near the optimum, tiny moves overshoot too, but the mean gradient is small then.
+    severity = (norm / (correction.norm(dim=1, keepdim=True) + TINY)).nan_to_num(1).clamp(max=1)
+    has_overshot = -descent > OVERSHOOT
+
+    past = last("past", start)
+    retreat = _opposition(mean_gradient, start - past)
+    is_retreating = torch.minimum(retreat, last("retreat", retreat)) > RETREAT
+    retreat_limit = last("beta_limit", torch.tensor(MAX_BETA))
+    retreat_limit = torch.where(is_retreating, BACK_OFF * retreat_limit, retreat_limit + RECOVERY)
+    retreat_limit = retreat_limit.clamp(max=MAX_BETA)
+    return Limits(
+        gain_factor=1 - BACK_OFF * has_overshot * severity,
+        max_beta=descent_limit.minimum(arrival_limit).minimum(retreat_limit),
+        memory={
+            "limit": descent_limit,
+            "mean_norm": norm,
+            "past": past.lerp(start, 1 / PAST_ROUNDS),
+            "retreat": retreat,
+            "beta_limit": retreat_limit,
+        },
+    )
+
+
+def _opposition(gradient: Tensor, move: Tensor) -> Tensor:
+    """Measure whether the loss rises along a move, [n, 1]: 1 if it does so along every weight's
+    part of the move, and −1 if it falls along every one."""
+    slopes = gradient * move
+    return (slopes.sum(1, keepdim=True) / slopes.abs().sum(1, keepdim=True)).nan_to_num(0)

@@ -1,0 +1,142 @@
+"""How the values of a field become bytes, piece by piece, and values again."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Protocol
+
+import torch
+from torch import Tensor
+from torch.nn.functional import pad
+
+from learner import seeds
+from learner.aggregation.mean import finite_rows
+from learner.aggregation.pieces import Chain, Computed, Vector, pieces, shifted
+
+BLOCK = 256  # values that share a scale in int8
+TINY = torch.finfo(torch.float32).tiny
+
+
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """What a message's random rounding follows from: the job's seed, the sender and the round."""
+
+    seed: int
+    part: int
+    round: int
+
+
+class Codec(Protocol):
+    """An encoding of `count` values, at least one."""
+
+    def size_bytes(self, count: int) -> int:
+        """Return the size of the encoding."""
+
+    def encode(self, message: Vector, span: slice, out: memoryview, origin: Origin) -> None:
+        """Write a `span` of the message to `out`, which has `size_bytes`."""
+
+    def decode(self, data: memoryview, count: int) -> Vector:
+        """Return the values as float32, without a copy of `data`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Floats:
+    """Floating-point numbers, rounded to the nearest."""
+
+    dtype: torch.dtype
+
+    def size_bytes(self, count: int) -> int:
+        return self.dtype.itemsize * count
+
+    def encode(self, message: Vector, span: slice, out: memoryview, origin: Origin) -> None:
+        values = torch.frombuffer(out, dtype=self.dtype)
+        for part in pieces(0, len(values)):
+            values[part] = message[shifted(part, span.start)]
+
+    def decode(self, data: memoryview, count: int) -> Vector:
+        values = torch.frombuffer(data, dtype=self.dtype)
+        if self.dtype == torch.float32:
+            return values
+        return Computed(lambda part: values[part].float())
+
+
+@dataclass(frozen=True, slots=True)
+class Int8:
+    """The integers of all blocks, and then a float32 scale for each block. Values are rounded up or
+    down at random, which has no bias (QSGD: Alistarh et al., NeurIPS 2017).
+
+    Drawing the random numbers takes longer than the rest. With `reuses_noise`, all pieces of a
+    message share them, which has no bias either."""
+
+    reuses_noise: bool = False
+    seed_offset: int = 0  # so that two fields of a message are rounded independently
+
+    def size_bytes(self, count: int) -> int:
+        return (BLOCK + 4) * _blocks(slice(0, count)).stop
+
+    def encode(self, message: Vector, span: slice, out: memoryview, origin: Origin) -> None:
+        integers, scales = _integers_and_scales(out)
+        seed = origin.seed + self.seed_offset
+        generator = seeds.generator(seed, origin.part, f"wire {origin.round}")
+        noise = None
+        for part in pieces(0, span.stop - span.start):
+            values = message[shifted(part, span.start)]
+            if missing := -len(values) % BLOCK:
+                values = pad(values, (0, missing))
+            blocks = values.reshape(-1, BLOCK)
+            if noise is None or not self.reuses_noise:
+                noise = torch.rand(blocks.shape, generator=generator)
+            scale = blocks.abs().amax(1, keepdim=True).clamp_min_(TINY).div_(127)
+            rounded = torch.addcdiv(noise[: len(blocks)], blocks, scale).floor_().clamp_(-127, 127)
+            integers[_blocks(part)] = rounded
+            scales[_blocks(part)] = scale
+
+    def decode(self, data: memoryview, count: int) -> Vector:
+        return ScaledBlocks(*_integers_and_scales(data))
+
+
+@dataclass(frozen=True, slots=True)
+class ScaledBlocks:
+    """A vector in the encoding `Int8`."""
+
+    integers: Tensor
+    scales: Tensor
+
+    def __getitem__(self, part: slice) -> Tensor:
+        blocks = _blocks(part)
+        values = self.integers[blocks].float().mul_(self.scales[blocks]).view(-1)
+        return values[shifted(part, -BLOCK * blocks.start)]
+
+
+def is_finite(vector: Vector, size: int) -> bool:
+    """Check whether all `size` values of a message are finite."""
+    match vector:
+        case Tensor():
+            return finite_rows(vector[None])[0]
+        case ScaledBlocks():
+            return finite_rows(128 * vector.scales.T)[0]
+        case Chain():
+            return all(is_finite(link, count) for count, link in vector.links)
+        case _:
+            return all(finite_rows(vector[part][None])[0] for part in pieces(0, size))
+
+
+def _blocks(part: slice) -> slice:
+    """Return the blocks that have these values."""
+    return slice(part.start // BLOCK, -(-part.stop // BLOCK))
+
+
+def _integers_and_scales(data: memoryview) -> tuple[Tensor, Tensor]:
+    """Return views, int8 [blocks, BLOCK] and float32 [blocks, 1]."""
+    border = len(data) // (BLOCK + 4) * BLOCK
+    integers = torch.frombuffer(data[:border], dtype=torch.int8)
+    scales = torch.frombuffer(data[border:], dtype=torch.float32)
+    return integers.view(-1, BLOCK), scales.view(-1, 1)
+
+
+CODECS: dict[str, Codec] = {
+    "fp32": Floats(torch.float32),
+    "bf16": Floats(torch.bfloat16),
+    "int8": Int8(),
+    "fast int8": Int8(reuses_noise=True, seed_offset=1),
+}
