@@ -12,7 +12,8 @@ Version 0: all directories before they had a version. A run's name contained the
 as the program wrote it, which changed with every new setting. Version 1: a run's name contains the
 digest of its job as it was posted. Version 2: a job needs the owner's approval; one that was there
 before has it. Version 3: each notice has a row of its own; before, a job had one list of them.
-Version 4 needs no conversion.
+Version 4: checkpoints have format 2 (`learner.metadata.checkpoint_contents`). Those of format 1
+stay readable, so it needs no conversion.
 """
 
 from __future__ import annotations

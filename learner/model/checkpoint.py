@@ -5,7 +5,7 @@ Rules kept here:
   synced: `kill -9` or a power cut at any instant leaves the old file or the new one;
 - tensors go to disk from where they are, without a copy of the model in memory; those of another
   device are copied to the CPU, so that a checkpoint does not depend on devices;
-- the two newest checkpoints are kept; a damaged one (its header or its digest does not fit) is
+- the two newest checkpoints are kept; a damaged one (its header or a checksum does not fit) is
   passed over for the older, and that is said;
 - nothing is ever unpickled: numbers are JSON in the metadata, tensors raw bytes.
 """
@@ -19,6 +19,7 @@ import json
 import os
 import re
 import stat
+import zlib
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -34,6 +35,8 @@ from gossipd.messages import Message, Remedy
 from gossipd.system.files import MAPPING_HOLDS_FILE, system_error, whole_path
 from gossipd.system.private import open_private
 from learner.errors import LearnerError
+from learner.metadata import checkpoint_contents
+from learner.metadata.checkpoint_contents import CHECKSUMS, MODEL_ONLY
 from learner.metadata.checkpoint_metadata import (
     MEANING,
     PREFIX_BYTES,
@@ -53,11 +56,13 @@ _NO_SPACE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
     """One peer's training; `tensors` are an algorithm's state. `meaning`: what its model's inputs
-    and outputs mean, {} in files of earlier releases."""
+    and outputs mean, {} in files of earlier releases. `is_model_only`: the state of the algorithm
+    and the optimizer has been removed."""
 
     metadata: CheckpointMetadata
     tensors: dict[str, Tensor]
     meaning: dict[str, Any] = field(default_factory=dict)
+    is_model_only: bool = False
 
 
 def save(directory: Path, checkpoint: Checkpoint) -> Path:
@@ -70,7 +75,7 @@ def save(directory: Path, checkpoint: Checkpoint) -> Path:
         path = directory / f"checkpoint-{_newest_number(directory) + 1:08d}.safetensors"
         text = checkpoint.metadata.to_json()
         tensors = {name: tensor.cpu() for name, tensor in checkpoint.tensors.items()}
-        metadata = {"gossipd": text, "digest": _digest(text, tensors)}
+        metadata = {"gossipd": text, CHECKSUMS: json.dumps(_checksums(text, tensors))}
         if checkpoint.meaning:
             metadata[MEANING] = json.dumps(checkpoint.meaning)
         _write(path, tensors, metadata, private=True)
@@ -130,14 +135,7 @@ def sha256(model: nn.Module) -> str:
 
 def export_tensors(path: Path, state: Mapping[str, Any], facts: Mapping[str, Any] | None) -> int:
     """As `export`, of a state_dict."""
-    tensors: dict[str, Tensor] = {}
-    places: set[int] = set()
-    for name, tensor in state.items():
-        if isinstance(tensor, Tensor):
-            place = tensor.untyped_storage().data_ptr()
-            # safetensors refuses tensors that share memory.
-            tensors[name] = tensor.clone() if place in places else tensor
-            places.add(place)
+    tensors = {name: tensor for name, tensor in state.items() if isinstance(tensor, Tensor)}
     try:
         said = {METADATA: json.dumps(facts)} if facts else {}
         return _write(path, tensors, {"format": "pt", **said}, private=False)
@@ -149,8 +147,12 @@ def _read(path: Path, into: Mapping[str, Tensor]) -> Checkpoint:
     with safetensors.safe_open(path, framework="pt") as file:
         metadata = file.metadata() or {}
         tensors = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118 (no dict)
-    if metadata["digest"] != _digest(metadata["gossipd"], tensors):
-        raise ValueError("its digest does not fit")
+    if CHECKSUMS in metadata:
+        is_intact = json.loads(metadata[CHECKSUMS]) == _checksums(metadata["gossipd"], tensors)
+    else:
+        is_intact = metadata["digest"] == _digest(metadata["gossipd"], tensors)
+    if not is_intact:
+        raise ValueError("its checksum does not fit")
     for name, out in into.items():
         if name in tensors and (out.dtype, out.shape) == (tensors[name].dtype, tensors[name].shape):
             del tensors[name]  # it is a view of the file, whose pages count as memory
@@ -161,7 +163,10 @@ def _read(path: Path, into: Mapping[str, Tensor]) -> Checkpoint:
             if tensor is not into.get(name):
                 tensors[name] = tensor.clone()
     return Checkpoint(
-        parse_checkpoint_metadata(metadata), tensors, json.loads(metadata.get(MEANING, "{}"))
+        parse_checkpoint_metadata(metadata),
+        tensors,
+        json.loads(metadata.get(MEANING, "{}")),
+        is_model_only=MODEL_ONLY in metadata,
     )
 
 
@@ -175,13 +180,26 @@ def _read_tensor(path: Path, name: str, out: Tensor) -> None:
             file.readinto(out.reshape(-1).view(torch.uint8).numpy().data)
 
 
+def _checksums(text: str, tensors: dict[str, Tensor]) -> dict[str, Any]:
+    """What format 2 checks of the metadata and of each tensor (`checkpoint_contents`)."""
+    checksums: dict[str, Any] = {checkpoint_contents.METADATA: zlib.crc32(text.encode())}
+    for name, tensor in sorted(tensors.items()):
+        form = f"{tensor.dtype} {tuple(tensor.shape)}"
+        checksums[name] = {"form": form, "crc32": zlib.crc32(_bytes(tensor))}
+    return checksums
+
+
+def _bytes(tensor: Tensor) -> memoryview:
+    flat = tensor.contiguous().reshape(-1)
+    return flat.view(torch.uint8).numpy().data if flat.numel() else memoryview(b"")
+
+
 def _digest(text: str, tensors: dict[str, Tensor]) -> str:
-    """SHA-256 over the metadata and every tensor's name, type, shape and bytes."""
+    """Format 1: SHA-256 over the metadata and every tensor's name, type, shape and bytes."""
     digest = hashlib.sha256(text.encode())
     for name, tensor in sorted(tensors.items()):
         digest.update(f"\n{name} {tensor.dtype} {tuple(tensor.shape)}\n".encode())
-        flat = tensor.contiguous().reshape(-1)
-        digest.update(flat.view(torch.uint8).numpy().data if flat.numel() else b"")
+        digest.update(_bytes(tensor))
     return digest.hexdigest()
 
 
@@ -198,11 +216,24 @@ def _write(
     with whole_path(path, unfinished=temporary):
         open(temporary, "xb", opener=open_private if private else None).close()
         permissions = stat.S_IMODE(temporary.stat().st_mode)  # safetensors ignores the umask
-        _save_file({name: t.cpu().contiguous() for name, t in tensors.items()}, temporary, metadata)
+        _save_file(_without_overlaps(tensors), temporary, metadata)
         _sort_metadata(temporary)
         with contextlib.suppress(PermissionError):  # confined, or FAT: it stays private
             temporary.chmod(permissions)
         return temporary.stat().st_size
+
+
+def _without_overlaps(tensors: dict[str, Tensor]) -> dict[str, Tensor]:
+    """safetensors refuses tensors that overlap, such as tied ones, so these are copied. Separate
+    parts of one vector are not."""
+    separate = {name: tensor.cpu().contiguous() for name, tensor in tensors.items()}
+    end = 0
+    for name, tensor in sorted(separate.items(), key=lambda item: item[1].data_ptr()):
+        if tensor.data_ptr() < end or not tensor.numel():
+            separate[name] = tensor.clone()
+        else:
+            end = tensor.data_ptr() + tensor.nbytes
+    return separate
 
 
 def _save_file(tensors: dict[str, Tensor], path: Path, metadata: dict[str, str]) -> None:

@@ -177,6 +177,8 @@ class ModelFiles:
     def _restore(self, found: checkpoint.Checkpoint) -> None:
         """Take the checkpoint's whole state: weights, optimizer, batches and round."""
         model = self._model
+        if found.is_model_only:
+            logger.warning("this run has kept only its model: optimizer and algorithm begin anew")
         model.exchange.restore(found.tensors)
         model.awaits_finish = AWAITS_FINISH in found.tensors
         # An earlier run with the same settings may have had more rounds than this job.

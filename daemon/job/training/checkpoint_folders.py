@@ -2,7 +2,8 @@
 model a new run may continue.
 
 Rules kept here:
-- every run keeps its last checkpoint until the owner deletes it; only the current run keeps two;
+- every run keeps its last checkpoint until the owner deletes it; only the current run keeps two.
+  `retention` says how much of it;
 - a run's name and job are read from its newest readable checkpoint;
 - a run of a script's experiment continues only an earlier version of that same run;
 - a run with secure aggregation starts from no other earlier model than a joint one.
@@ -167,6 +168,23 @@ def trained_before(job: Job, runs: Iterable[SavedRun], *, run: str, gave_way: st
     if run in trained:
         return trained[run]
     return next(iter(trained.values()), 0)
+
+
+def supersedes(latest: SavedRun, finished: SavedRun) -> bool:
+    """Whether no job will go on at the round of a `finished` run, now that there is the `latest`
+    one. The same training with more rounds would start from that."""
+    job = finished.job
+    later = latest.job
+    if job is None or later is None or finished.metadata is None or latest.metadata is None:
+        return False
+    if job.experiment.number:
+        return True
+    if why_exposed(job, later, latest.run) or (job.privacy.active and not later.privacy.active):
+        return False
+    if job.model.name == "values" and not job.is_same_training(later):
+        return False
+    has_same_layout = finished.metadata.layout == latest.metadata.layout
+    return has_same_layout and _is_same_run(job, later) and _has_same_columns(job, later)
 
 
 def _may_start_from(saved: SavedRun, job: Job, run: str, gave_way: str) -> bool:

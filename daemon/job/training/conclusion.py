@@ -8,6 +8,8 @@ return. Any other finished peer only takes a model that prevails over its own.
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import trio
 
 from daemon.job.exchange.interface import Exchange, Setup
@@ -22,6 +24,7 @@ from daemon.job.round.counter import RoundCounter
 from daemon.job.state.metric_drops import collapse_warning
 from daemon.job.state.status_keeper import Scope
 from daemon.job.training.ending import Ending
+from daemon.job.training.retention import trim_earlier_runs
 from gossipd.messages import Message
 from learner.protocol.messages import (
     ScriptTold,
@@ -48,7 +51,10 @@ class Conclusion:
         one_model: OneModel,
         round_lock: trio.Lock,
         stage: Scope,
+        folder: Path,
     ) -> None:
+        """`folder` has the run's checkpoints."""
+        self._folder = folder
         self._local = setup.local
         self._learner = setup.learner
         self._run = setup.run
@@ -76,6 +82,10 @@ class Conclusion:
             await self._best.see_taken(evaluation)
         self._monitors.on_finished(evaluation.scores if evaluation else None)
         await self._checkpoints.save()
+        tally = self._local.contribution.tally
+        has_ended_before = tally is not None and bool(tally.model_sha256)
+        if not (has_ended_before or progress.checkpoint.error):
+            await trim_earlier_runs(self._local, self._folder)
         final = await self._one_model.post()
         self._local.contribution.on_end(final.sha256)
         final_figures.see_model(final.sha256)

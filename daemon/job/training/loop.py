@@ -170,6 +170,7 @@ class Loop:
             one_model=self._one_model,
             round_lock=self._round_lock,
             stage=start.stage,
+            folder=start.folder,
         )
         self._needs_group = exchange if isinstance(exchange, NeedsGroup) else None
         self._first_round = FirstRound(

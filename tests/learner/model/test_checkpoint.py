@@ -180,3 +180,12 @@ def test_equal_models_give_equal_files(tmp_path):
     assert len({(tmp_path / f"{number}").read_bytes() for number in range(8)}) == 1
     with safetensors.safe_open(tmp_path / "0", framework="pt") as file:
         assert json.loads(file.metadata()["gossipd.inputs"]) == facts
+
+
+def test_an_export_copies_only_the_parts_of_a_vector_that_overlap(tmp_path):
+    x = torch.arange(9.0)
+    state = {"a": x[:4], "tied": x[:4], "inner": x[1:2], "empty": x[4:4], "b": x[4:]}
+    written = checkpoint._without_overlaps(state)
+    assert [name for name in state if written[name] is state[name]] == ["a", "b"]
+    checkpoint.export_tensors(tmp_path / "model", state, None)
+    torch.testing.assert_close(safetensors.torch.load_file(tmp_path / "model"), state)
