@@ -32,6 +32,7 @@ from learner.training.local_training import LocalTraining
 # wave repeats.
 TURNS = tuple(2 * math.pi * math.modf(math.sqrt(prime))[0] for prime in (2, 3, 5, 7))
 PIECE_VALUES = 1 << 16
+WAVE_VALUES = 1 << 13  # eight waves of this length stay in the processor's cache
 
 
 class Averaging(DPSGD):
@@ -98,7 +99,7 @@ class Merging:
         self._exchange.forget()
         if not all(finite_rows(model)):
             return Merged(None, (0,))
-        self._algorithm.receive(model.clone())
+        self._algorithm.receive(model)
         return Merged(None, ())
 
 
@@ -108,9 +109,15 @@ def sketch(model: Tensor) -> tuple[float, ...]:
     length = exact_norm(model)
     if not length:
         return (0.0,) * len(TURNS)
-    turns, total = torch.tensor(TURNS, dtype=torch.float64), torch.zeros(len(TURNS)).double()
-    for start in range(0, len(model), PIECE_VALUES):
-        piece = model[start : start + PIECE_VALUES].double()
-        places = torch.arange(start, start + len(piece), dtype=torch.float64)
-        total += torch.cos(turns[:, None] * places) @ piece
+    # cos(a + b) = cos a cos b − sin a sin b, so all pieces share the waves of the first one.
+    turns = torch.tensor(TURNS, dtype=torch.float64)
+    angles = turns[:, None] * torch.arange(min(len(model), WAVE_VALUES))
+    waves = torch.cat([angles.cos(), angles.sin()])
+    pieces = torch.split(model, WAVE_VALUES)
+    sums = torch.empty(len(pieces), len(waves), dtype=torch.float64)
+    for row, piece in zip(sums, pieces, strict=True):
+        torch.mv(waves[:, : len(piece)], piece.double(), out=row)
+    by_cosines, by_sines = sums.chunk(2, dim=1)
+    shifts = torch.arange(0, len(model), WAVE_VALUES)[:, None] * turns
+    total = (shifts.cos() * by_cosines - shifts.sin() * by_sines).sum(dim=0)
     return tuple((total / length).tolist())

@@ -36,7 +36,8 @@ class LocalDone:
     are those that a training script reported; `ended`: it trains no further, and the next rounds
     only mix; `samples`: its training records now, 0 for other trainers. By the clock, the steps
     count as `effective_steps`, for which their change was multiplied by `scale`. `outlier`: what
-    the owner has to know of `training.guard`. Steps that it has held back are not in `steps`."""
+    the owner has to know of `training.guard`. Steps that it has held back are not in `steps`.
+    `can_evaluate` is false for a script without `evaluate`."""
 
     round: int
     loss: float | None
@@ -48,6 +49,7 @@ class LocalDone:
     effective_steps: int = 0
     scale: float = 1.0
     outlier: OwnerMessage = NO_MESSAGE
+    can_evaluate: bool = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,15 +9,17 @@ from pathlib import Path
 
 from torch import Tensor
 
-from learner.aggregation.guard import guard
+from learner.aggregation.mean import finite_rows, stacked, weighted_sum
 from learner.aggregation.rules import average_of
 from learner.errors import LearnerError
 from learner.exchange.interface import Exchange
-from learner.exchange.wire_format import inbox_view
+from learner.exchange.wire_format import inbox_view, split
+from learner.job.settings import Robust
 from learner.model import fragments
 from learner.model.disk_copy import DiskCopy
 from learner.protocol import messages
 from learner.protocol.channel import Received
+from learner.protocol.shared_memory import Pool
 from learner.session.local_model import LocalModel, accuracy_and_loss
 
 logger = logging.getLogger("learner")
@@ -37,17 +39,15 @@ class Joining:
         """Replace the model, or one fragment, by the average of the donors' in `payload`."""
         model = self._model
         count, ranges = len(command.weights), model.ranges(command.fragment)
-        vectors = inbox_view(payload, count, sum(part.stop - part.start for part in ranges))
-        good = guard(vectors, _normalised(command.weights))
-        if not good.passed:
+        values = sum(part.stop - part.start for part in ranges)
+        rows = [inbox_view(part, 1, values) for part in split(payload, [4 * values] * count)]
+        weighted = zip(_normalised(command.weights), rows, strict=True)
+        good = [(weight, row[0]) for weight, row in weighted if all(finite_rows(row))]
+        if not good:
             raise LearnerError("layout", f"all {count} models hold NaN or infinity")
-        if good.rejected:
-            logger.warning("%d of %d models hold NaN or infinity", len(good.rejected), count)
-        average = average_of(
-            good.received, good.weights, model.job.robust, caught=len(good.rejected)
-        )
-        if all(one.equal(good.received[0]) for one in good.received[1:]):
-            average.copy_(good.received[0])  # the mean of equal models may have other last bits
+        if rejected := count - len(good):
+            logger.warning("%d of %d models hold NaN or infinity", rejected, count)
+        average = _average(good, model.job.robust, caught=rejected)
         seen = model.replace(average, ranges, is_complete=command.is_last)
         if command.is_last:
             model.round, model.earlier_rounds = command.round, command.earlier
@@ -62,7 +62,8 @@ class Joining:
             round, copy = copies.own()
             return messages.SnapshotTaken(round), _bytes(copy)
         if not command.fragment:
-            return messages.SnapshotTaken(model.round), _bytes(x[0].clone())
+            # A pool that is not open frees the memory as soon as the daemon has returned it.
+            return messages.SnapshotTaken(model.round), Pool().copy(_bytes(x[0]))
         if model.algorithm.fragments.count == 1:  # the whole model without the personal layers
             shared = fragments.take(x, model.ranges(1))
             return messages.SnapshotTaken(model.round), _bytes(shared[0])
@@ -82,6 +83,20 @@ class Joining:
         if self._copy is not None:
             self._copy.close()
         self._copy = None
+
+
+def _average(donors: list[tuple[float, Tensor]], robust: Robust, *, caught: int) -> Tensor:
+    """Average (weight, model [d]) as `average_of` does. Only a robust rule copies the models."""
+    weights = [weight for weight, _ in donors]
+    first, *others = models = [model for _, model in donors]
+    are_equal = all(map(first.equal, others))  # their mean may have other last bits
+    if robust.active:  # it also refuses too few models
+        average = average_of(stacked(models, len(first)), weights, robust, caught=caught)
+        return first if are_equal else average
+    if are_equal:
+        return first
+    total = math.fsum(weights)
+    return weighted_sum(len(first), [(weight / total, model) for weight, model in donors])
 
 
 def _normalised(weights: tuple[float, ...]) -> list[float]:

@@ -113,11 +113,13 @@ class MergeAtEnd:
             outcome, digest = await self._step(step)
             if outcome.models and outcome.models.keys() == outcome.digests.keys():
                 await self._keep_lowest(step, outcome, digest)
+                outcome.models.clear()  # the next step's models get their memory
                 equal_steps = 0
                 agrees = False
                 continue
             step_distance = await self._average(step, outcome)
             if outcome.models:
+                outcome.models.clear()
                 distance = step_distance
                 model_count += 1
                 equal_steps = 0

@@ -19,7 +19,15 @@ from daemon.job.monitors.evaluations import SHARE, Evaluations
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.local_peer import LocalPeer
 from learner.job.settings import Training
-from learner.protocol.messages import HARMS, Configured, Evaluate, Evaluated, Judge, Judged
+from learner.protocol.messages import (
+    HARMS,
+    Configured,
+    Evaluate,
+    Evaluated,
+    Judge,
+    Judged,
+    LocalDone,
+)
 
 # A neighbour is named as harmful only after this many comparisons.
 MIN_COMPARISONS = 5
@@ -41,10 +49,10 @@ class Evaluator:
         self._next_at = -math.inf  # the earliest time for that
         local.influence.clear()
 
-    def begin(self, number: int, steps: int, seconds: float) -> None:
+    def begin(self, number: int, done: LocalDone) -> None:
         """Round `number` has done its local training."""
-        self._evaluations.worked(steps, seconds)
-        self._is_due = self._evaluations.is_due(number, trio.current_time())
+        self._evaluations.worked(done.steps, done.seconds)
+        self._is_due = done.can_evaluate and self._evaluations.is_due(number, trio.current_time())
         self._results = []
 
     @property

@@ -122,7 +122,7 @@ class Rounds:
             local.contribution.on_steps(number, local.progress.data.samples)
             await self._ledger.on_steps()
         # A cut-off peer repeats one number. With the repeats, evaluations still become due.
-        self._evaluator.begin(number + counter.repeats, done.steps, done.seconds)
+        self._evaluator.begin(number + counter.repeats, done)
         partners = counter.partners()
         is_cut_off = not counter.counts(partners)
         trained = Trained(
