@@ -15,7 +15,7 @@ from overlay.wire.codec import Codec, Packed, Text, since
 from overlay.wire.records import Fate, Record, Vote, check_word
 from overlay.wire.revocation import Revocation
 
-PROTOCOL_VERSION = 21
+PROTOCOL_VERSION = 22
 # The oldest version that this program can speak as well. A greeting tells both, and ignores fields
 # that a later version has added at its end, so that peers of different releases can link. A link
 # speaks the lower of both peers' versions (`Link.version`): see `codec.since` for new fields, and

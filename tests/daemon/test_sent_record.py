@@ -61,7 +61,7 @@ def test_each_kind_of_message_is_recorded_or_known_to_have_no_figures():
     names = {note.__name__ for note in typing.get_args(messages.Note)}
     of_sums = {"GroupTerms", "SumState"}  # the state, with an update's key, weight and power of two
     passed_on = {"NoticeOffer", "NoticeRequest", "NoticePage"}  # only other members' notices
-    assert names == recorded | others | passed_on | of_sums | {"Fetched", "InJob"}
+    assert names == recorded | others | passed_on | of_sums | {"Fetched", "Receipt", "InJob"}
     revealing = {name for name, topic in TOPICS.items() if topic.reveals_metrics}
     assert revealing == {"figures", "results", "end", "records", "statement"}
     assert revealing <= KINDS.keys()

@@ -4,10 +4,11 @@ for peers that join. A *message* is the model or update that a round sends.
 Rules kept here:
 - two rounds are kept, because neighbours in lockstep are at most one round apart; more if the
   mixing graph changes (`neighbours.tolerated_lead`). The oldest goes before the next is made if all
-  its receivers are past it, so that the next can have its memory;
+  its receivers are past it, so that the next can have its memory. One that all have confirmed goes
+  at once;
 - a neighbour that asks ahead gets a message only if it is announced as a partner that mixes it;
 - the model, or the fragment of it that a peer requests, is copied from the learner at the request,
-  and kept until another one is requested or the next round is complete;
+  and kept until another one is requested or the next message is made;
 - an attacker (for tests) has a forged message for each neighbour, which it also gives as its model.
 """
 
@@ -56,6 +57,8 @@ class Receivers:
     def __init__(self) -> None:
         self._by_round: dict[int, Collection[str]] = {}
         self._added = trio.Event()
+        self._newest = 0
+        self._unconfirmed: set[str] = set()  # receivers of the newest round
 
     def add(self, number: int, peers: Collection[str], *, kept: int) -> None:
         """Round `number` is announced; so many rounds are `kept`."""
@@ -63,12 +66,22 @@ class Receivers:
             old: receivers for old, receivers in self._by_round.items() if old > number - kept
         }
         self._by_round[number] = peers
+        self._newest = number
+        self._unconfirmed = set(peers)
         self._added.set()
         self._added = trio.Event()
 
     def of(self, number: int) -> Collection[str]:
         """Return the receivers of a kept round."""
         return self._by_round.get(number, ())
+
+    def confirm(self, peer: str, number: int) -> bool:
+        """A neighbour has round `number`'s message. Returns whether that is the newest, and this
+        neighbour was the last of its receivers."""
+        if number != self._newest or peer not in self._unconfirmed:
+            return False
+        self._unconfirmed.remove(peer)
+        return not self._unconfirmed
 
     async def wait_for(self, peer: str, number: int) -> None:
         """Wait until round `number` is announced. Raises FetchFailed if a neighbour is not to mix
@@ -103,6 +116,7 @@ class Outbox:
         self._rounds[number] = message
         self._lies[number] = forged
         self._is_outdated = False
+        self._model = None
         for old in sorted(self._rounds)[: -self._kept()]:
             del self._rounds[old], self._lies[old]
 
@@ -110,6 +124,13 @@ class Outbox:
         """Free round `number`'s message, unless it is the newest."""
         if number in self._rounds and number != max(self._rounds):
             del self._rounds[number], self._lies[number]
+
+    def on_delivered(self, number: int) -> None:
+        """Free the newest message, which all its receivers have. An attacker keeps it as its
+        model."""
+        if number == max(self._rounds, default=None) and not self._lies[number]:
+            del self._rounds[number], self._lies[number]
+            self._is_outdated = True  # an earlier message must not pass for the newest
 
     async def find(self, peer: str, want: Want, *, completed: int, has_ended: bool = False) -> Blob:
         """The blob that a neighbour requests, after `completed` rounds here. If the run
@@ -122,8 +143,8 @@ class Outbox:
         raise FetchFailed(f"there is no stream {want.stream[:20]!r}")
 
     def newest(self, peer: str) -> Blob | None:
-        """The last round's message for this neighbour. None before the first round, or if the model
-        was replaced since."""
+        """The last round's message for this neighbour. None before the first round, if it is freed,
+        or if the model was replaced since."""
         return self._round(peer, NEWEST) if self._rounds and not self._is_outdated else None
 
     def on_model_replaced(self) -> None:

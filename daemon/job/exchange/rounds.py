@@ -9,6 +9,8 @@ Rules kept here:
 - a round does not wait for a partner on a slow connection, but the two still announce their rounds,
   so that neither runs ahead. If the algorithm allows it, they exchange over several rounds
   (`slow_exchanges`);
+- partners confirm a large message with a `Receipt`. When all have, the next message gets its
+  memory. A late or older partner confirms nothing, and can fetch it as long as `outbox` says;
 - some algorithms keep a sum over all peers (trackers, masses). When a peer joins or leaves, all
   peers restart this sum. Peers that have restarted do not mix with peers that have not: each
   announcement contains the `epoch`, a digest of the participating peers, and messages of another
@@ -38,6 +40,7 @@ from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import (
     MIX,
     NOTHING,
+    RECEIPTS_SINCE,
     SLOW,
     Announce,
     Fetched,
@@ -45,6 +48,7 @@ from daemon.job.state.messages import (
     MergeStep,
     Note,
     Passed,
+    Receipt,
 )
 from daemon.job.state.neighbours import tolerated_lead
 from daemon.job.state.topics import MERGE
@@ -57,6 +61,8 @@ from overlay.wire.messages import AT_ONCE_SINCE, CHUNK_BYTES, Want
 # training takes no time. This costs the memory of a second message from each partner. Larger ones
 # are requested when their round begins.
 EARLY_BYTES = CHUNK_BYTES
+# Messages from this size on are confirmed. A second smaller one hardly adds to a peer's memory.
+RECEIPT_BYTES = 4 << 20
 # The merge after the last round (`daemon.job.merging`), with its sketches and its order.
 MERGING = AllowedMessages(streams=("merge",), notes=(MergeStep, Fetched), topics=(MERGE.name,))
 
@@ -67,7 +73,7 @@ class RoundExchange:
     lockstep: ClassVar[bool] = True
     is_joint: ClassVar[bool] = False
     allowed_messages: ClassVar[AllowedMessages] = (
-        AllowedMessages((STREAM, MODEL, CHANGES, ASK), (Announce, Passed, Have)) + MERGING
+        AllowedMessages((STREAM, MODEL, CHANGES, ASK), (Announce, Passed, Receipt, Have)) + MERGING
     )
 
     def __init__(self, setup: Setup) -> None:
@@ -150,6 +156,8 @@ class RoundExchange:
             case Passed():  # the neighbour did not mix this peer's message
                 if completed < note.round <= completed + self.lead + 1:
                     self._inbox.give_up(peer, note.round)
+            case Receipt():
+                self._on_receipt(peer, note.round)
             case Have():
                 self._edges.on_have(peer, note)
 
@@ -273,6 +281,13 @@ class RoundExchange:
 
     # Internals.
 
+    def _on_receipt(self, peer: str, number: int) -> None:
+        """Free a message that all its receivers have, unless a neighbour on a slow connection may
+        ask for it."""
+        is_delivered = self._receivers.confirm(peer, number)
+        if is_delivered and not any(map(self._gathering.is_slow, self._local.overlay.links)):
+            self._outbox.on_delivered(number)
+
     def _withdraw_messages(self) -> None:
         """The model stays, but its last message is outdated. Open exchanges go on, except those of
         copies, which need the changes of all later rounds."""
@@ -300,6 +315,10 @@ class RoundExchange:
             )
         await self._background.begin(partners)
         received = await self._gathering.gather(number, partners, local_s)
+        if self._copies is None and self._configured.message_bytes >= RECEIPT_BYTES:
+            for peer in received:
+                if self._local.overlay.version_of(peer) >= RECEIPTS_SINCE:
+                    self._local.send(peer, Receipt(self._run, number))
         await self._background.keep_pace(began - local_s)
         if partners == receivers:  # along one-way edges, senders do not hear that a line is slow
             self._background.measure(local_s)

@@ -15,6 +15,7 @@ from daemon.job.state.approved_members import SUMS_SINCE
 from daemon.job.state.messages import JobOffer
 from gossipd.bases.pin import PROCESSOR
 from gossipd.tasks.metrics import METRICS
+from learner.job.algorithms import SCAFFOLD
 from learner.job.columns import later_than
 from learner.job.combinations import added_in_13, refused_in_17
 from learner.job.settings import Job
@@ -61,6 +62,8 @@ def _unknown_combinations(version: int, job: Job) -> list[str]:
     """List the uses of settings that `version` knows, but does not support in this way."""
     unknown = []
     base = job.model.pinned  # describes the pretrained model, if the job has one
+    if version < 22 and job.training.delay and job.algorithm.name == SCAFFOLD:
+        unknown.append("training.delay with scaffold")
     if version < 20 and job.training.round_s and job.trains_script:
         unknown.append("training.round_s with a training script")
     if version < 19 and base.get("gated"):

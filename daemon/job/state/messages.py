@@ -38,6 +38,7 @@ STATEMENTS_SINCE = 19
 LINES_SINCE = 19
 IDLE_SINCE = 20
 OFFERS_SINCE = 20
+RECEIPTS_SINCE = 22
 STATES = tuple(state.value for state in State)
 # Only neighbours see this state: the sender makes no progress, and rounds go on without it.
 STALLED = "stalled"
@@ -258,6 +259,17 @@ class Passed(Packed, frozen=True, tag="passed"):
         _check_round(self.run, self.round)
 
 
+class Receipt(Packed, frozen=True, tag="receipt"):
+    """The sender mixes the receiver's message of round `round`, and will not fetch it again. Only
+    for large messages, and since RECEIPTS_SINCE."""
+
+    run: str
+    round: int
+
+    def __post_init__(self) -> None:
+        _check_round(self.run, self.round)
+
+
 HALF = 0.5
 
 
@@ -415,6 +427,7 @@ Note = (
     | TrainState
     | Announce
     | Passed
+    | Receipt
     | Have
     | Paired
     | Shared

@@ -15,7 +15,7 @@ from daemon.job.exchange.rounds import RoundExchange
 from daemon.job.exchange.slow_connections import RETRY_ROUNDS
 from daemon.job.life import State, Status
 from daemon.job.state.local_peer import LocalPeer, PlannedSteps
-from daemon.job.state.messages import MIX, NOTES, SLOW, Announce, Passed, TrainState
+from daemon.job.state.messages import MIX, NOTES, SLOW, Announce, Passed, Receipt, TrainState
 from daemon.job.state.waiting import FIRST_GAP_S, MIN_WAIT_S, STALL_GAPS, STALL_S
 from daemon.storage.sent import SentLog
 from learner.job.settings import Job, Robust
@@ -295,3 +295,36 @@ async def test_a_slow_neighbour_that_left_may_return_over_a_faster_connection(op
         rounds.exchange.on_lost("d" * 52)
         rounds.local.view.forget("d" * 52)
         assert (await rounds.play(a=10, b=10, c=10, d=10))[1] == "abcd"
+
+
+async def test_a_message_is_freed_when_its_last_receiver_confirms_it(opened):
+    first = Want(1, RUN, "round", 1)
+    async with opened(0) as rounds:
+        await rounds.play()
+        for peer in [*PEERS[1:], PEERS[1], "stranger"]:
+            rounds.exchange.on_note(peer, Receipt(RUN, 1))
+        rounds.exchange.on_note(PEERS[0], Receipt(RUN, 2))
+        assert (await rounds.exchange.provide(PEERS[0], first)).version == 1
+        rounds.exchange.on_note(PEERS[0], Receipt(RUN, 1))
+        with pytest.raises(FetchFailed, match="not served"):
+            await rounds.exchange.provide(PEERS[0], first)
+
+
+async def test_a_confirmed_message_stays_for_a_neighbour_on_a_slow_connection(opened):
+    async with opened(0) as rounds:
+        await rounds.play(d=1000)
+        assert ("d", Passed(RUN, 1, slow=True)) in rounds.local.told
+        await rounds.play(d=1000)
+        for peer in PEERS[:3]:
+            rounds.exchange.on_note(peer, Receipt(RUN, 2))
+        assert rounds.exchange._newest(PEERS[3]).version == 2
+
+
+async def test_only_large_messages_are_confirmed_and_not_to_older_peers(opened, monkeypatch):
+    async with opened(0) as rounds:
+        rounds.local.overlay.version_of = lambda peer: 21 if peer == PEERS[0] else 22
+        await rounds.play()
+        monkeypatch.setattr("daemon.job.exchange.rounds.RECEIPT_BYTES", 4 * VALUES)
+        await rounds.play()
+        receipts = [told for told in rounds.local.told if isinstance(told[1], Receipt)]
+        assert receipts == [(peer, Receipt(RUN, 2)) for peer in "bcd"]

@@ -87,3 +87,12 @@ def test_jobs_that_only_the_versions_in_between_refuse(table):
 def test_a_new_value_in_a_list_is_unknown_to_older_peers():
     old, new = (Job(data=Data(augment=("flip", kind))) for kind in ("crop", "shift"))
     assert (unknown_to(17, old), unknown_to(17, new)) == ([], ["data.augment=shift"])
+
+
+@pytest.mark.parametrize(("name", "is_new"), [("scaffold", True), ("dpsgd", False)])
+def test_scaffold_with_a_delay_needs_version_22(name, is_new):
+    table = {"model": {"name": "script"}, "training": {"delay": 1}}
+    job = job_from_table(table, source="job")
+    assert job.algorithm.name == "dpsgd"  # as a stored job is read
+    job = dataclasses.replace(job, algorithm=dataclasses.replace(job.algorithm, name=name))
+    assert (bool(unknown_to(21, job)), unknown_to(22, job)) == (is_new, [])

@@ -16,6 +16,7 @@ from daemon.job.state.messages import (
     JobState,
     Passed,
     Proof,
+    Receipt,
     TrainState,
 )
 from daemon.job.state.sum_notes import MAX_HEARD, GroupTerms, Joint, Ready, SumState
@@ -51,6 +52,7 @@ EVERY_NOTE = st.one_of(
     st.builds(
         Announce, TEXTS, NUMBERS, st.sampled_from([MIX, SLOW, NOTHING]), st.integers(0, 2**32 - 1)
     ),
+    st.builds(Receipt, TEXTS, NUMBERS),
     st.builds(Passed, TEXTS, NUMBERS, st.booleans()),
     st.builds(Have, TEXTS, NUMBERS, st.booleans()),
 )

@@ -169,3 +169,19 @@ async def test_a_run_that_gives_way_goes_on_at_its_round(peers, begins):
         # without that round's two steps, which are one step of the mean.
         for script in scripts:
             assert script.ended().model["w"].tolist() in ([-40] * 2, [-40 + skipped_rounds] * 2)
+
+
+async def test_a_job_with_a_delay_gets_scaffold_only_without_a_member_of_0_5_0(peers):
+    delayed = SCRIPT | {"training": {"delay": 1}}
+    async with peers() as start:
+        ann = await start("ann", learner={"enabled": False})
+        await ann.call("job.submit", job=delayed)
+        assert await algorithm_at(ann) == ("scaffold", "equal")
+        bob = await start("bob", learner={"enabled": False})
+        await ann.until(lambda: bob.id in ann.overlay.links)
+        ann.catalogue.versions.protocols = lambda: {bob.id: 21}
+        await bob.until(lambda: bob.job.posted and bob.job.posted.job.algorithm.name == "dpsgd")
+        await ann.call("job.submit", job=SCRIPT)
+        assert await algorithm_at(ann) == ("scaffold", "equal")
+        await ann.call("job.submit", job=delayed)
+        assert await algorithm_at(ann) == ("dpsgd", "equal")
