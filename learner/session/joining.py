@@ -7,9 +7,10 @@ import logging
 import math
 from pathlib import Path
 
+import torch
 from torch import Tensor
 
-from learner.aggregation.mean import finite_rows, stacked, weighted_sum
+from learner.aggregation.mean import finite_rows
 from learner.aggregation.rules import average_of
 from learner.errors import LearnerError
 from learner.exchange.interface import Exchange
@@ -91,12 +92,15 @@ def _average(donors: list[tuple[float, Tensor]], robust: Robust, *, caught: int)
     first, *others = models = [model for _, model in donors]
     are_equal = all(map(first.equal, others))  # their mean may have other last bits
     if robust.active:  # it also refuses too few models
-        average = average_of(stacked(models, len(first)), weights, robust, caught=caught)
+        average = average_of(torch.stack(models), weights, robust, caught=caught)
         return first if are_equal else average
     if are_equal:
         return first
     total = math.fsum(weights)
-    return weighted_sum(len(first), [(weight / total, model) for weight, model in donors])
+    average = first * (weights[0] / total)
+    for weight, model in donors[1:]:
+        average.add_(model, alpha=weight / total)
+    return average
 
 
 def _normalised(weights: tuple[float, ...]) -> list[float]:
