@@ -17,7 +17,7 @@ from gossipd.script.agreement import frozen_hashes_of, optional_properties_of, p
 from gossipd.script.comparison import write_metrics
 from gossipd.script.connecting import connect_in_first_process, connect_to_learner
 from gossipd.script.connection import Attachment
-from gossipd.script.correction import why_not_corrected
+from gossipd.script.correctable import why_not_corrected
 from gossipd.script.evaluations import Evaluations, Metrics, in_evaluation_mode
 from gossipd.script.first_model import check_first_model
 from gossipd.script.handshake import Hello, to_properties
@@ -219,7 +219,9 @@ class _Script:
         """Describe the script as it is now: it may have unfrozen layers since the last time."""
         trained = self.trained
         model = trained.declared.model
-        uncorrected = why_not_corrected(self.optimizers, trained.exchanged_parameters())
+        uncorrected = why_not_corrected(
+            self.optimizers, trained.exchanged_parameters(), processes=self.ranks.count
+        )
         if not self.ranks.all(not uncorrected):
             uncorrected = uncorrected or "another of its processes has too little memory"
         changing = trained.declared.shared() | trained.declared.personal()

@@ -23,6 +23,7 @@ from gossipd.script.connection import Attachment, Connection
 from gossipd.script.end_warnings import EndWarnings
 from gossipd.script.evaluations import Evaluations, LateEvaluations, Metrics, in_evaluation_mode
 from gossipd.script.handover import Handover
+from gossipd.script.late_edits import LateEdits
 from gossipd.script.later_steps import claim_steps, watch_later_steps
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.private_steps import PrivateTraining
@@ -66,6 +67,7 @@ class _Training:
     connection: Connection
     evaluations: Evaluations
     turns: Turns
+    late_edits: LateEdits | None
 
 
 class Peer:
@@ -122,8 +124,9 @@ class Peer:
             end_warnings=self._end_warnings,
             on_left=weakly(self._on_left),
         )
+        late_edits = None if optimizers is None else LateEdits(trained, optimizers)
         self._training: _Training | None = _Training(
-            trained, optimizers, handover, connection, evaluations, turns
+            trained, optimizers, handover, connection, evaluations, turns, late_edits
         )
         # These two stand in for `turns` after the peer has left.
         self._final_steps = 0
@@ -168,15 +171,17 @@ class Peer:
         if self._is_alone:
             return False
         if loss is not None:
-            turns.losses.add(loss)
+            turns.local.losses.add(loss)
         # Inside a closure, or between SAM's two passes, the weights are those of a trial.
         if training.optimizers is None or not training.optimizers.is_in_step:
             self._was_step_called = True
+            if training.late_edits is not None:
+                training.late_edits.forget()
             turns.after_step()
         if training.optimizers is not None:
             self._idle_calls += 1
             training.handover.check_idling(self._idle_calls)
-            if self._idle_calls == SKIPPED_CALLS and not turns.losses.is_finite():
+            if self._idle_calls == SKIPPED_CALLS and not turns.local.losses.is_finite():
                 say(ALL_SKIPPED)
         has_changed = turns.weights_version != self._seen_version
         self._seen_version = turns.weights_version
@@ -188,7 +193,7 @@ class Peer:
         self._refuse_if_replaced()
         if self.is_in_job:
             if loss is not None:
-                self._turns.losses.add(loss)
+                self._turns.local.losses.add(loss)
             self._turns.end_turn(max(1, samples))
 
     def tell_of_work(self) -> None:
@@ -206,13 +211,15 @@ class Peer:
         return self._training.turns
 
     def _on_optimizer_step(self, steps: int) -> None:
-        if self._training is None:
+        if (training := self._training) is None:
             return
         self._refuse_if_captured()
         self._turns.steps.taken += steps
         self._idle_calls = 0
         if self.is_in_job and not self._was_step_called:
             self._turns.after_step()
+            if training.late_edits is not None:
+                training.late_edits.after_step(self.round, self.rounds)
         self._was_step_called = False
 
     def _on_later_step(self) -> None:
@@ -276,7 +283,7 @@ class Peer:
     def report(self, **figures: float) -> None:
         """Add metrics of this round to the network's metrics, beside loss and accuracy."""
         if self._training is not None:
-            self._turns.metrics.add(figures)
+            self._turns.local.metrics.add(figures)
 
     def wait(self) -> None:
         """Train no further, and return when the job is finished, with the network's final model.

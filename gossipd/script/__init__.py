@@ -1,12 +1,14 @@
 """What a training script's `Peer` uses inside. Its counterpart in the learner is `learner.script`.
 
-Start with `protocol` and `turns`. The modules by subject:
-- the connection to the learner: `protocol`, `handshake`, `connecting`, `connection`, `segments`;
-- a turn: `turns`, `step_counter`, `by_clock`, `handover`;
+Start with `turn_state` and `handover`. The modules by subject:
+- the connection to the learner: `protocol`, `handshake`, `connecting`, `connection`, `segments`,
+  `requests`;
+- a turn: `turn_state`, `turns`, `local_steps`, `step_counter`, `by_clock`, `handover`;
 - a model as one vector: `weights`, `tensors`, `arrays`, `declarations`, `unfreezing`, `unshared`,
-  `subclasses`;
+  `subclasses`, `buckets`, `late_edits`;
 - what must be equal at all peers: `agreement`, `frozen`, `meaning`;
-- the script's optimizers: `optimizers`, `slow_weights`, `momentum`, `correction`, `private_steps`;
+- the script's optimizers: `optimizers`, `slow_weights`, `momentum`, `private_steps`;
+- `scaffold`: `correction`, `lookahead`, `correctable`;
 - hooks into PyTorch: `step_hooks`, `gradient_hooks`, `later_steps`, `compiler`;
 - its losses and metrics: `losses`, `evaluations`, `record_count`, `comparison`;
 - the guard against bad updates: `outliers`, `signals`, `gradient_norms`, `evidence`,

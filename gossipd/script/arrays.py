@@ -61,8 +61,9 @@ class Arrays:
         for (name, new), (_, old) in pairs:
             self._put(name, np.asarray(self._arrays[name], np.float32) + (new - old))
 
-    def are_finite(self, *, buffers: bool) -> bool:
-        return all(bool(np.isfinite(np.asarray(self._arrays[name])).all()) for name in self._names)
+    def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
+        names = self._names if parameters else []
+        return all(bool(np.isfinite(np.asarray(self._arrays[name])).all()) for name in names)
 
     def distance(self, source: memoryview | None) -> float:
         with np.errstate(over="ignore", invalid="ignore"):

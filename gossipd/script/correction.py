@@ -8,13 +8,14 @@ Rules kept here:
   counts for nothing, and fused optimizers, which unscale within their step, need no wait for the
   device;
 - what the script holds still stays still. A value whose own gradient is zero in a step gets nothing
-  added. And the lookahead is taken back from a value that the optimizer then leaves unchanged, as
-  with a learning rate of zero, or a mask within its step;
+  added (see also `gossipd.script.lookahead`);
 - the outer momentum's *lookahead* is added to the weights within a turn's first step. So code that
   runs after each step, such as a clamp, sees it before any forward pass does;
 - sparse gradients are neither added up nor corrected, because that would make them dense;
-- each process keeps its part of the sum in float32, and of the correction in bfloat16. During the
-  step with the lookahead, it also has a copy of the weights.
+- a sum runs from one snapshot to the next. So steps during a lag count towards the next turn. They
+  keep the old correction, and get no lookahead;
+- without a delay, a single process on the CPU works *in place*, in the shared memory. Otherwise
+  each process has its part of the sum in float32, and of the correction in bfloat16.
 """
 
 from __future__ import annotations
@@ -23,97 +24,41 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from gossipd.script.buckets import PIECE_VALUES, Bucket, batches, pieces
+from gossipd.script.correctable import searches_line
 from gossipd.script.gradient_hooks import GradientHooks
+from gossipd.script.lookahead import Lasting, Lookahead
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.ranks import Ranks
-from gossipd.script.step_hooks import runs_hooks
-from gossipd.script.subclasses import assign, plain
-from gossipd.script.tensors import local_part
-from gossipd.system.machine import free_memory_bytes, usable_memory_bytes
+from gossipd.script.segments import Segments
+from gossipd.script.tensors import is_distributed, local_part, own_part
 
 if TYPE_CHECKING:
     from torch import Tensor
 
-# What the algorithm needs for each trained value, beyond what dpsgd needs (docs/measurements.md).
-SCRIPT_BYTES = 12
-LEARNER_BYTES = 46
-# It may take so much of a machine's or a GPU's memory, and of what is free before the first step.
-# Guesses: training needs the rest.
-MAX_MEMORY_SHARE = 0.25
-MAX_FREE_SHARE = 0.5
 
-# The bytes that have fitted, by device. When the script attaches again, they may be in use already.
-_granted_bytes: dict[Any, int] = {}
-
-
-def why_not_corrected(optimizers: Optimizers | None, parameters: Sequence[Tensor]) -> str:
-    """Say why a script's gradients cannot be corrected, or return ''."""
-    if optimizers is None:
-        return "attach was given no optimizer"
-    for optimizer in optimizers.all:
-        name = type(optimizer).__name__
-        if _searches_line(optimizer):
-            return f"{name} needs gradients that belong to its loss"
-        if not runs_hooks(optimizer):
-            return f"{name} runs no hooks before its step"
-    return _why_too_little_memory(parameters)
-
-
-def _searches_line(optimizer: Any) -> bool:
-    return any("line_search_fn" in group for group in optimizer.param_groups)
-
-
-def _why_too_little_memory(parameters: Sequence[Tensor]) -> str:
-    import torch
-
-    needed = {torch.device("cpu"): LEARNER_BYTES * sum(weight.numel() for weight in parameters)}
-    for weight in map(local_part, parameters):
-        device = weight.device if weight.is_cuda else torch.device("cpu")
-        needed[device] = needed.get(device, 0) + SCRIPT_BYTES * weight.numel()
-    for device, size in needed.items():
-        if size <= _granted_bytes.get(device, 0):
-            continue
-        if device.type == "cuda":
-            place = "GPU"
-            free, total = torch.cuda.mem_get_info(device)
-            free += torch.cuda.memory_reserved(device) - torch.cuda.memory_allocated(device)
-        else:
-            place = "machine"
-            free = free_memory_bytes()
-            total = usable_memory_bytes()
-        if size > min(MAX_MEMORY_SHARE * total, MAX_FREE_SHARE * free):
-            return (
-                f"there is too little memory: it would take {size / 1e9:.1f} of this {place}'s"
-                f" {total / 1e9:.0f} GB, of which {free / 1e9:.1f} are free"
-            )
-        _granted_bytes[device] = size
-    return ""
-
-
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Slot:
-    """The state for one exchanged parameter. `total` is the sum of its gradients over `steps`
-    steps, and `local_total` is this process's shard of that sum."""
+    """The state for one exchanged parameter. Tensors are this process's parts; None is zero."""
 
     weight: Tensor
-    total: Tensor
-    local_total: Tensor
-    # This process's parts; None if they are zero. The lookahead waits on the CPU.
-    correction: Tensor | None = None
-    lookahead: Tensor | None = None
+    total: Tensor | None = None  # of its gradients in `steps` steps
     steps: int = 0
+    lookahead: Tensor | None = None  # waits on the CPU for the weight's first gradient
+    shared_weight: Tensor | None = None  # in place, its part of the shared model
 
 
-@dataclass(frozen=True, slots=True)
-class _Move:
-    """A `lookahead` that was added to this process's part of a weight."""
+@dataclass(slots=True, eq=False)
+class _Group:
+    """Slots that share a bucket, and their flat tensors. The slots' sums are views of `total`."""
 
-    weight: Tensor
-    before: Tensor
-    lookahead: Tensor
-
-    def result(self) -> Tensor:
-        return (self.before + self.lookahead).to(self.before.dtype)
+    bucket: Bucket
+    slots: list[_Slot]
+    total: Tensor
+    is_stale: bool = False  # the next step clears `total`, when its pieces are in the cache anyway
+    correction: Tensor | None = None
+    # For small tensors on the CPU, making views at each step would take longer than computing.
+    workspace: tuple[Tensor, list[Tensor]] | None = None
 
 
 class GradientCorrection:
@@ -123,118 +68,166 @@ class GradientCorrection:
         self, optimizers: Optimizers, parameters: Callable[[], Sequence[Tensor]], ranks: Ranks
     ) -> None:
         """`parameters` returns the exchanged ones, in the order of the shared vector."""
-        self._optimizers = optimizers
         self._parameters = parameters
         self._ranks = ranks
         self._slots: dict[int, _Slot] = {}  # by the id of the weight; empty without a turn
-        self._skipped: dict[Any, Tensor] = {}  # steps of this turn, by fused optimizer
-        self._moves: list[_Move] = []  # within a step that has a lookahead
+        self._groups: list[_Group] = []
+        self._is_in_place = False
+        self._is_written = False  # from a snapshot until the next turn
+        self._skipped: dict[Any, Tensor] = {}  # steps of this sum, by fused optimizer
+        self._lookaheads: list[Lookahead] = []  # within a step that has one
         self._hooks = GradientHooks(optimizers, self._correct, self.after_step)
 
-    def begin_turn(self, shared: memoryview | None) -> None:
-        """Begin a new sum. `shared` has the correction and then the lookahead, in bfloat16; None is
-        zero. Of several processes, only the first has it."""
-        import torch
+    def begin_turn(self, shared: memoryview | None, *, in_place: Segments | None = None) -> None:
+        """Use a new correction. `shared` has it and then the lookahead, in bfloat16; None is zero.
+        Of several processes, only the first has it. It must not change until `write_mean`.
 
+        A script that takes no step between `write_mean` and this call can pass its segments as
+        `in_place`, the same ones until `end`."""
         weights = self._parameters()
-        parts = _split_vector(shared, torch.bfloat16, [*weights, *weights])
-        are_used = self._ranks.share([part is not None and bool(part.any()) for part in parts])
-
-        def own_part(index: int, weight: Tensor, device: Any = None) -> Tensor | None:
-            if not are_used[index]:
-                return None
-            values = local_part(self._ranks.spread(parts[index], weight))
-            return values.to(device or values.device, torch.bfloat16, copy=True)
-
-        earlier_slots = self._slots
-        self._slots = {}
-        self._skipped.clear()
-        for index, weight in enumerate(weights):
-            slot = earlier_slots.pop(id(weight), None) or _new_slot(weight)
-            slot.total.zero_()
-            slot.steps = 0
-            slot.correction = own_part(index, weight)
-            slot.lookahead = own_part(len(weights) + index, weight, "cpu")
-            self._slots[id(weight)] = slot
+        if list(self._slots) != list(map(id, weights)):
+            self._make_slots(weights, in_place)
+        if self._is_in_place or not self._is_written:
+            self._clear_sums()
+        self._is_written = False
+        self._drop_lookaheads()
+        for group in self._groups:
+            group.correction = None
+        if self._ranks.share(shared is not None):
+            self._load(shared, weights)
 
     def write_mean(self, out: memoryview | None) -> bool:
-        """Write the turn's mean gradient, float32. Returns False if it has had no step."""
-        import torch
-
+        """Write the mean gradient, float32, and begin a new sum. Returns False without a step."""
         for optimizer, skipped in self._skipped.items():
+            count = int(skipped)
             for slot, _ in self._slots_of(optimizer):
-                slot.steps -= int(skipped)
-        self._skipped.clear()
-        has_steps = any(slot.steps > 0 for slot in self._slots.values())
-        if self._ranks.all(not has_steps):
-            return False
-        weights = self._parameters()
-        for weight, part in zip(weights, _split_vector(out, torch.float32, weights), strict=True):
-            slot = self._slots.get(id(weight)) or _new_slot(weight)  # it was replaced in the turn
-            mean = self._ranks.mean(slot.total, slot.steps)
-            if part is not None:
-                part.copy_(mean)
-        return True
+                slot.steps -= count
+        has_steps = not self._ranks.all(all(slot.steps <= 0 for slot in self._slots.values()))
+        if has_steps:
+            self._zero_stale_sums()
+            self._divide_into(out)
+        self._is_written = True
+        self._drop_lookaheads()  # the learner overwrites them now
+        if not self._is_in_place:
+            self._clear_sums()
+        return has_steps
 
     def end(self) -> None:
         """Leave the gradients as they are until the next turn, and free the memory."""
         self._slots = {}
+        self._groups = []
+        self._skipped.clear()
 
     def after_step(self) -> None:
         """Take the lookahead back from the values that the optimizer has not changed."""
-        while self._moves:
-            move = self._moves.pop()
-            part = local_part(move.weight)  # the optimizer may have replaced its `data`
-            values = plain(part)
-            assign(part, values.where(values != move.result(), move.before))
+        while self._lookaheads:
+            self._lookaheads.pop().take_back()
+
+    # A step.
 
     def _correct(self, optimizer: Any) -> None:
         """Add the optimizer's gradients to their sums, and then the correction to the gradients."""
         import torch
 
-        if not self._slots or _searches_line(optimizer):  # the script may have made a new one
+        if not self._slots or searches_line(optimizer):  # the script may have made a new one
             return
-        trained = list(self._slots_of(optimizer))
-        if all(slot.weight.grad is None for slot, _ in trained):
+        if self._is_in_place and self._is_written:  # the memory is the learner's now
             return
-        # GradScaler sets both for a fused optimizer. The scale is None after `unscale_`.
-        found_inf = getattr(optimizer, "found_inf", None)
-        scale = getattr(optimizer, "grad_scale", None)
-        if found_inf is not None:
+        trained = [(slot, sign, slot.weight.grad) for slot, sign in self._slots_of(optimizer)]
+        if all(gradient is None for _, _, gradient in trained):
+            return
+        if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
             self._skipped[optimizer] = (found_inf > 0).int() + self._skipped.get(optimizer, 0)
-        for slot, sign in trained:
+        by_kind: dict[tuple[int, Any], dict[_Slot, Tensor]] = {}
+        for slot, sign, gradient in trained:
             slot.steps += 1
-            weight = slot.weight
-            if weight.grad is None or weight.grad.layout != torch.strided:
+            if gradient is None or gradient.layout != torch.strided:
                 continue
-            gradient = local_part(weight.grad)
-            if gradient.device != slot.local_total.device:
-                _move(slot, gradient.device)
-            self._look_ahead(slot, gradient)
-            unscaled = gradient
-            correction = slot.correction
-            if scale is not None:
-                factor = scale.to(gradient.device)
-                unscaled = gradient.float() / factor
-                correction = None if correction is None else correction.float() * factor
-            if found_inf is not None:
-                unscaled = torch.where(found_inf.to(gradient.device) > 0, 0.0, unscaled)
-            slot.local_total.add_(unscaled, alpha=sign)
-            if correction is not None:
-                gradient.addcmul_(correction, gradient.sign().abs_(), value=sign)
+            is_plain = type(gradient) is torch.Tensor and not gradient.requires_grad
+            local = gradient if is_plain else local_part(gradient)
+            by_kind.setdefault((sign, local.dtype), {})[slot] = local
+        self._follow_model()
+        for (sign, dtype), gradients in by_kind.items():
+            for group in self._groups:
+                self._correct_group(group, optimizer, gradients, sign=sign, dtype=dtype)
 
-    def _look_ahead(self, slot: _Slot, gradient: Tensor) -> None:
-        """Add the lookahead at a weight's first gradient in the turn. An exact zero gets none: it
-        may be pruned, and weight decay would hide from `after_step` that it is held."""
-        if slot.lookahead is None:
+    def _correct_group(
+        self,
+        group: _Group,
+        optimizer: Any,
+        gradients: dict[_Slot, Tensor],
+        *,
+        sign: int,
+        dtype: Any,
+    ) -> None:
+        """A slot that is not in `gradients` counts as zero, which changes nothing."""
+        import torch
+
+        parts = [gradients.get(slot) for slot in group.slots]
+        if not (present := [part for part in parts if part is not None]):
             return
-        values = local_part(slot.weight)
-        before = plain(values).clone()
-        is_free = (gradient.abs() > 0) & (before != 0)  # a masked overflow is NaN
-        move = _Move(slot.weight, before, slot.lookahead.to(before.device).mul_(is_free))
-        assign(values, move.result())
-        self._moves.append(move)
-        slot.lookahead = None
+        is_usual = dtype == group.bucket.dtype and all(type(part) is torch.Tensor for part in parts)
+        if group.workspace is not None and is_usual:
+            flat, views = group.workspace
+            torch._foreach_copy_(views, present)
+            self._correct_flat(group, optimizer, flat, parts, sign)
+            if group.correction is not None:
+                torch._foreach_copy_(present, views)
+        else:
+            flat = group.bucket.gather(parts, dtype)
+            self._correct_flat(group, optimizer, flat, parts, sign)
+            if group.correction is not None:
+                group.bucket.scatter(flat, parts)
+
+    def _correct_flat(
+        self, group: _Group, optimizer: Any, flat: Tensor, parts: list[Tensor | None], sign: int
+    ) -> None:
+        import torch
+
+        # GradScaler sets both for a fused optimizer. The scale is None after `unscale_`.
+        own = flat
+        correction = group.correction
+        if (scale := getattr(optimizer, "grad_scale", None)) is not None:
+            factor = scale.to(flat.device)
+            own = flat.float() / factor
+            correction = None if correction is None else correction.float() * factor
+        if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
+            own = torch.where(found_inf.to(flat.device) > 0, 0.0, own)
+        self._look_ahead(group, own, parts)
+        gradients = pieces(flat)
+        unscaled = gradients if own is flat else pieces(own)
+        added = None if correction is None else pieces(correction)
+        for index, total in enumerate(pieces(group.total)):
+            if group.is_stale:
+                total.zero_()
+            total.add_(unscaled[index], alpha=sign)
+            if added is not None:
+                gradients[index].addcmul_(added[index], gradients[index].sign().abs_(), value=sign)
+        group.is_stale = False
+
+    def _look_ahead(self, group: _Group, gradient: Tensor, parts: list[Tensor | None]) -> None:
+        """Add the lookahead to the weights that have their first gradient of the turn."""
+        import torch
+
+        due = [
+            None if part is None or slot.lookahead is None else slot
+            for slot, part in zip(group.slots, parts, strict=True)
+        ]
+        if not any(due):
+            return
+        flat = group.bucket.gather(
+            [slot.lookahead if slot else None for slot in due], torch.bfloat16
+        )
+        lookahead = Lookahead(group.bucket, [slot.weight if slot else None for slot in due])
+        shared_weight = group.slots[0].shared_weight
+        if shared_weight is not None and len(due) == 1 and flat.is_cpu:
+            # The sum will be just this gradient, and no optimizer changes it.
+            lookahead.add(flat, gradient, Lasting(shared_weight.view(-1), group.total))
+        else:
+            lookahead.add(flat, gradient)
+        self._lookaheads.append(lookahead)
+        for slot in filter(None, due):
+            slot.lookahead = None
 
     def _slots_of(self, optimizer: Any) -> Iterator[tuple[_Slot, int]]:
         """Yield the exchanged parameters that an optimizer trains, each with 1, or with −1 if it
@@ -244,6 +237,132 @@ class GradientCorrection:
             for weight in group["params"]:
                 if weight.requires_grad and (slot := self._slots.get(id(weight))) is not None:
                     yield slot, sign
+
+    # The memory.
+
+    def _make_slots(self, weights: Sequence[Tensor], in_place: Segments | None) -> None:
+        import torch
+
+        self.end()
+        self._slots = {id(weight): _Slot(weight) for weight in weights}
+        self._is_in_place = False
+        if in_place is not None and not self._is_distributed(weights):
+            self._is_in_place = True
+            totals = _split_vector(in_place.gradient, torch.float32, weights)
+            shared_weights = _split_vector(in_place.model, torch.float32, weights)
+            for weight, total, shared_weight in zip(weights, totals, shared_weights, strict=True):
+                self._slots[id(weight)] = _Slot(weight, total, shared_weight=shared_weight)
+        self._make_groups()
+
+    def _make_groups(self) -> None:
+        """Put the slots into buckets on their weights' devices, with their sums."""
+        import torch
+
+        self._zero_stale_sums()
+        self._groups = []
+        workspaces: dict[Any, Tensor] = {}  # by dtype
+        pairs = ((local_part(slot.weight), slot) for slot in self._slots.values())
+        for parts, slots in batches(pairs, max_on_host=PIECE_VALUES):
+            bucket = Bucket(parts)
+            total = bucket.gather([slot.total for slot in slots], torch.float32)
+            for slot, view in zip(slots, bucket.views(total), strict=True):
+                slot.total = view
+            group = _Group(bucket, slots, total)
+            if total.is_cpu and len(slots) > 1:
+                if bucket.dtype not in workspaces:
+                    workspaces[bucket.dtype] = total.new_empty(PIECE_VALUES, dtype=bucket.dtype)
+                flat = workspaces[bucket.dtype][: bucket.size]
+                group.workspace = flat, bucket.views(flat)
+            self._groups.append(group)
+
+    def _follow_model(self) -> None:
+        """Make new buckets after a `model.to(…)`."""
+        if all(
+            slot.weight.device == group.bucket.device and slot.weight.dtype == group.bucket.dtype
+            for group in self._groups
+            for slot in group.slots
+        ):
+            return
+        corrections: dict[_Slot, Tensor] = {}
+        for group in self._groups:
+            if group.correction is not None:
+                corrections.update(
+                    zip(group.slots, group.bucket.views(group.correction), strict=True)
+                )
+        self._make_groups()
+        if corrections:
+            self._use_corrections(corrections)
+
+    def _load(self, shared: memoryview | None, weights: Sequence[Tensor]) -> None:
+        """Take this process's parts of the correction and the lookahead."""
+        import torch
+
+        parts = _split_vector(shared, torch.bfloat16, [*weights, *weights])
+        corrections = {}
+        for index, weight in enumerate(weights):
+            slot = self._slots[id(weight)]
+            corrections[slot] = own_part(parts[index], weight, self._ranks).bfloat16()
+            lookahead = own_part(parts[len(weights) + index], weight, self._ranks)
+            slot.lookahead = lookahead.bfloat16().cpu()
+        self._use_corrections(corrections)
+
+    def _use_corrections(self, corrections: dict[_Slot, Tensor]) -> None:
+        import torch
+
+        for group in self._groups:
+            flat = group.bucket.gather(
+                [corrections.pop(slot) for slot in group.slots], torch.bfloat16
+            )
+            # During a lag, the learner writes the next correction.
+            group.correction = flat.clone() if flat.is_cpu and not self._is_in_place else flat
+
+    def _divide_into(self, out: memoryview | None) -> None:
+        import torch
+
+        weights = self._parameters()
+        parts = _split_vector(out, torch.float32, weights)
+        if self._is_distributed(weights):
+            for weight, part in zip(weights, parts, strict=True):
+                mean = self._mean_of_processes(self._slots.get(id(weight)) or _Slot(weight))
+                if part is not None:
+                    part.copy_(mean)
+            return
+        places = dict(zip(map(id, weights), parts, strict=True))
+        for group in self._groups:
+            for slot, total in zip(group.slots, group.bucket.to_host(group.total), strict=True):
+                if (part := places.get(id(slot.weight))) is not None:
+                    torch.div(total, max(1, slot.steps), out=part)
+        for key, part in places.items():
+            if key not in self._slots and part is not None:  # it was replaced in the turn
+                part.zero_()
+
+    def _mean_of_processes(self, slot: _Slot) -> Tensor:
+        import torch
+
+        total = torch.zeros_like(slot.weight.detach(), dtype=torch.float32)  # with its sharding
+        if slot.total is not None:
+            local_part(total).copy_(slot.total)
+        return self._ranks.mean(total, slot.steps)
+
+    def _clear_sums(self) -> None:
+        self._skipped.clear()
+        for group in self._groups:
+            group.is_stale = True
+        for slot in self._slots.values():
+            slot.steps = 0
+
+    def _zero_stale_sums(self) -> None:
+        for group in self._groups:
+            if group.is_stale:
+                group.total.zero_()
+                group.is_stale = False
+
+    def _drop_lookaheads(self) -> None:
+        for slot in self._slots.values():
+            slot.lookahead = None
+
+    def _is_distributed(self, weights: Sequence[Tensor]) -> bool:
+        return any(is_distributed(weight, self._ranks) for weight in weights)
 
 
 def _split_vector(
@@ -257,18 +376,3 @@ def _split_vector(
     sizes = [weight.numel() for weight in weights]
     parts = torch.frombuffer(vector, dtype=dtype)[: sum(sizes)].split_with_sizes(sizes)
     return [part.view(weight.shape) for part, weight in zip(parts, weights, strict=True)]
-
-
-def _new_slot(weight: Tensor) -> _Slot:
-    import torch
-
-    total = torch.zeros_like(weight.detach(), dtype=torch.float32)
-    return _Slot(weight, total, local_part(total))
-
-
-def _move(slot: _Slot, device: Any) -> None:
-    """Follow a `model.to(…)` after the turn has begun."""
-    slot.total = slot.total.to(device)
-    slot.local_total = local_part(slot.total)
-    if slot.correction is not None:
-        slot.correction = slot.correction.to(device)

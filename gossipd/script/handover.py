@@ -1,4 +1,4 @@
-"""Copy a script's weights to shared memory, and the mixed weights back.
+"""A round's two verbs: `snapshot` a script's weights to shared memory, and `apply` the mixed ones.
 
 This also warns of a script's mistakes: steps that change no weight, weights that change without a
 step, new tensors that no optimizer has, and an optimizer that overwrites the mixed weights.
@@ -96,8 +96,12 @@ class Handover:
         """Return the sizes of a turn, if the learner judges them."""
         return self._recovery.measure(attachment) if attachment.welcome.has_guard else None
 
+    def forget_measurements(self) -> None:
+        """The script may have changed its weights since its last step."""
+        self._recovery.forget_change()
+
     def undo(self) -> None:
-        """Undo the rest of a turn that was held back, after `take_in` has replaced the weights."""
+        """Undo the rest of a turn that was held back, after `apply` has replaced the weights."""
         self._recovery.undo()
 
     def has_grown(self) -> bool:
@@ -116,8 +120,16 @@ class Handover:
         model = attachment.segments.model if attachment.segments else None
         self._weights.write(model, buffers=attachment.welcome.exchanges_buffers)
 
-    def write(self, attachment: Attachment, steps: int) -> None:
-        """Write the weights after a turn of so many `steps`."""
+    def snapshot(self, attachment: Attachment, steps: int) -> bool:
+        """Write the weights after a turn of so many `steps`, and its mean gradient if the learner
+        wants one. Returns whether it has written a gradient."""
+        self._write_weights(attachment, steps)
+        if not attachment.welcome.corrects_gradients or self._correction is None:
+            return False
+        segments = attachment.segments
+        return self._correction.write_mean(segments.gradient if segments else None)
+
+    def _write_weights(self, attachment: Attachment, steps: int) -> None:
         segments = attachment.segments
         buffers = attachment.welcome.exchanges_buffers
         self._check_replaced()
@@ -145,23 +157,20 @@ class Handover:
             parameters = self._trained.exchanged_parameters
             self._correction = GradientCorrection(self._optimizers, parameters, self._ranks)
         segments = attachment.segments
-        shared = None if is_zero or not segments else segments.correction or segments.gradient
-        self._correction.begin_turn(shared)
-
-    def write_gradient(self, attachment: Attachment) -> bool:
-        """Write the turn's mean gradient, if the learner wants one. Returns whether it has one."""
-        if not attachment.welcome.corrects_gradients or self._correction is None:
-            return False
-        return self._correction.write_mean(
-            attachment.segments.gradient if attachment.segments else None
-        )
+        if segments is None:
+            self._correction.begin_turn(None)
+        elif segments.correction is None:  # a daemon of release 0.5.0
+            self._correction.begin_turn(None if is_zero else segments.gradient)
+        else:
+            in_place = segments if segments.sent is None else None
+            self._correction.begin_turn(None if is_zero else segments.correction, in_place=in_place)
 
     def end_correction(self) -> None:
         """Drop the turn's sum. Until the next turn, the script's gradients stay its own."""
         if self._correction is not None:
             self._correction.end()
 
-    def take_in(self, attachment: Attachment, changed: Ranges | None, *, keeps_steps: bool) -> None:
+    def apply(self, attachment: Attachment, changed: Ranges | None, *, keeps_steps: bool) -> None:
         """Continue from the learner's model: from its `changed` ranges, or from all of it for None.
         With `keeps_steps`, the script has trained on since it wrote its weights, so only the change
         that the mixing made is added."""

@@ -11,10 +11,11 @@ Rules kept here:
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from gossipd.script.buckets import MAX_VALUES, on_host
 from gossipd.script.optimizers import MOMENTUM_KEYS
 from gossipd.script.subclasses import is_wrapper, plain
 from gossipd.script.tensors import is_ordinary, local_part
@@ -82,8 +83,31 @@ def editing(tensor: Tensor) -> Iterator[Tensor]:
 class ExactCopy:
     """The bits of this process's part of a tensor, on the CPU."""
 
-    def __init__(self, tensor: Tensor) -> None:
-        self._parts = [part.to("cpu", copy=True) for part in _stored_parts(tensor)]
+    def __init__(self, parts: list[Tensor]) -> None:
+        self._parts = parts
+
+    @classmethod
+    def of(cls, tensor: Tensor) -> ExactCopy:
+        """Copy one tensor."""
+        return cls([part.to("cpu", copy=True) for part in _stored_parts(tensor)])
+
+    @classmethod
+    def of_all(cls, tensors: Sequence[Tensor]) -> list[ExactCopy]:
+        """Copy many tensors, and wait for their device only once for each bucket."""
+        stored = [_stored_parts(tensor) for tensor in tensors]
+        dense = (
+            (part, id(part))
+            for parts in stored
+            for part in parts
+            if is_ordinary(part) and not is_wrapper(part)
+        )
+        copies = {key: values.clone() for values, key in on_host(dense, MAX_VALUES // 4)}
+        return [
+            cls([copies[id(part)] for part in parts])
+            if all(id(part) in copies for part in parts)
+            else cls.of(tensor)
+            for tensor, parts in zip(tensors, stored, strict=True)
+        ]
 
     def write_to(self, tensor: Tensor) -> None:
         """Put the bits into a tensor, unless its shape has changed."""

@@ -19,6 +19,7 @@ import weakref
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from gossipd.script.buckets import norms
 from gossipd.script.connection import Attachment
 from gossipd.script.evidence import JUMP, MIN_SCALE
 from gossipd.script.gradient_norms import GradientNorms
@@ -36,7 +37,6 @@ from gossipd.script.ranks import Ranks
 from gossipd.script.running_statistics import running_statistics
 from gossipd.script.slow_weights import make_equal
 from gossipd.script.step_hooks import listen_to_steps
-from gossipd.script.subclasses import plain
 from gossipd.script.tensors import local_part
 from gossipd.script.unfreezing import TrainedModel
 
@@ -132,9 +132,18 @@ class Recovery:
 
     def are_finite(self, attachment: Attachment) -> bool:
         """Check whether all values are finite that would be written. All processes call this."""
-        return self._ranks.all(
-            self._trained.weights.are_finite(buffers=attachment.welcome.exchanges_buffers)
+        # A finite distance has shown it for the parameters, but only for those of one process.
+        is_shown = (
+            self._ranks.count == 1 and self._change is not None and math.isfinite(self._change)
         )
+        buffers = attachment.welcome.exchanges_buffers
+        return self._ranks.all(
+            self._trained.weights.are_finite(buffers=buffers, parameters=not is_shown)
+        )
+
+    def forget_change(self) -> None:
+        """The script may have changed its weights since its last step."""
+        self._change = None
 
     def measure(self, attachment: Attachment) -> Message:
         """Return the `sizes` of a turn (`gossipd.script.protocol`). All processes call this."""
@@ -163,9 +172,8 @@ class Recovery:
         self._good_steps = self._steps
         self._has_first_step = False
         self._copies.clear()
-        self._copies += [
-            (tensor, ExactCopy(tensor)) for tensor in self._unshared_tensors(attachment)
-        ]
+        tensors = self._unshared_tensors(attachment)
+        self._copies += zip(tensors, ExactCopy.of_all(tensors), strict=True)
 
     def measure_first_step(self) -> None:
         """A new optimizer has no second moments, so those after its first step count as good."""
@@ -185,9 +193,9 @@ class Recovery:
         model = _shared_model(attachment)
         vector = None if model is None else memoryview(bytearray(model.nbytes))
         self._trained.weights.write(vector, buffers=attachment.welcome.exchanges_buffers)
-        unshared = [(tensor, ExactCopy(tensor)) for tensor, _ in self._copies]
+        unshared = [(tensor, ExactCopy.of(tensor)) for tensor, _ in self._copies]
         copies = [
-            (state.entries, key, ExactCopy(tensor))
+            (state.entries, key, ExactCopy.of(tensor))
             for state in weight_states(self._all_optimizers())
             for key, tensor in dense_tensors(state.entries).items()
         ]
@@ -292,16 +300,17 @@ class Recovery:
         return rate
 
     def _measure_moments(self) -> None:
-        self._moments = {
-            (id(state.weight), key): abs(float(plain(tensor).max()))
+        moments = {
+            (id(state.weight), key): tensor
             for state in weight_states(self._all_optimizers())
             for key, tensor in state.floats.items()
             if key in SECOND_MOMENTS
         }
+        self._moments = dict(zip(moments, norms(list(moments.values()), math.inf), strict=True))
 
     def _statistics_norm(self) -> float:
         tensors = running_statistics(self._trained.modules)
-        return math.hypot(*(float(local_part(tensor).float().norm()) for tensor in tensors))
+        return math.hypot(*norms([local_part(tensor) for tensor in tensors], 2))
 
     def _unshared_tensors(self, attachment: Attachment) -> list[Tensor]:
         """List the tensors that training may change, and that the learner does not have."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
+from gossipd.script.buckets import clones, norms
 from gossipd.script.evidence import JUMP
 from gossipd.script.ranks import Ranks
 from gossipd.script.tensors import local_part
@@ -63,10 +64,10 @@ class RunningStatistics:
 
     def _keep(self, variances: list[float]) -> None:
         self._good = variances
-        self._copies = [local_part(tensor).clone() for tensor in running_statistics(self._layers)]
+        self._copies = clones([local_part(tensor) for tensor in running_statistics(self._layers)])
 
     def _variances(self) -> list[float]:
-        sums = [float(local_part(layer.running_var).float().sum()) for layer in self._layers]
+        sums = norms([local_part(layer.running_var) for layer in self._layers], 1)
         return self._ranks.largest(sums) if sums else []
 
 

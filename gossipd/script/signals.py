@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from itertools import chain
+from itertools import chain, islice
 from typing import Any
 
+from gossipd.script.buckets import read_scalars
 from gossipd.script.evidence import RECENT_STEPS
 from gossipd.script.gradient_norms import GradientNorms
 from gossipd.script.losses import is_on_host
@@ -93,7 +94,7 @@ class StepSignals:
         return Readings(losses, gradients)
 
     def _read_losses(self) -> list[float]:
-        losses = [float(loss) for loss in self._losses]
+        losses = read_scalars(self._losses)
         self._losses.clear()
         if self._ranks.count > 1:
             (count,) = self._ranks.largest([len(losses)])
@@ -101,7 +102,8 @@ class StepSignals:
         return self._ranks.largest(losses)
 
     def _read_gradients(self) -> list[float]:
-        squares = [max(map(float, parts), default=-math.inf) for parts in self._gradients]
+        values = iter(read_scalars(list(chain.from_iterable(self._gradients))))
+        squares = [max(islice(values, len(parts)), default=-math.inf) for parts in self._gradients]
         squares = self._ranks.largest(squares)
         for square in squares:
             self.steps_since_gradient = 0 if square >= 0 else self.steps_since_gradient + 1

@@ -6,7 +6,8 @@ Rules kept here:
   by their types, because a model may have a layer with the name `module` itself;
 - tensors are looked up by their names at each use: `model.to(…)`, `load_state_dict(assign=True)`
   and assignments put new ones into a model;
-- tensors move one at a time, so that a model needs no second copy on its device;
+- tensors move in buckets (`gossipd.script.buckets`) of at most a quarter of the model, so that it
+  needs no second copy on its device;
 - a mixing that arrives after further steps is added to the weights as a difference. Buffers
   (BatchNorm statistics) are replaced, because a difference could make a variance negative.
 """
@@ -18,8 +19,9 @@ import warnings
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
+from gossipd.script.buckets import MAX_VALUES, Bucket, batches, norms, on_host, pieces
 from gossipd.script.protocol import Refused
-from gossipd.script.subclasses import add_to, assign, is_quantized, is_wrapper, plain
+from gossipd.script.subclasses import assign, is_quantized, is_wrapper, plain
 
 if TYPE_CHECKING:
     import torch
@@ -49,7 +51,6 @@ ORDINARY_DTYPES = (
 )
 # The last bits of a float32 that may depend on the order in which a peer has averaged.
 NOISY_BITS = 6
-CHUNK_VALUES = 1 << 18  # a megabyte of differences stays in the CPU's cache
 WRAPPERS = tuple(f"{name}." for name in dict.fromkeys(INNER_ATTRIBUTES.values()))
 
 
@@ -73,10 +74,11 @@ class Weights(Protocol):
     def add(
         self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
     ) -> None:
-        """Add given − sent to the parameters, and replace the buffers, as in `replace`."""
+        """Add source − sent to the parameters, and replace the buffers, as in `replace`. This may
+        overwrite `sent`."""
 
-    def are_finite(self, *, buffers: bool) -> bool:
-        """Whether this process's weights have no NaN or infinity."""
+    def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
+        """Whether this process's parts of these tensors have no NaN or infinity."""
 
     def distance(self, source: memoryview | None) -> float:
         """Compute the Euclidean distance of the parameters from those in `source`; 0 for None."""
@@ -141,63 +143,53 @@ class Tensors:
             )
         self.parameters = [(name, tuple(tensor.shape)) for name, tensor in self._parameters.items()]
         self.buffers = [(name, tuple(tensor.shape)) for name, tensor in self._buffers.items()]
+        self._bucket_values = min(MAX_VALUES, dimension(self.parameters)) // 4
 
     def write(self, out: memoryview | None, *, buffers: bool) -> bool:
-        import torch
-
         if buffers:
             self._look_for_more_buffers()
         is_changed = False
-        with torch.no_grad():
-            for tensor, part in self._parts(out, buffers):
-                whole = self._ranks.whole(tensor)
-                if part is None:
-                    continue
-                before = part if is_changed else part.clone()
-                part.copy_(whole)
-                is_changed = is_changed or not torch.equal(part, before)
+        for values, part in self._on_host(out, buffers):
+            is_changed = is_changed or _differs(values, part)
+            part.copy_(values)
         return is_changed
 
     def replace(
         self, source: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
     ) -> None:
-        import torch
-
-        with torch.no_grad():
-            for tensor, part in self._parts(source, buffers, ranges):
-                assign(local_part(tensor), _for_rounding(self._own_part(part, tensor), tensor))
+        self._assign(self._parts(source, buffers, ranges), rounds_alike=True)
 
     def add(
         self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
     ) -> None:
         import torch
 
-        averaged = {id(buffer) for buffer in self._current_buffers()} if buffers else set()
-        new_parts, old_parts = (self._parts(vector, buffers, ranges) for vector in (source, sent))
-        with torch.no_grad():
-            for (tensor, new), (_, old) in zip(new_parts, old_parts, strict=True):
-                local = local_part(tensor)
-                if id(tensor) in averaged:
-                    assign(local, self._own_part(new, tensor))
-                else:
-                    change = None if new is None or old is None else new - old
-                    add_to(local, self._own_part(change, tensor))
+        new_parts = list(self._parts(source, buffers, ranges))
+        changes = list(self._parts(sent, False, ranges))
+        for (_, new), (_, old) in zip(new_parts, changes, strict=False):
+            if new is not None and old is not None:
+                torch.sub(new, old, out=old)
+        for targets, parts in self._own_batches(changes):
+            bucket = Bucket(targets)
+            values = bucket.gather(targets, bucket.dtype)
+            bucket.scatter(values.add_(bucket.gather(parts, torch.float32)), targets)
+        self._assign(new_parts[len(changes) :], rounds_alike=False)
 
-    def are_finite(self, *, buffers: bool) -> bool:
-        for tensor, _ in self._parts(None, buffers):
-            local = plain(local_part(tensor))
-            # The sum needs no memory, but it can overflow without an infinite value.
-            if not (bool(local.sum().isfinite()) or bool(local.isfinite().all())):
-                return False
-        return True
+    def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
+        tensors = self._current_parameters() if parameters else []
+        if buffers:
+            tensors += self._current_buffers()
+        parts = [local_part(tensor) for tensor in tensors]
+        # The norm needs no memory, but it can overflow without an infinite value.
+        return all(
+            math.isfinite(norm) or _is_finite(part)
+            for part, norm in zip(parts, norms(parts, 2), strict=True)
+        )
 
     def distance(self, source: memoryview | None) -> float:
-        distances = []
-        for tensor, part in self._parts(source, False):
-            whole = self._ranks.whole(tensor)
-            if part is not None:
-                distances.append(distance(whole, part))
-        return math.hypot(*distances)
+        return math.hypot(
+            *(distance(values, part) for values, part in self._on_host(source, False))
+        )
 
     def sample(self) -> list[float]:
         local = local_part(max(self._current_parameters(), key=lambda tensor: tensor.numel()))
@@ -211,8 +203,37 @@ class Tensors:
             current for name in known if (current := self._current(name, known[name])) is not None
         ]
 
-    def _own_part(self, value: torch.Tensor | None, like: torch.Tensor) -> torch.Tensor:
-        return local_part(self._ranks.spread(value, like))
+    def _on_host(
+        self, vector: memoryview | None, buffers: bool
+    ) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+        """Yield each whole tensor on the CPU, and its part of the vector. A process without the
+        vector yields nothing, but helps to gather."""
+        wholes = (
+            (self._ranks.whole(tensor), part) for tensor, part in self._parts(vector, buffers)
+        )
+        needed = ((whole, part) for whole, part in wholes if part is not None)
+        return on_host(needed, self._bucket_values)
+
+    def _own_batches(
+        self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]]
+    ) -> Iterator[tuple[list[torch.Tensor], list[torch.Tensor]]]:
+        """Group this process's parts of tensors and of the values for them."""
+        own = ((local_part(tensor), own_part(part, tensor, self._ranks)) for tensor, part in pairs)
+        return batches(own, self._bucket_values)
+
+    def _assign(
+        self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]], *, rounds_alike: bool
+    ) -> None:
+        import torch
+
+        for targets, parts in self._own_batches(pairs):
+            if targets[0].is_cpu and targets[0].dtype.itemsize >= 4:
+                assign(targets[0], parts[0])
+                continue
+            bucket = Bucket(targets)
+            values = bucket.gather(parts, torch.float32)
+            bucket.scatter(_for_rounding(values, targets[0]) if rounds_alike else values, targets)
+            del values  # before the next bucket takes its memory
 
     def _current_parameters(self) -> list[torch.Tensor]:
         """The parameters as the model has them now. Raises Refused if one no longer fits."""
@@ -305,11 +326,29 @@ class Tensors:
 
 
 def distance(tensor: torch.Tensor, other: torch.Tensor) -> float:
-    """Compute the Euclidean distance from `other`, float32 on the CPU, without a large copy."""
-    values = tensor.reshape(-1)
-    others = other.reshape(-1)
-    parts = (slice(start, start + CHUNK_VALUES) for start in range(0, len(values), CHUNK_VALUES))
-    return math.hypot(*(float((values[part].cpu() - others[part]).norm()) for part in parts))
+    """Compute the Euclidean distance from `other`, float32, on the CPU without a large copy."""
+    differences = (values - others for values, others in _piece_pairs(tensor, other))
+    return math.sqrt(sum(float(difference.dot(difference)) for difference in differences))
+
+
+def _differs(tensor: torch.Tensor, other: torch.Tensor) -> bool:
+    return any(not values.float().equal(others) for values, others in _piece_pairs(tensor, other))
+
+
+def _piece_pairs(a: torch.Tensor, b: torch.Tensor) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+    return zip(pieces(a.reshape(-1)), pieces(b.reshape(-1)), strict=True)
+
+
+def is_distributed(tensor: torch.Tensor, ranks: Ranks) -> bool:
+    """Whether reading or writing all of a tensor takes a collective operation."""
+    return ranks.count > 1 or hasattr(tensor, "to_local")
+
+
+def own_part(value: torch.Tensor | None, like: torch.Tensor, ranks: Ranks) -> torch.Tensor:
+    """Return this process's part of the first one's `value`, on any device. All call this."""
+    if value is None or is_distributed(like, ranks):
+        return local_part(ranks.spread(value, like))
+    return value
 
 
 def local_part(tensor: torch.Tensor) -> torch.Tensor:

@@ -24,6 +24,7 @@ import torch
 from torch import Tensor, nn
 
 from gossipd.messages import Message as OwnerMessage
+from gossipd.script.buckets import norms
 from gossipd.script.protocol import Message
 from gossipd.script.tensors import distance
 from learner.aggregation.mean import finite_rows
@@ -87,6 +88,7 @@ class ScriptTrainer:
         self._job = job
         self._round = 0
         self._norm = 0.0  # of the parameters before the turn, for the guard
+        self._checked_norm: float | None = None  # the same from `check`, until `x` changes
         self._drops_momentum = False  # whether the script has to, before its next turn
         self._drawn = 0  # the samples of the last turn, if the script reports them
         self._progress = Progress(None, 0)
@@ -132,7 +134,13 @@ class ScriptTrainer:
         self._server.read()
         return self._server.is_attached
 
+    @property
+    def evaluates(self) -> bool:
+        """Whether the script has given `attach` a function that evaluates."""
+        return self._script.hello.evaluates
+
     def _reset_guard(self) -> None:
+        self._checked_norm = None
         if self.guard is not None:
             self.guard.forget()
 
@@ -257,7 +265,9 @@ class ScriptTrainer:
         training = self._job.training
         delay = 0 if self.rate else training.delay
         judges = self.guard is not None and not self._job.privacy.active
-        self._norm = 0.0 if self.guard is None else float(self.x[0, : self.layout.trained].norm())
+        if self.guard is not None:
+            self._norm = self._checked_norm or self._parameter_norm()
+        self._checked_norm = None
         if self._has_correction and not self._script.hello.reads_segment_names:
             self.model.memory.copy_correction_to_gradient()
         self._script.send_with_model(
@@ -412,6 +422,7 @@ class ScriptTrainer:
         if x.data_ptr() != self.x.data_ptr():
             put(self.x, ranges, x)
         self._script.note_change(ranges)
+        self._checked_norm = None
         self.model.has_weights = True
         self._unmixed = None
 
@@ -443,8 +454,16 @@ class ScriptTrainer:
     def check(self) -> None:
         """Raises LearnerError (model) if a weight that was put into the model is not finite. The
         script has checked its own."""
-        if not all(all(finite_rows(self.x[:, part])) for part in self._script.changed_ranges):
+        unchecked = self._script.changed_ranges
+        if unchecked and self.guard is not None:  # the next turn needs this norm anyway
+            self._checked_norm = self._parameter_norm()
+            if math.isfinite(self._checked_norm):
+                unchecked = (slice(self.layout.trained, self.layout.dimension),)
+        if not all(all(finite_rows(self.x[:, part])) for part in unchecked):
             raise LearnerError("model", NOT_FINITE)
+
+    def _parameter_norm(self) -> float:
+        return norms([self.x[0, : self.layout.trained]], 2)[0]
 
     def state(self, *, copy: bool = True) -> State:
         """The model or a copy of it, and the size of the script's training set."""

@@ -14,7 +14,7 @@ from torch.utils.data import DataLoader, TensorDataset
 import gossipd
 import gossipd.private
 from daemon.storage.store import PrivateSteps
-from gossipd.script.turns import PrivateTraining
+from gossipd.script.private_steps import PrivateTraining
 from learner.job.reading import job_from_table
 from learner.privacy import budget
 from tests.gossipd.conftest import Script

@@ -39,7 +39,7 @@ def check_weights(kind, mesh, ranks):
         return vector.numpy().data if ranks.is_first else None
 
     weights.replace(shared(joint), buffers=True)
-    weights.add(shared(3 * joint), shared(joint), buffers=True, ranges=[(0, len(joint))])
+    weights.add(shared(3 * joint), shared(joint.clone()), buffers=True, ranges=[(0, len(joint))])
     whole = torch.cat([ranks.whole(weight).flatten() for weight in model.parameters()])
     assert whole.equal(3 * joint), kind
 

@@ -13,10 +13,13 @@ from torch.nn.utils import parameters_to_vector
 
 import gossipd
 from gossipd.peer import SKIPPED_CALLS
-from gossipd.script import correction
-from gossipd.script.correction import GradientCorrection, why_not_corrected
+from gossipd.script import correctable
+from gossipd.script.buckets import PIECE_VALUES
+from gossipd.script.correctable import why_not_corrected
+from gossipd.script.correction import GradientCorrection
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.ranks import Ranks
+from gossipd.script.segments import Segments
 
 STEPS = 3
 
@@ -218,6 +221,34 @@ def test_what_a_script_holds_still_stays_still(hold, dtype):
     assert free.min() > 2
 
 
+def test_working_in_shared_memory_changes_no_result():
+    def train(*, is_in_place):
+        torch.manual_seed(0)
+        model = nn.ParameterList([torch.randn(size) for size in (2 * PIECE_VALUES + 5, 3, 4)])
+        weights = list(model)
+        shared = parameters_to_vector(weights).detach()
+        mean = torch.full_like(shared, torch.nan)
+        both = torch.randn(2 * len(shared)).bfloat16().view(torch.uint8)
+        original = both.clone()
+        segments = Segments(shared.numpy().data, None, both.numpy().data, mean.numpy().data)
+        optimizer = torch.optim.SGD(weights, lr=1e-7)  # which leaves many values unchanged
+        hook = GradientCorrection(Optimizers(optimizer), lambda: weights, Ranks())
+        for _ in range(2):
+            hook.begin_turn(segments.correction, in_place=segments if is_in_place else None)
+            weights[0].data[:100].clamp_(min=0)  # so that one piece is not the shared model's
+            for _ in range(2):
+                for weight in weights[:2]:
+                    weight.grad = torch.randn_like(weight).relu()
+                optimizer.step()
+            assert hook.write_mean(segments.gradient)
+            shared.copy_(parameters_to_vector(weights).detach())
+        optimizer.step()  # must not touch the mean
+        assert both.equal(original)
+        return shared, mean
+
+    torch.testing.assert_close(train(is_in_place=True), train(is_in_place=False), rtol=0, atol=0)
+
+
 def test_a_masked_value_only_decays_as_it_does_alone():
     model = nn.ParameterList([torch.ones(2)])
     optimizer = sgd(model.parameters(), weight_decay=1.0)
@@ -307,10 +338,10 @@ def test_the_reasons_for_no_correction():
 @pytest.mark.parametrize("scarce", ["usable_memory_bytes", "free_memory_bytes"])
 def test_too_little_memory_is_a_reason_unless_the_script_has_its_share_already(monkeypatch, scarce):
     weights = list(linear().parameters())
-    monkeypatch.setattr(correction, "_granted_bytes", {})
+    monkeypatch.setattr(correctable, "_granted_bytes", {})
     reasons = []
-    for size in (500, 5000, 500):
-        monkeypatch.setattr(correction, scarce, lambda size=size: size)
+    for size in (200, 5000, 200):
+        monkeypatch.setattr(correctable, scarce, lambda size=size: size)
         reasons.append(why_not_corrected(Optimizers(sgd(weights)), weights))
     assert "too little memory" in reasons[0]
     assert reasons[1:] == ["", ""]

@@ -97,7 +97,7 @@ def test_a_quantized_weight_is_put_back():
     kind = imported("torchao.prototype.quantized_training.Int8QuantizedTrainingLinearWeight")
     weight = nn.Parameter(kind.from_float(torch.linspace(-1, 1, 16).view(4, 4)))
     before = weight.dequantize()
-    copy = ExactCopy(weight)
+    (copy,) = ExactCopy.of_all([weight])
     weight.detach().copy_(torch.ones(4, 4))
     copy.write_to(weight)
     assert torch.equal(weight.dequantize(), before)

@@ -42,7 +42,7 @@ def exchanged(model):
     joint = torch.linspace(-1, 1, sum(tensor.numel() for tensor in weights.tensors()))
     weights.replace(joint.numpy().data, buffers=True)
     weights.add(
-        (2 * joint).numpy().data, joint.numpy().data, buffers=True, ranges=[(0, len(joint))]
+        (2 * joint).numpy().data, joint.clone().numpy().data, buffers=True, ranges=[(0, len(joint))]
     )
     written = torch.zeros_like(joint)
     weights.write(written.numpy().data, buffers=True)

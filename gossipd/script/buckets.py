@@ -1,0 +1,230 @@
+"""Work on many tensors at little cost: in flat buckets on a device, and in pieces on the CPU.
+
+On a device, each operation starts a kernel, and each copy to or from the CPU waits for all earlier
+ones. So tensors of one dtype are gathered in a flat *bucket*, which crosses in pinned memory. On
+the CPU, passes over memory cost most. There a large tensor is a bucket by itself, which is not
+copied, and all operations are done on one *piece* of it while that is in the cache.
+
+`torch._foreach_*` falls back to a kernel for each tensor unless dtypes and strides are equal. So on
+a device, a bucket keeps each tensor's order in memory, such as `channels_last`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from gossipd.script.subclasses import assign, is_wrapper, plain
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+T = TypeVar("T")
+PIECE_VALUES = 1 << 16  # four pieces of float32 fit into a cache of 1 MB
+# Of a bucket. One of 128 MB takes far longer to compute than its kernels take to start.
+MAX_VALUES = 1 << 25
+
+
+class Bucket:
+    """The places of some tensors of one device in a flat tensor. It keeps no values."""
+
+    def __init__(self, tensors: Sequence[Tensor]) -> None:
+        self.device = tensors[0].device
+        self.dtype = tensors[0].dtype
+        self.size = 0
+        self._places = []
+        for tensor in tensors:
+            self._places.append((tensor.shape, _dense_strides(tensor), self.size))
+            self.size += tensor.numel()
+
+    def views(self, flat: Tensor) -> list[Tensor]:
+        """Return each tensor's part of `flat`, with its shape."""
+        first = flat.storage_offset()
+        return [flat.as_strided(shape, strides, first + at) for shape, strides, at in self._places]
+
+    def gather(self, parts: Sequence[Tensor | None], dtype: Any) -> Tensor:
+        """Return a flat tensor on the bucket's device, with zeros for None. The parts are detached,
+        and may be on another device. If they already lie side by side, they are not copied."""
+        import torch
+
+        if (only := self._as_flat(parts)) is not None and only.dtype == dtype:
+            return only
+        sources = [plain(part) if is_wrapper(part) else part for part in parts if part is not None]
+        if sources and sources[0].is_cpu:
+            flat = self._host_memory(dtype)
+        else:
+            flat = torch.empty(self.size, dtype=dtype, device=self.device)
+        if len(sources) < len(parts):
+            flat.zero_()
+        _copy_all(self._views_for(flat, parts), sources)
+        return flat.to(self.device)
+
+    def scatter(self, flat: Tensor, parts: Sequence[Tensor | None]) -> None:
+        """Copy a flat tensor to the detached parts that are not None. Raises Refused."""
+        if (only := self._as_flat(parts)) is not None:
+            only.copy_(flat)  # torch skips a copy onto itself
+            return
+        targets = [part for part in parts if part is not None]
+        _copy_all(targets, self._views_for(flat.to(targets[0].dtype), parts))
+
+    def to_host(self, flat: Tensor) -> list[Tensor]:
+        """Return the `views` of a flat tensor on the CPU. Waits for the device once."""
+        return self.views(flat if flat.is_cpu else self._host_memory(flat.dtype).copy_(flat))
+
+    def _as_flat(self, parts: Sequence[Tensor | None]) -> Tensor | None:
+        """Return a flat view of the parts, if their memory is laid out as the bucket's."""
+        import torch
+
+        first = parts[0]
+        if type(first) is not torch.Tensor or first.device != self.device:
+            return None
+        offset = first.storage_offset()
+        for part, (shape, strides, at) in zip(parts, self._places, strict=True):
+            if type(part) is not torch.Tensor or part.storage_offset() != offset + at:
+                return None
+            if part.stride() != strides or part.shape != shape:
+                return None
+            if part is not first and part.untyped_storage() is not first.untyped_storage():
+                return None
+        return first.as_strided((self.size,), (1,))
+
+    def _views_for(self, flat: Tensor, parts: Sequence[Tensor | None]) -> list[Tensor]:
+        pairs = zip(self.views(flat), parts, strict=True)
+        return [view for view, part in pairs if part is not None]
+
+    def _host_memory(self, dtype: Any) -> Tensor:
+        """torch keeps pinned memory for its next use, so a huge tensor gets none."""
+        import torch
+
+        if self.device.type == "cuda" and self.size <= MAX_VALUES:
+            with contextlib.suppress(RuntimeError):  # the system may limit it
+                return torch.empty(self.size, dtype=dtype, device="cpu", pin_memory=True)
+        return torch.empty(self.size, dtype=dtype, device="cpu")
+
+
+def batches(
+    pairs: Iterable[tuple[Tensor, T]], max_values: float = MAX_VALUES, *, max_on_host: int = 0
+) -> Iterator[tuple[list[Tensor], list[T]]]:
+    """Group tensors that can share a bucket, each with its companion. `pairs` is read only as far
+    as needed, so it may compute its tensors."""
+    open_batches: dict[Any, tuple[list[Tensor], list[T]]] = {}
+    sizes = Counter[Any]()
+    for tensor, companion in pairs:
+        limit = max_on_host if tensor.is_cpu else max_values
+        if not limit or is_wrapper(tensor):
+            yield [tensor], [companion]
+            continue
+        kind = (tensor.device, tensor.dtype)
+        if kind in open_batches and sizes[kind] + tensor.numel() > limit:
+            yield open_batches.pop(kind)
+            sizes[kind] = 0
+        tensors, companions = open_batches.setdefault(kind, ([], []))
+        tensors.append(tensor)
+        companions.append(companion)
+        sizes[kind] += tensor.numel()
+    yield from open_batches.values()
+
+
+def on_host(
+    pairs: Iterable[tuple[Tensor, T]], max_values: float = MAX_VALUES
+) -> Iterator[tuple[Tensor, T]]:
+    """Yield each plain tensor's values on the CPU, to be read only, in any order."""
+    for tensors, companions in batches(pairs, max_values):
+        if tensors[0].is_cpu:
+            yield tensors[0], companions[0]
+        else:
+            bucket = Bucket(tensors)
+            copies = bucket.to_host(bucket.gather(tensors, bucket.dtype))
+            yield from zip(copies, companions, strict=True)
+
+
+def pieces(flat: Tensor) -> Sequence[Tensor]:
+    """Cut a flat tensor into views that fit the CPU's cache. On a device it stays whole."""
+    if flat.numel() <= PIECE_VALUES or not flat.is_cpu:
+        return (flat,)
+    return flat.tensor_split(list(range(PIECE_VALUES, flat.numel(), PIECE_VALUES)))
+
+
+def clones(tensors: Sequence[Tensor]) -> list[Tensor]:
+    """Copy detached tensors on their devices."""
+    if not tensors:  # a script with arrays may lack torch
+        return []
+    import torch
+
+    copies = [torch.empty_like(tensor) for tensor in tensors]
+    for sources, targets in batches(zip(tensors, copies, strict=True)):
+        _copy_all(targets, sources)
+    return copies
+
+
+def norms(tensors: Sequence[Tensor], order: float) -> list[float]:
+    """Compute each tensor's norm of order 1, 2 or infinity, in at least float32. Waits once for
+    each device and dtype."""
+    if not tensors:  # a script with arrays may lack torch
+        return []
+    import torch
+
+    results = [0.0] * len(tensors)
+    numbered = ((tensor, index) for index, tensor in enumerate(tensors) if tensor.numel())
+    for batch, indices in batches(numbered, math.inf):
+        values = [plain(tensor) for tensor in batch]
+        dtype = torch.float64 if values[0].dtype == torch.float64 else torch.float32
+        if values[0].is_cpu:
+            results[indices[0]] = _norm_on_host(values[0], order, dtype)
+            continue
+        computed = torch._foreach_norm(values, order, dtype=dtype)  # noqa: SLF001
+        for index, norm in zip(indices, torch.stack(computed).tolist(), strict=True):
+            results[index] = norm
+    return results
+
+
+def read_scalars(values: Sequence[Any]) -> list[float]:
+    """Convert numbers and tensors of one value. Waits once for each device and dtype."""
+    results = list(values)
+    on_device = [
+        (value, index) for index, value in enumerate(values) if not getattr(value, "is_cpu", True)
+    ]
+    for batch, indices in batches(on_device):
+        if len(batch) > 1:
+            import torch
+
+            numbers = torch.stack([value.reshape(()) for value in batch]).tolist()
+            for index, number in zip(indices, numbers, strict=True):
+                results[index] = number
+    return [float(value) for value in results]
+
+
+def _norm_on_host(tensor: Tensor, order: float, dtype: Any) -> float:
+    """These operations are faster on the CPU than `vector_norm`."""
+    if order == math.inf:
+        return max(abs(float(bound)) for bound in tensor.aminmax())
+    parts = (piece.to(dtype) for piece in pieces(tensor.reshape(-1)))
+    if order == 1:
+        return sum(float(part.abs().sum()) for part in parts)
+    return math.sqrt(sum(float(part.dot(part)) for part in parts))
+
+
+def _copy_all(targets: list[Tensor], sources: list[Tensor]) -> None:
+    import torch
+
+    if len(targets) > 1 and not any(map(is_wrapper, targets)):
+        torch._foreach_copy_(targets, sources)
+        return
+    for target, source in zip(targets, sources, strict=True):
+        assign(target, source)
+
+
+def _dense_strides(tensor: Tensor) -> tuple[int, ...]:
+    """Return strides without gaps. On the CPU they are those of the shared vectors."""
+    axes = list(reversed(range(tensor.dim())))
+    if not tensor.is_cpu and not tensor.is_contiguous():
+        axes.sort(key=lambda axis: tensor.stride(axis))
+    strides = [0] * len(axes)
+    stride = 1
+    for axis in axes:
+        strides[axis] = stride
+        stride *= max(1, tensor.shape[axis])
+    return tuple(strides)

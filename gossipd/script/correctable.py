@@ -1,0 +1,78 @@
+"""Decide whether `scaffold` can correct a script's gradients (`gossipd.script.correction`)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from gossipd.script.optimizers import Optimizers
+from gossipd.script.step_hooks import runs_hooks
+from gossipd.script.tensors import local_part
+from gossipd.system.machine import free_memory_bytes, usable_memory_bytes
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+# What the algorithm needs for each trained value, beyond what dpsgd needs (docs/measurements.md).
+LEARNER_BYTES = 12
+SEGMENT_BYTES = 8
+# Sum and correction, and during one step the lookahead and the weights before it. A single process
+# on the CPU needs them only with a delay, which is not known yet; the shares below leave that room.
+SCRIPT_BYTES = 12
+# It may take so much of a machine's or a GPU's memory, and of what is free before the first step.
+# Guesses: training needs the rest.
+MAX_MEMORY_SHARE = 0.25
+MAX_FREE_SHARE = 0.5
+
+# The bytes that have fitted, by device. When the script attaches again, they may be in use already.
+_granted_bytes: dict[Any, int] = {}
+
+
+def why_not_corrected(
+    optimizers: Optimizers | None, parameters: Sequence[Tensor], *, processes: int = 1
+) -> str:
+    """Say why a script's gradients cannot be corrected, or return ''."""
+    if optimizers is None:
+        return "attach was given no optimizer"
+    for optimizer in optimizers.all:
+        name = type(optimizer).__name__
+        if searches_line(optimizer):
+            return f"{name} needs gradients that belong to its loss"
+        if not runs_hooks(optimizer):
+            return f"{name} runs no hooks before its step"
+    return _why_too_little_memory(parameters, processes)
+
+
+def searches_line(optimizer: Any) -> bool:
+    """Whether the optimizer compares losses along a direction, as LBFGS does."""
+    return any("line_search_fn" in group for group in optimizer.param_groups)
+
+
+def _why_too_little_memory(parameters: Sequence[Tensor], processes: int) -> str:
+    import torch
+
+    values = sum(weight.numel() for weight in parameters)
+    needed = {torch.device("cpu"): (LEARNER_BYTES + SEGMENT_BYTES) * values}
+    for weight in map(local_part, parameters):
+        if weight.is_cpu and processes == 1:
+            continue
+        device = weight.device if weight.is_cuda else torch.device("cpu")
+        needed[device] = needed.get(device, 0) + SCRIPT_BYTES * weight.numel()
+    for device, size in needed.items():
+        if size <= _granted_bytes.get(device, 0):
+            continue
+        if device.type == "cuda":
+            place = "GPU"
+            free, total = torch.cuda.mem_get_info(device)
+            free += torch.cuda.memory_reserved(device) - torch.cuda.memory_allocated(device)
+        else:
+            place = "machine"
+            free = free_memory_bytes()
+            total = usable_memory_bytes()
+        if size > min(MAX_MEMORY_SHARE * total, MAX_FREE_SHARE * free):
+            return (
+                f"there is too little memory: it would take {size / 1e9:.1f} of this {place}'s"
+                f" {total / 1e9:.0f} GB, of which {free / 1e9:.1f} are free"
+            )
+        _granted_bytes[device] = size
+    return ""

@@ -1,0 +1,81 @@
+"""Warn of a script that prunes, clamps or restores weights after they were exchanged.
+
+Unless a script calls `peer.step`, the exchange happens within `optimizer.step`. What it then does
+to its weights is missing in the joint model. That cannot be mended: nothing tells gossipd when such
+code has run, and an exchange at the next step would come after that step's forward pass.
+
+Rules kept here:
+- weights are compared by their norms, so no copy is kept. That reads the model twice, so it is done
+  only as rounds 1, 2, 4, 8 and so on begin, and the last one;
+- a change counts if it follows two successive steps. A single one may be a loaded checkpoint.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from gossipd.script.buckets import norms
+from gossipd.script.optimizers import Optimizers, weights_in
+from gossipd.script.step_hooks import listen_to_steps
+from gossipd.script.tensors import local_part
+from gossipd.script.terminal import say
+from gossipd.script.unfreezing import TrainedModel
+
+# Relative to a norm. A script that perturbs its weights and returns leaves some roundings.
+TOLERANCE = 1e-6
+EDITED = (
+    "this script changes {} between the optimizer's steps. The weights are exchanged within"
+    " optimizer.step(), so the joint model and its export lack that change. If you prune, clamp or"
+    " restore weights, call peer.step() after that"
+)
+
+
+class LateEdits:
+    """Compares the weights at the end of a step with those at the beginning of the next one."""
+
+    def __init__(self, trained: TrainedModel, optimizers: Optimizers) -> None:
+        self._trained = trained
+        self._optimizers = optimizers
+        self._checked_round = 0
+        self._norms: dict[str, float] = {}  # between two steps that are compared
+        self._suspects: list[str] = []  # what has changed after the last step
+        self._has_warned = False
+        listen_to_steps(self)
+
+    def after_step(self, round: int, rounds: int) -> None:
+        """A step has ended that is not expected to be followed by `peer.step`."""
+        is_due = round != self._checked_round and (round.bit_count() == 1 or round == rounds)
+        if (is_due or self._suspects) and not self._has_warned:
+            self._checked_round = round
+            self._norms = self._measure()
+
+    def forget(self) -> None:
+        """The script has called `peer.step` after all."""
+        self._norms = {}
+        self._suspects = []
+
+    def before_step(self, optimizer: Any) -> None:
+        """Some optimizer of this process begins a step."""
+        if not self._norms or optimizer not in self._optimizers.with_wrappers:
+            return
+        earlier = self._norms
+        suspects = self._suspects
+        self.forget()
+        if self._optimizers.is_in_step:  # the weights may be those of a trial
+            return
+        changed = [
+            name
+            for name, norm in self._measure().items()
+            if abs(norm - earlier.get(name, norm)) > TOLERANCE * norm
+        ]
+        if not suspects:
+            self._suspects = changed
+        elif repeated := [name for name in changed if name in suspects]:
+            self._has_warned = True
+            say(EDITED.format(repeated[0]))
+
+    def _measure(self) -> dict[str, float]:
+        optimized = weights_in(self._optimizers.all)
+        pairs = zip(self._trained.weights.parameters, self._trained.exchanged(), strict=False)
+        parts = {name: local_part(weight) for (name, _), weight in pairs if id(weight) in optimized}
+        return dict(zip(parts, norms(list(parts.values()), 1), strict=True))

@@ -1,0 +1,134 @@
+"""What follows a script's steps through a turn: count, losses, scaling, momentum and guard."""
+
+from __future__ import annotations
+
+from gossipd.script.by_clock import RateScaler, StepScaler
+from gossipd.script.connection import Attachment
+from gossipd.script.handover import Handover
+from gossipd.script.losses import Losses, ReportedMetrics
+from gossipd.script.momentum import QuasiGlobalMomentum
+from gossipd.script.optimizer_state import drop_momentum
+from gossipd.script.optimizers import Optimizers
+from gossipd.script.protocol import Message
+from gossipd.script.ranks import Ranks
+from gossipd.script.requests import Snapshot, Turn
+from gossipd.script.step_counter import StepCounter
+
+
+class LocalSteps:
+    """The steps of one peer, which adds to `steps`, `losses` and `metrics`."""
+
+    def __init__(self, handover: Handover, optimizers: Optimizers | None, ranks: Ranks) -> None:
+        self.steps = StepCounter(optimizers, ranks)
+        self.losses = Losses()
+        self.metrics = ReportedMetrics()
+        self._handover = handover
+        self._guard = handover.guard
+        self._optimizers = optimizers
+        self._ranks = ranks
+        self._momentum: QuasiGlobalMomentum | None = None  # if the job's algorithm replaces it
+        self._steps_at_last_loss = 0  # `steps.taken` when the guard last got a loss
+        self._rate_scaler = RateScaler(optimizers)
+        self._step_scaler = StepScaler(handover.writable)
+
+    def begin_turn(self, attachment: Attachment, turn: Turn) -> None:
+        """Prepare the optimizers and the guard. The weights are the mixed ones."""
+        self.steps.per_turn = turn.steps
+        if turn.discards and self._optimizers is not None:
+            drop_momentum(self._optimizers.all)
+        if turn.mu and self._optimizers is not None:
+            self._momentum = self._momentum or QuasiGlobalMomentum(self._optimizers)
+            self._momentum.begin_round(turn.mu)
+        self._handover.take_correction(attachment, is_zero=not turn.corrected)
+        if turn.seconds:  # after the momentum, whose hook has to see the script's own rate
+            self._rate_scaler.begin_turn(turn.share, self._handover.exchanged())
+            if self._optimizers is None:
+                self._step_scaler.begin_turn(turn.share)
+        if turn.judges:
+            self._guard.begin_turn(attachment, turn.norm)
+        self.steps.start_clock(turn.seconds)
+
+    def after_step(self) -> None:
+        """Complete a step, before anything reads its weights."""
+        if self.steps.taken:
+            self._handover.after_step()
+            self._step_scaler.after_step()
+
+    def ask_guard(self, *, later_rounds: int, is_done: bool) -> None:
+        """Let the guard look at a new step. `is_done`: the turn has its planned steps. During a
+        lag the guard has no turn, and only keeps the loss."""
+        if self.steps.taken == self._steps_at_last_loss:
+            return
+        guard = self._guard
+        if (loss := self.losses.take_step()) is not None:
+            self._steps_at_last_loss = self.steps.taken
+            guard.add(loss)
+        turn_left, run_left = self.steps.steps_left(later_rounds, is_complete=is_done)
+        changes = guard.changes
+        guard.after_step(self.steps.taken, turn_left=turn_left, run_left=run_left)
+        if guard.changes != changes:  # the guard's change must not be scaled like a step
+            self._step_scaler.begin_turn(self._step_scaler.end_turn())
+        if guard.discarded == self.steps.taken:
+            self.losses = Losses()
+
+    def conclude(self) -> None:
+        """The script takes no further step."""
+        if self._ranks.count > 1:  # at its exit, a process cannot count on the others
+            self.steps.taken = 0
+            self._guard.end_turn()
+        self._guard.conclude()
+        self._handover.forget_measurements()
+
+    def end_turn(self, attachment: Attachment) -> Message:
+        """Return what `done` says of the steps (`gossipd.script.protocol`), and count anew."""
+        guard = self._guard
+        steps = max(0, self.steps.taken - guard.discarded)
+        first_loss = self.losses.first()
+        loss, named_losses = self.losses.take()
+        finite = not steps or self._handover.are_finite(attachment)
+        sizes = self._handover.measure(attachment) if steps else None
+        done = {
+            "steps": steps,
+            "loss": loss if steps else None,
+            "first_loss": first_loss,
+            "sizes": sizes,
+            "judged": guard.has_judged,
+            "finding": guard.finding,
+            "discarded": guard.discarded,
+            "figures": named_losses | self.metrics.take(),
+            "finite": finite,
+            "share": self._rate_scaler.end_turn() * self._step_scaler.end_turn(),
+            "momentum": 0.0 if self._momentum is None else self._momentum.beta,
+        }
+        if guard.has_interfered:  # so the turn has no mean gradient
+            self._handover.end_correction()
+        guard.end_turn(self._ranks.share(sizes["change"]) if sizes else None)
+        self.steps.end_turn()
+        self._steps_at_last_loss = 0
+        return done
+
+    def before_snapshot(self, snapshot: Snapshot) -> None:
+        """By the clock, make the momentum's part of the turn equal at all peers."""
+        if self.steps.is_by_clock and self._momentum is not None:
+            self._momentum.rescale(carry=snapshot.carry, counts=snapshot.counts)
+
+    def forget_model(self) -> None:
+        """Drop what was learnt about the weights, because another model replaces them."""
+        if self._momentum is not None:
+            self._momentum.forget()
+        self._guard.end_turn()
+        self._handover.end_correction()
+
+    def forget_steps(self) -> None:
+        """Count steps and losses from zero."""
+        self.steps.taken = 0
+        self.losses = Losses()
+
+    def drop_turn(self) -> None:
+        """Without a learner, the steps are the script's own."""
+        self._guard.end_turn()
+        self.steps.forget_borrowed()
+        self._steps_at_last_loss = 0
+        self._handover.end_correction()
+        self._rate_scaler.end_turn()
+        self._step_scaler.end_turn()

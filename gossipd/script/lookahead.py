@@ -1,0 +1,94 @@
+"""Add `scaffold`'s lookahead to weights before a step, and take it back where they are held still.
+
+Rules kept here:
+- a value whose own gradient is zero gets none. Neither does an exact zero: it may be pruned, and
+  weight decay would hide that it is held;
+- it is taken back from a value that the optimizer then leaves unchanged, as with a learning rate of
+  zero, or a mask within its step;
+- taking back needs the earlier weights. They are copied only where the shared model lacks them.
+
+Masks are 0 or 1 in a float dtype: on the CPU, comparisons and `where` take several times as long.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from gossipd.script.buckets import Bucket, pieces
+from gossipd.script.tensors import local_part
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+
+@dataclass(frozen=True, slots=True)
+class _Piece:
+    """Some weights `before` their `lookahead`, which is masked already if `gradient` is None."""
+
+    before: Tensor
+    lookahead: Tensor
+    gradient: Tensor | None = None
+
+    def masked(self) -> Tensor:
+        if self.gradient is None:
+            return self.lookahead
+        is_free = self.before.sign().mul_(self.gradient.sign()).abs_()
+        return is_free * self.lookahead
+
+
+@dataclass(frozen=True, slots=True)
+class Lasting:
+    """Flat tensors that outlast the step, and so save copies: the shared model's `weights`, which
+    the script may have changed since, and one that has the step's own `gradient` afterwards."""
+
+    weights: Tensor
+    gradient: Tensor
+
+
+class Lookahead:
+    """The lookahead of one bucket, during one step."""
+
+    def __init__(self, bucket: Bucket, weights: Sequence[Tensor | None]) -> None:
+        """`weights` has None for the bucket's tensors that take no part."""
+        self._bucket = bucket
+        self._weights = weights
+        self._pieces: list[_Piece] = []
+
+    def add(self, lookahead: Tensor, gradient: Tensor, lasting: Lasting | None = None) -> None:
+        """Move the weights. The tensors are flat, and `lookahead` has to outlast the step."""
+        parts = self._parts()
+        flat = self._bucket.gather(parts, self._bucket.dtype)
+        moves = pieces(lookahead)
+        borrowed = []
+        if lasting is not None:
+            borrowed = list(map(_Piece, pieces(lasting.weights), moves, pieces(lasting.gradient)))
+        columns = zip(pieces(flat), moves, pieces(gradient), strict=True)
+        for index, (values, move, own) in enumerate(columns):
+            masked = _Piece(values, move, own).masked()
+            if borrowed and _are_equal(values, borrowed[index].before):
+                self._pieces.append(borrowed[index])
+            else:
+                self._pieces.append(_Piece(values.clone(), masked.to(move.dtype)))
+            values.add_(masked)
+        self._bucket.scatter(flat, parts)
+
+    def take_back(self) -> None:
+        """Restore the values that have not changed since `add`."""
+        import torch
+
+        parts = self._parts()  # the optimizer may have replaced a weight's `data`
+        flat = self._bucket.gather(parts, self._bucket.dtype)
+        for values, piece in zip(pieces(flat), self._pieces, strict=True):
+            moved = (piece.before + piece.masked()).to(values.dtype)
+            has_changed = moved.sub_(values).sign_().abs_()
+            torch.lerp(piece.before, values, has_changed, out=values)  # exact for 0 and 1
+        self._bucket.scatter(flat, parts)
+
+    def _parts(self) -> list[Tensor | None]:
+        return [None if weight is None else local_part(weight) for weight in self._weights]
+
+
+def _are_equal(values: Tensor, others: Tensor) -> bool:
+    return values.dtype == others.dtype and not (values - others).abs_().sum()

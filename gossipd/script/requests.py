@@ -1,0 +1,123 @@
+"""The learner's messages to a script, as types. `gossipd.script.protocol` explains their fields."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+
+from gossipd.script.protocol import Message
+from gossipd.script.tensors import Ranges
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Turn:
+    """Train. Older daemons leave out the fields that have a default."""
+
+    round: int
+    rounds: int
+    steps: int
+    delay: int
+    noise: float = 0.0
+    clip: float = 0.0
+    mu: float = 0.0
+    discards: bool = False
+    seconds: float = 0.0
+    share: float = 1.0
+    judges: bool = False
+    norm: float = 0.0
+    corrected: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """Write the weights and the mean gradient to shared memory. Its message is `write`."""
+
+    carry: float = 0.0
+    counts: float = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class Undo:
+    """The turn is held back."""
+
+
+@dataclass(frozen=True, slots=True)
+class Evaluate:
+    """Evaluate the model."""
+
+
+@dataclass(frozen=True, slots=True)
+class Pause:
+    """Take no step until `Resume`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Resume:
+    """End a pause."""
+
+
+@dataclass(frozen=True, slots=True)
+class Say:
+    """Tell the script's owner something."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Refuse:
+    """The learner sends the script away."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Finish:
+    """The job is finished."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Closed:
+    """The connection has ended."""
+
+
+Request = Turn | Snapshot | Undo | Evaluate | Pause | Resume | Say | Refuse | Finish | Closed
+_TYPES: dict[str, type[Request]] = {
+    "turn": Turn,
+    "write": Snapshot,
+    "undo": Undo,
+    "evaluate": Evaluate,
+    "pause": Pause,
+    "resume": Resume,
+    "say": Say,
+    "refuse": Refuse,
+    "finish": Finish,
+    "closed": Closed,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Model:
+    """A version of the shared model. If `changed` is None, all of it replaces the script's."""
+
+    version: int
+    changed: Ranges | None
+
+
+@dataclass(frozen=True, slots=True)
+class Received:
+    """A request, and the model that it needs. One of a later release is None."""
+
+    request: Request | None
+    model: Model | None = None
+
+
+def read_request(message: Message) -> Received:
+    """Convert a message, and ignore the keys that this release does not know."""
+    model = None
+    if "model" in message:
+        model = Model(message["model"], None if message["replace"] else message["changed"])
+    if (request_type := _TYPES.get(message["kind"])) is None:
+        return Received(None, model)
+    names = [field.name for field in fields(request_type) if field.name in message]
+    return Received(request_type(**{name: message[name] for name in names}), model)

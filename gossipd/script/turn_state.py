@@ -1,0 +1,194 @@
+"""A script's side of its rounds as a state machine: events in, effects out, and no I/O.
+
+Theory of operation. The learner gives the script a turn. After its steps, the script offers their
+result, and the learner asks for a *snapshot* of the weights, which it mixes with the neighbours'.
+The script *applies* the mixed model `lag` steps after the snapshot, and waits for it there if it
+has to. So waiting for each exchange is a lag of zero, and `training.delay` is a longer one.
+
+    DETACHED ─Attached→ EXCHANGING ─Turn→ TRAINING ─TurnDone→ OFFERING ─Snapshot, Undo→ EXCHANGING
+                                          TRAINING ─TurnDone, ends→ ENDING ─Snapshot, Undo→ ENDED
+
+Rules kept here:
+- a mixed model that arrives early is held until the lag is over, so timing changes no result;
+- the learner may repeat an interrupted round, so its requests are answered in every phase;
+- a script that loses its learner in a turn completes that turn before it attaches again.
+
+`gossipd.script.turns` reads the messages, and performs the effects.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import assert_never
+
+from gossipd.script.requests import (
+    Closed,
+    Evaluate,
+    Finish,
+    Pause,
+    Received,
+    Refuse,
+    Request,
+    Resume,
+    Say,
+    Snapshot,
+    Turn,
+    Undo,
+)
+from gossipd.script.tensors import Ranges
+
+
+class Phase(Enum):
+    """Where a script is in its round."""
+
+    DETACHED = auto()  # it trains without a learner
+    TRAINING = auto()
+    OFFERING = auto()  # the learner judges its turn
+    EXCHANGING = auto()  # until the next turn, to which the steps meanwhile belong
+    ENDING = auto()  # the learner judges its last turn
+    ENDED = auto()  # it may exit, or wait for the final model
+    LEFT = auto()  # for good
+
+
+@dataclass(frozen=True, slots=True)
+class State:
+    """All that a script remembers of the protocol."""
+
+    phase: Phase = Phase.DETACHED
+    round: int = 0
+    rounds_done: int = 0
+    lag: int = 0
+    """The steps between a snapshot and the use of its result."""
+    model_version: int = -1
+    """Of the shared model that was applied last."""
+    held: Received | None = None
+    """A message that came before the lag was over. It has to be handled again before any other."""
+    is_paused: bool = False
+    is_turn_new: bool = False
+
+    def must_wait(self, steps: int) -> bool:
+        """Whether the script needs a message before it goes on, so many steps after a snapshot."""
+        match self.phase:
+            case Phase.OFFERING | Phase.ENDING:
+                return True
+            case Phase.EXCHANGING if steps >= self.lag:
+                return True
+            case Phase.TRAINING | Phase.EXCHANGING:
+                return self.is_paused and self.held is None
+            case _:
+                return False
+
+
+class Script(Enum):
+    """The events at the script that have no values."""
+
+    ATTACHED = auto()
+    STEPPED = auto()  # a step and its exchange, if any, are over
+    WAITS = auto()  # it takes no step between this round's snapshot and the next turn
+    GREW = auto()  # it trains further layers
+    LEAVES = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class TurnDone:
+    """The script has sent `done`. A turn without steps has nothing to offer."""
+
+    has_steps: bool
+    ends: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Apply:
+    """Continue from the `changed` ranges of the shared model, or from all of it for None. With
+    `keeps_steps`, the script has trained on since the snapshot, so only add the difference."""
+
+    changed: Ranges | None
+    keeps_steps: bool = False
+
+
+class Do(Enum):
+    """The effects that have no values."""
+
+    CHECK_LAYERS = auto()
+    DISCONNECT = auto()
+    ATTACH = auto()
+    LEAVE = auto()
+
+
+Event = Script | TurnDone | Received
+Effect = Do | Apply | Turn | Snapshot | Undo | Evaluate | Say | Refuse | Finish
+Transition = tuple[State, list[Effect]]
+
+_AFTER_VERDICT = {Phase.OFFERING: Phase.EXCHANGING, Phase.ENDING: Phase.ENDED}
+
+
+def handle(state: State, event: Event, steps: int) -> Transition:
+    """Return the next state and what to do, in order. `steps` were taken since the last `done`."""
+    if state.phase is Phase.LEFT:
+        return state, []
+    match event:
+        case Script.STEPPED:
+            if not state.is_turn_new:
+                return state, []
+            return replace(state, is_turn_new=False), [Do.CHECK_LAYERS]
+        case Script.ATTACHED:
+            return State(Phase.EXCHANGING, round=state.round, rounds_done=state.round), []
+        case Script.WAITS:
+            phase = Phase.EXCHANGING if state.phase is Phase.ENDED else state.phase
+            return replace(state, phase=phase, lag=0), []
+        case Script.GREW:
+            return _detached(state), [Do.DISCONNECT, Do.ATTACH]
+        case Script.LEAVES:
+            return replace(state, phase=Phase.LEFT), [Do.DISCONNECT, Do.LEAVE]
+        case TurnDone():
+            if state.phase is Phase.DETACHED:
+                return state, [Do.ATTACH]
+            phase = Phase.ENDING if event.ends else Phase.OFFERING
+            if not event.has_steps:
+                phase = _AFTER_VERDICT[phase]
+            return replace(state, phase=phase, rounds_done=state.round), []
+        case Received():
+            model = event.model
+            if model is None or model.version == state.model_version:
+                return _answer(state, event.request)
+            is_mixed = model.changed is not None
+            if is_mixed and steps < state.lag and state.phase in (Phase.TRAINING, Phase.EXCHANGING):
+                return replace(state, held=event), []
+            applied = replace(state, model_version=model.version, held=None)
+            state, effects = _answer(applied, event.request)
+            return state, [Apply(model.changed, keeps_steps=is_mixed and steps > 0), *effects]
+        case _:
+            assert_never(event)
+
+
+def _answer(state: State, request: Request | None) -> Transition:
+    match request:
+        case Turn():
+            state = replace(state, round=request.round, rounds_done=request.round - 1)
+            state = replace(state, phase=Phase.TRAINING, lag=request.delay, is_turn_new=True)
+            return state, [request]
+        case Snapshot() | Undo():
+            return replace(state, phase=_AFTER_VERDICT.get(state.phase, state.phase)), [request]
+        case Evaluate() | Say():
+            return state, [request]
+        case Pause() | Resume():
+            return replace(state, is_paused=isinstance(request, Pause)), []
+        case Refuse():
+            return _detached(state), [Do.DISCONNECT, request]
+        case Finish():
+            return replace(state, phase=Phase.LEFT), [request, Do.DISCONNECT, Do.LEAVE]
+        case Closed():
+            if state.phase is Phase.TRAINING:
+                return _detached(state), [Do.DISCONNECT]
+            return _detached(state), [Do.DISCONNECT, Do.ATTACH]
+        case None:
+            return state, []
+        case _:
+            assert_never(request)
+
+
+def _detached(state: State) -> State:
+    """The round may have to be repeated."""
+    rounds_done = max(0, state.round - 1)
+    return State(round=state.round, rounds_done=rounds_done, model_version=state.model_version)
