@@ -8,7 +8,7 @@ this machine, each with a daemon and a training script. 0.5.0 comes from the git
 where it fits into the memory.
 
 - Memory is the peak of a whole run, over an owner's processes, without what the script needed
-  before `attach`. Shared pages count once. It is sampled every 20 ms.
+  before `attach`. Shared pages count once. With two owners, it is sampled every 50 ms.
 - CPU time and standstill are those of a round without its steps. The ten measured rounds have one
   checkpoint. With more owners than cores, the standstill includes the wait for a core.
 - The script does not evaluate, so a finished run offers one model.

@@ -16,7 +16,7 @@ from pathlib import Path
 from statistics import mean, median
 from typing import Any
 
-from benchmarks.helpers.processes import children, tree_cpu_s
+from benchmarks.helpers.processes import children, cpu_s_total
 from cli.local.daemons import (
     LocalPeer,
     PeerFailed,
@@ -28,7 +28,7 @@ from cli.local.daemons import (
 
 TRIAL = Path(__file__).with_name("dense_trial.py")
 STEPS = 3  # a round. The one in the middle neither begins nor ends it, and shows what a step costs.
-SAMPLE_S = 0.02
+SAMPLE_S = 0.025  # for each owner, because the samples take CPU time from them
 LIMIT_S = 1800.0
 
 
@@ -62,8 +62,7 @@ class Owner:
         """Note the CPU times and the memory. Raises OSError if a process has ended."""
         daemon = self.peer.process.pid
         learners = children(daemon)
-        learner_s = tree_cpu_s(learners)
-        self.cpu_s.append({"daemon": tree_cpu_s([daemon]) - learner_s, "learner": learner_s})
+        self.cpu_s.append({"daemon": cpu_s_total([daemon]), "learner": cpu_s_total(learners)})
         self.clock_s.append(time.monotonic())
         memory = _memory_mb(daemon, learners, self.script.pid)
         if sum(memory.values()) > sum(self.peak_mb.values()):
@@ -96,6 +95,8 @@ def measure(source: Path, *, algorithm: str, weights: int, neighbours: int, roun
     PeerFailed, TimeoutError."""
     training = {"rounds": rounds, "local_steps": STEPS, "min_peers": neighbours + 1}
     job: dict[str, Any] = {"model": {"name": "script"}, "training": training}
+    if neighbours > 1:
+        job["gossip"] = {"topology": "complete"}
     if algorithm:
         job["algorithm"] = {"name": algorithm}
     with tempfile.TemporaryDirectory(prefix="gossipd-") as folder, contextlib.ExitStack() as stack:
@@ -158,7 +159,7 @@ def _train(peers: list[LocalPeer], job: dict[str, Any], source: Path, weights: i
                 script = subprocess.Popen(command, stdout=log, stderr=log)
             stack.callback(end_process, script)
             owners.append(Owner(peer, script, result))
-        wait_until(have_ended, LIMIT_S, "the scripts' end", poll_s=SAMPLE_S)
+        wait_until(have_ended, LIMIT_S, "the scripts' end", poll_s=SAMPLE_S * len(owners))
     wait_until(lambda: is_finished(peers[0].call("train.status")), LIMIT_S, "the end")
     return owners
 
@@ -170,7 +171,7 @@ def _memory_mb(daemon: int, learners: list[int], script: int) -> dict[str, float
     files = {pid: _field_mb(text, "RssFile") for pid, text in status.items()}
     segments = {}  # by inode. This also counts pages that were written, and are not mapped yet.
     for pid in status:
-        for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+        for descriptor in list(os.scandir(f"/proc/{pid}/fd")):
             with contextlib.suppress(FileNotFoundError):
                 if os.readlink(descriptor).startswith("/memfd:"):
                     segment = descriptor.stat()
