@@ -39,7 +39,6 @@ from learner.algorithms.base import Algorithm, Memory
 from learner.algorithms.round import Round, edit_pieces, places
 from learner.algorithms.scaffold_evidence import (
     RISE,
-    TINY,
     Limits,
     judge_model,
     update_beta,
@@ -67,6 +66,7 @@ MAX_AGE = 2  # of a correction in rounds, so that it outlasts one round that is 
 # Rounding it to bfloat16 alone can change it so much.
 ALONE = 2**-8
 SHARE_ERROR = 1e-4  # of a sum of mixing weights
+TINY = torch.finfo(torch.float32).tiny
 
 # The memory has these for the w exchanged weights, bfloat16 [n, w], with these first values.
 # Besides, `capped` is what the steps add to their gradients, [n, trained].

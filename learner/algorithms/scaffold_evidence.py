@@ -42,7 +42,6 @@ RETREAT = 0.25
 # Per round. Much slower than RISE, because a model retreats only in a part of each circle.
 RECOVERY = 0.01
 PAST_ROUNDS = 20  # the time constant of the mean model to which a retreat leads
-TINY = torch.finfo(torch.float32).tiny
 ZERO = torch.zeros(())  # a Python number would be converted again for each piece
 
 
@@ -101,11 +100,13 @@ def judge_model(
     change = torch.where(descent > 0, DESCENT_RISE, DESCENT_FALL) * descent
     descent_limit = (last("limit", torch.zeros(1)) + change).clamp(0, MAX_BETA)
 
-    norm = mean_gradient.norm(dim=1, keepdim=True)
-    arrival_limit = (norm / (last("mean_norm", norm) + TINY)).square().nan_to_num(0)
+    last_gradient = last("mean_gradient", mean_gradient)
+    arrival_limit = _ratio(mean_gradient, last_gradient).square()
 
-    # Near the optimum, tiny moves overshoot too, but the mean gradient is small then.
-    severity = (norm / (correction.norm(dim=1, keepdim=True) + TINY)).nan_to_num(1).clamp(max=1)
+    # Near the optimum, tiny moves overshoot too. But the mean gradient is small then, or it stays
+    # the same, because it balances the optimizer's weight decay.
+    swing = mean_gradient - last_gradient
+    severity = torch.minimum(_ratio(mean_gradient, correction), _ratio(swing, correction))
     has_overshot = -descent > OVERSHOOT
 
     past = last("past", start)
@@ -119,12 +120,18 @@ def judge_model(
         max_beta=descent_limit.minimum(arrival_limit).minimum(retreat_limit),
         memory={
             "limit": descent_limit,
-            "mean_norm": norm,
+            "mean_gradient": mean_gradient,
             "past": past.lerp(start, 1 / PAST_ROUNDS),
             "retreat": retreat,
             "beta_limit": retreat_limit,
         },
     )
+
+
+def _ratio(values: Tensor, others: Tensor) -> Tensor:
+    """Divide the norms of the rows, [n, 1]; at most 1, and 0 for zeros."""
+    ratio: Tensor = values.norm(dim=1, keepdim=True) / others.norm(dim=1, keepdim=True)
+    return ratio.nan_to_num(0).clamp(max=1)
 
 
 def _opposition(gradient: Tensor, move: Tensor) -> Tensor:

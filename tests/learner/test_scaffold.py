@@ -32,6 +32,7 @@ def reference(gradients, w, x, lr):
     past = x
     retreat = 0
     last_size = 1
+    last_mean = 0
     while True:
         y = x
         d = 0
@@ -49,7 +50,9 @@ def reference(gradients, w, x, lr):
         gain = numpy.where(c * next_c < 0, 0, gain)
         c = next_c
         capped = numpy.clip(c, -2 * abs(d), 2 * abs(d))
-        severity = numpy.minimum(1, norm(w @ t, axis=1) / norm(c, axis=1))[:, None]
+        swing = numpy.minimum(norm(w @ t, axis=1), norm(w @ t - last_mean, axis=1))
+        last_mean = w @ t
+        severity = numpy.minimum(1, swing / norm(c, axis=1))[:, None]
         gain = numpy.where(opposition(w @ t, m) > 0.5, (1 - severity / 2) * gain, gain)
         retreats = numpy.minimum(retreat, opposition(w @ t, x - past)) > 0.25
         retreat = opposition(w @ t, x - past)
