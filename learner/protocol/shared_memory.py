@@ -3,7 +3,7 @@
 A segment's pages stay with its descriptor. To fill new pages takes several times as long as to fill
 used ones, so a pool keeps the segments that are no longer used. It lends them to the other process
 (`loans`). A learner has one pool, and the daemon one for each learner. Together they hold the
-peer's messages of two or three rounds, and one message of each neighbour.
+peer's message and one of each neighbour, and earlier own ones that a partner may still fetch.
 """
 
 from __future__ import annotations
