@@ -72,7 +72,7 @@ class Int8:
     seed_offset: int = 0  # so that two fields of a message are rounded independently
 
     def size_bytes(self, count: int) -> int:
-        return (BLOCK + 4) * _blocks(slice(0, count)).stop
+        return (BLOCK + 4) * -(-count // BLOCK)
 
     def encode(self, message: Vector, span: slice, out: memoryview, origin: Origin) -> None:
         integers, scales = _integers_and_scales(out)

@@ -65,7 +65,10 @@ ALGORITHMS = tuple(TRAITS)
 GAINED = dict.fromkeys(
     ("consensus", "dgd", "dgd-classic", "gossip-learning", "gossip-nesterov"), ("over_rounds",)
 )
-BY_FRAGMENTS = ("dpsgd", "qg-dsgdm")  # unused here; for programs that import it
+# As released, for programs that import them. gossipd itself asks `learner.job.fields`.
+SEND_TRAINED = ("dpsgd", "qg-dsgdm", "scaffold")
+BY_FRAGMENTS = ("dpsgd", "qg-dsgdm")
+RUN_AHEAD = ("dpsgd", "qg-dsgdm")
 
 # Its steps are those of SGD with Nesterov momentum, so a script can do them with its own optimizer.
 QUASI_GLOBAL = "qg-dsgdm"

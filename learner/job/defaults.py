@@ -89,7 +89,8 @@ def choose(
     if continued is not None and continued.algorithm.name != SCAFFOLD:
         return continued, CONTINUES
     if older_member:
-        return plain, TOO_OLD.format(older_member)
+        condition = " with a delay" if job.training.delay else ""
+        return plain, TOO_OLD.format(older_member) + condition
     if continued is not None:
         return continued, ""
     if script.uncorrected:

@@ -227,6 +227,7 @@ class Session:
             progress.ended,
             samples=self._trainer.samples[0] if self._job.trains_script else 0,
             outlier=self._guard.take_warning(command.round) if self._guard else NO_MESSAGE,
+            can_evaluate=self._script is None or self._script.evaluates,
         )
         if clock is not None:
             reply = dataclasses.replace(reply, effective_steps=clock.counted, scale=clock.scale)

@@ -89,7 +89,7 @@ def refusal(**table):
 
 def test_what_cannot_train_on_is_refused_with_the_reason():
     training = {"local_steps": 4, "delay": 2}
-    for name in set(ALGORITHMS) - {"dpsgd", "qg-dsgdm"}:
+    for name in set(ALGORITHMS) - {"dpsgd", "qg-dsgdm", "scaffold"}:
         assert refusal(algorithm=name, training=training) == [
             f"{name} needs the result of an exchange before its next step"
         ]
@@ -125,6 +125,7 @@ async def test_steps_are_taken_while_the_models_travel(
     ("name", "gossip", "other", "bound"),
     [
         ("dpsgd", {"wire": "sparse"}, {}, 1e-3),
+        ("scaffold", {}, {}, 1e-3),
         ("qg-dsgdm", {"fragments": 3, "wire": "int8"}, {}, 1e-4),
         ("qg-dsgdm", {"topology": "complete"}, {"robust": Robust(liars=1)}, 1e-5),
     ],

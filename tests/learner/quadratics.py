@@ -52,13 +52,13 @@ class Quadratics:
 
 def begin(
     name, compute, x=None, *, optimizer=PLAIN, samples=None, local_steps=1, rounds=50, fragments=1,
-    **how,
+    delay=0, **how,
 ):  # fmt: skip
     """The algorithm `name` with options `how` on n quadratics, from x float64 [n, d] (default
     0)."""
     n, _, d = compute.a.shape
     x = torch.zeros(n, d, dtype=torch.float64) if x is None else x.clone()
-    training = Training(local_steps=local_steps, rounds=rounds)
+    training = Training(local_steps=local_steps, rounds=rounds, delay=delay)
     job = Job(
         algorithm=Algorithm(name, **how), optimizer=optimizer, training=training,
         gossip=Gossip(fragments=fragments),

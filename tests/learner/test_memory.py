@@ -68,6 +68,21 @@ def test_an_exchange_makes_no_tensor_and_no_segment_of_a_models_size(ready, smal
     assert None not in segments
 
 
+@pytest.mark.long
+def test_scaffold_mixes_without_a_tensor_of_a_models_size(ready, small_job):
+    model = Model("mlp", options={"hidden": [700, 700]})
+    learner = ready(replace(small_job, model=model, algorithm=Algorithm("scaffold")))
+
+    def mix(round):
+        reply, _ = learner.answer(messages.Mix(round, 0.5, (0.5,)), theirs)
+        assert isinstance(reply, messages.Mixed), reply
+
+    theirs = bytearray(learner.answer(messages.RunLocal(1), b"")[1])
+    mix(1)
+    learner.answer(messages.RunLocal(2), b"")
+    assert largest_tensor(lambda: mix(2)) < len(theirs) / 10
+
+
 @pytest.mark.parametrize("wire", ["fp32", "bf16"])
 def test_a_mixing_in_place_that_fails_leaves_the_model_as_it_was(
     ready, small_job, monkeypatch, wire

@@ -7,7 +7,8 @@ import pytest
 import torch
 from numpy.linalg import norm
 
-from learner.algorithms import scaffold
+from learner.aggregation.pieces import dense
+from learner.algorithms import round_of, scaffold
 from learner.exchange.wire_format import WireFormat
 from learner.job.fields import FIELDS
 from learner.job.settings import Optimizer
@@ -77,6 +78,42 @@ def peers_of(problem, **options):
 
 def corrections(peers):
     return torch.cat([peer.memory["correction"] for peer in peers]).double()
+
+
+def play_in_place(algorithm, w, rounds):
+    """As `play`, by the verbs that a learner uses."""
+    verbs = round_of(algorithm)
+    for round in rounds:
+        algorithm.trainer.begin(round)
+        mixed = w.double() @ dense(verbs.snapshot(round), algorithm.message_values)
+        if algorithm.settings.runs_ahead(round):
+            verbs.overlap()
+        verbs.apply(mixed)
+    return algorithm.x
+
+
+def test_the_work_in_place_has_the_bits_of_local_and_mix_and_leaves_a_saved_state_alone():
+    in_place, released = (begin("scaffold", Quadratics.random(5), local_steps=STEPS) for _ in "ab")
+    play_in_place(in_place, PATH, range(1, 4))
+    released.restore(in_place.state())
+    assert torch.equal(
+        play_in_place(in_place, PATH, range(4, 8)), play(released, PATH, range(4, 8))
+    )
+
+
+def test_with_a_delay_it_beats_dpsgd_and_resumes_with_the_same_bits():
+    problem = Quadratics.random(5)
+    plain, corrected, resumed = (
+        begin(name, problem, local_steps=5, delay=2, rounds=30)
+        for name in ("dpsgd", "scaffold", "scaffold")
+    )
+    play_in_place(plain, PATH, range(1, 31))
+    play_in_place(corrected, PATH, range(1, 28))
+    resumed.restore(corrected.state())
+    for algorithm in (corrected, resumed):
+        play_in_place(algorithm, PATH, range(28, 31))
+    assert torch.equal(resumed.x, corrected.x)
+    assert (corrected.x - problem.optimum()).norm() < (plain.x - problem.optimum()).norm() / 2
 
 
 def test_it_follows_its_equations(monkeypatch):
