@@ -137,7 +137,9 @@ def _train(peers: list[LocalPeer], job: dict[str, Any], source: Path, weights: i
     """Submit a job, and sample all processes until its scripts have ended."""
     peers[0].call("job.submit", job=job)
     run = peers[0].call("job.show")["run"]
-    wait_until(lambda: all(peer.call("job.show")["run"] == run for peer in peers), 60, "the job")
+    wait_until(
+        lambda: all(peer.call("job.show").get("run") == run for peer in peers), 60, "the job"
+    )
     for peer in peers:
         peer.approve()
     owners: list[Owner] = []
