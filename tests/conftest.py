@@ -122,6 +122,7 @@ def hub(request, monkeypatch):
 
 def pytest_addoption(parser):
     parser.addoption("--cold", action="store_true", help="start no program from a fork server")
+    parser.addoption("--record-releases", action="store_true", help="renew tests/releases/recorded")
 
 
 @pytest.hookimpl(tryfirst=True)

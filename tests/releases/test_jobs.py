@@ -6,6 +6,7 @@ import pytest
 
 from tests.releases import job_corpus, own_code_corpus
 from tests.releases.programs import COMMITS, TODAY, is_refused, observe, unexplained
+from tests.releases.recordings import recording_of, without
 
 
 def observed(commit, cases, folder):
@@ -26,16 +27,20 @@ def leave_out_new_settings(commit, then, now):
 
 
 @pytest.mark.long
-def test_the_jobs_of_each_release_mean_the_same_today(tmp_path):
+def test_the_jobs_of_each_release_mean_the_same_today(tmp_path, pytestconfig):
     own_code_corpus.write_examples(tmp_path)  # jobs on the pages name them
-    common = job_corpus.checked_combinations() | job_corpus.trained_combinations()
+    recording = recording_of("jobs", pytestconfig, "probes/jobs.py")
+    trained = job_corpus.trained_combinations()
+    common = job_corpus.checked_combinations() | trained
     files = {commit: job_corpus.files_of(commit, tmp_path) for commit in COMMITS}
     all_files = {name: case for cases in files.values() for name, case in cases.items()}
     now = observed(TODAY, common | all_files, tmp_path)
     refused = {name for name, one in now.items() if is_refused(one)}
     differences = []
     for commit in COMMITS:
-        then = observed(commit, common | files[commit], tmp_path)
+        then = recording.recall(commit, trained, now)
+        then |= observed(commit, without(common, then) | files[commit], tmp_path)
+        recording.note(commit, trained, then)
         taken = {name: one for name, one in then.items() if not is_refused(one)}
         examples = {name for name in files[commit] if name.endswith(".toml")}
         assert {name: then[name] for name in examples - taken.keys()} == {}
