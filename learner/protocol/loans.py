@@ -1,7 +1,7 @@
 """How the parts of a payload get from the daemon to its learner or back, without I/O.
 
 A small part is in the frame. A segment of a pool is lent, and the other process keeps it mapped for
-the next loan. Any other part is copied to a new segment, which is given away.
+the next loan. Any other part is given away in a segment of its own.
 
 Rules kept here:
 - a lent segment stays out of its pool until the borrower's last view of it is gone. The borrower
@@ -76,6 +76,9 @@ class Loans:
                     place = IN_FRAME
                 if place == IN_FRAME:
                     in_frame.append(part)
+                elif segment is not None and not segment.is_lent:
+                    assert segment.descriptor is not None
+                    descriptors.append(os.dup(segment.descriptor))
                 elif place == GIVEN:
                     descriptors.append(copy_to_new_segment(part))
                 if segment is None or place in (IN_FRAME, GIVEN):
@@ -129,7 +132,7 @@ class Loans:
     def _place(self, part: memoryview) -> int:
         if part.nbytes < SHARED_BYTES:
             return IN_FRAME
-        if (segment := segment_of(part)) is None:
+        if (segment := segment_of(part)) is None or not segment.is_lent:
             return GIVEN
         if segment.descriptor is None:
             return SHOWN if self._mapped.get(segment.number) is segment else GIVEN

@@ -19,7 +19,12 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any
 
-from gossipd.system.shared_memory import discard_contents, map_memory, new_segment
+from gossipd.system.shared_memory import (
+    copy_to_new_segment,
+    discard_contents,
+    map_memory,
+    new_segment,
+)
 
 Payload = bytes | bytearray | memoryview
 # Payloads of this size are shared. Smaller ones pass the socket in one call, and need no
@@ -37,6 +42,7 @@ class Segment:
     memory: mmap.mmap
     descriptor: int | None = None
     number: int = field(default_factory=lambda: next(_numbers))  # unique in its own process
+    is_lent: bool = True  # else the other process gets it for good (`copy_to_give`)
 
 
 class Lease:
@@ -114,6 +120,16 @@ class Pools:
         for their runs."""
         pools = [pool for run, pool in self._pools if run() == scope.partition("#")[0]]
         return (pools[0] if len(pools) == 1 else Pool()).allocate(size_bytes)
+
+
+def copy_to_give(data: memoryview) -> memoryview:
+    """Copy bytes that are sent once, and never changed. The other process gets this copy itself, so
+    it is freed with that process's last view. Raises OSError without enough memory."""
+    if len(data) < SHARED_BYTES:
+        return memoryview(bytearray(data))
+    segment = map_segment(copy_to_new_segment(data), len(data))
+    segment.is_lent = False
+    return lease(segment, _close)
 
 
 def map_segment(descriptor: int, size_bytes: int) -> Segment:

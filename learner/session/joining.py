@@ -20,7 +20,7 @@ from learner.model import fragments
 from learner.model.disk_copy import DiskCopy
 from learner.protocol import messages
 from learner.protocol.channel import Received
-from learner.protocol.shared_memory import Pool
+from learner.protocol.shared_memory import copy_to_give
 from learner.session.local_model import LocalModel, accuracy_and_loss
 
 logger = logging.getLogger("learner")
@@ -63,8 +63,7 @@ class Joining:
             round, copy = copies.own()
             return messages.SnapshotTaken(round), _bytes(copy)
         if not command.fragment:
-            # A pool that is not open frees the memory as soon as the daemon has returned it.
-            return messages.SnapshotTaken(model.round), Pool().copy(_bytes(x[0]))
+            return messages.SnapshotTaken(model.round), copy_to_give(_bytes(x[0]))
         if model.algorithm.fragments.count == 1:  # the whole model without the personal layers
             shared = fragments.take(x, model.ranges(1))
             return messages.SnapshotTaken(model.round), _bytes(shared[0])
