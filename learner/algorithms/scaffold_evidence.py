@@ -7,8 +7,8 @@ evidence:
 - the momentum's factor `beta` rises while the mean gradient says that the loss still falls along
   the momentum, and halves when it does not.
 Four further tests look at the whole model:
-- it *descends* if the loss falls along most of its last move. That raises a limit of all factors,
-  which begins at zero. So a model whose learning rate is too high never gets momentum;
+- it *descends* if the loss falls along most of its last move, or of its way over many rounds. That
+  raises a limit of all factors from zero. So a learning rate that is too high gets little momentum;
 - it *arrives* at an optimum if the mean gradient shrinks. No factor exceeds the ratio of its
   squared norms, as in the conjugate gradients of Fletcher and Reeves;
 - it has *overshot* if the mean gradient opposes most of its last move. That lowers all gains;
@@ -34,8 +34,8 @@ RISE = 0.25
 BACK_OFF = 0.5  # the share that is lost in a round with clear evidence of harm
 MAX_BETA = 0.8
 # The first limit falls slowly, because with just the right momentum a model ascends slightly.
-DESCENT_RISE = 0.3
-DESCENT_FALL = 0.03
+DESCENT_RISE = 0.75
+DESCENT_FALL = 0.1
 # Thresholds of `_opposition`, which noise seldom reaches. A retreat must last for two rounds.
 OVERSHOOT = 0.5
 RETREAT = 0.25
@@ -96,8 +96,11 @@ def judge_model(
     def last(name: str, default: Tensor) -> Tensor:
         return memory.get(name, default).cpu()
 
-    descent = -_opposition(mean_gradient, momentum)
-    change = torch.where(descent > 0, DESCENT_RISE, DESCENT_FALL) * descent
+    past = last("past", start)
+    ascent = _opposition(mean_gradient, momentum)
+    retreat = _opposition(mean_gradient, start - past)
+    descent = -torch.minimum(ascent, retreat)
+    change = DESCENT_RISE * descent.relu() - DESCENT_FALL * ascent.relu()
     descent_limit = (last("limit", torch.zeros(1)) + change).clamp(0, MAX_BETA)
 
     last_gradient = last("mean_gradient", mean_gradient)
@@ -107,10 +110,8 @@ def judge_model(
     # the same, because it balances the optimizer's weight decay.
     swing = mean_gradient - last_gradient
     severity = torch.minimum(_ratio(mean_gradient, correction), _ratio(swing, correction))
-    has_overshot = -descent > OVERSHOOT
+    has_overshot = ascent > OVERSHOOT
 
-    past = last("past", start)
-    retreat = _opposition(mean_gradient, start - past)
     is_retreating = torch.minimum(retreat, last("retreat", retreat)) > RETREAT
     retreat_limit = last("beta_limit", torch.tensor(MAX_BETA))
     retreat_limit = torch.where(is_retreating, BACK_OFF * retreat_limit, retreat_limit + RECOVERY)
