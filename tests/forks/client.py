@@ -24,7 +24,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 SETTINGS = "TESTS_FORKS"  # a variable with the result of `settings`; without it, all start cold
-READ_AT_START = re.compile(r"PYTHON(?!PATH)|LD_|LC_|LANG|TZ$|OMP_|MKL_|CUDA_")
+READ_BY_FORK = ("PYTHONPATH", "PYTHONIOENCODING", "PYTHONUNBUFFERED")
+READ_AT_START = re.compile(r"PYTHON|LD_|LC_|LANG|TZ$|OMP_|MKL_|CUDA_")
 
 DAEMON = (
     "daemon.main",
@@ -43,10 +44,19 @@ ON_DEMAND = (
 )
 SCRIPT = ("torch", "torch._dynamo", "sklearn.datasets")
 TRAINERS = (*SCRIPT, "torchvision", "lightning", "peft", "transformers.trainer")
-PROGRAMS = (
-    *("cli.gossipd", "cli.gossipctl", "daemon.reader"),
-    *("learner.worker", "learner.programs", "learner.experiments", "learner.lab.alone"),
-)
+# What runs with `-m`, and its server.
+PROGRAMS = {
+    "cli.gossipd": DAEMON,
+    "cli.gossipctl": DAEMON,
+    "daemon.reader": DAEMON,
+    "learner.worker": LEARNER,
+    "learner.programs": LEARNER,
+    "learner.experiments": LEARNER,
+    "learner.lab.alone": LEARNER,
+    "torch.distributed.run": SCRIPT,
+    "tests.gossipd.script.sharded_processes": SCRIPT,
+    "tests.gossipd.trainer_processes": TRAINERS,
+}
 # The first of these packages that a program imports decides its server.
 BY_PACKAGE = {
     "cli": DAEMON,
@@ -75,8 +85,12 @@ def install():
 
 def _state(variables):
     """What a fork cannot change."""
-    found = {name: value for name, value in variables.items() if READ_AT_START.match(name)}
-    return [found, os.readlink("/proc/thread-self/ns/net"), os.getuid()]
+    fixed = {
+        name: value
+        for name, value in variables.items()
+        if READ_AT_START.match(name) and name not in READ_BY_FORK
+    }
+    return [fixed, os.readlink("/proc/thread-self/ns/net"), os.getuid()]
 
 
 def _start(self, args, executable, preexec_fn, close_fds, pass_fds, cwd, env, *rest):
@@ -125,7 +139,7 @@ def _poll(self, _deadstate=None):
 
 
 def _request(args, cwd, env):
-    """What a server needs for `[env NAME=VALUE…] python [-P] (-m MODULE | FILE) …`, or None."""
+    """The request for `[env NAME=VALUE…] python [-u] [-P] (-m MODULE | FILE) …`, or None."""
     words, cwd = [*map(os.fsdecode, args)], os.path.abspath(cwd or ".")
     env = {os.fsdecode(name): os.fsdecode(value) for name, value in env.items()}
     if words[0] == "env":
@@ -134,6 +148,9 @@ def _request(args, cwd, env):
             env.update([words.pop(0).split("=", 1)])
     if words[:1] != [sys.executable] or len(words) < 2 or SETTINGS not in env:
         return None
+    if words[1] == "-u":
+        del words[1]
+        env["PYTHONUNBUFFERED"] = "1"
     argv = words[1 + (words[1] == "-P") :]
     if argv[0].endswith("gossipd/launch.py"):  # a server has imported its own packages already
         argv[0] = "-m"
@@ -157,12 +174,12 @@ def _modules(argv, cwd, source):
     if argv[0] == "-m" and argv[1].startswith("benchmarks."):
         file = ROOT / f"{argv[1].replace('.', '/')}.py"
     if argv[0] == "-m" and argv[1] in PROGRAMS:
-        packages = [argv[1].partition(".")[0]]
+        modules = PROGRAMS[argv[1]]
     elif file.suffix == ".py" and file.is_file():
         packages = re.findall(r"(?m)^ *(?:import|from) (\w+)", file.read_text())
+        modules = next((BY_PACKAGE[name] for name in BY_PACKAGE if name in packages), ())
     else:
         return ()
-    modules = next((BY_PACKAGE[name] for name in BY_PACKAGE if name in packages), ())
     return modules + ON_DEMAND * (modules is LEARNER and source == ROOT.resolve())
 
 
@@ -184,7 +201,7 @@ def _connect(source, modules, env):
                 server = [sys.executable, "-P", Path(__file__).with_name("server.py")]
                 subprocess.run(
                     [*server, str(known["owner"]), source, *modules],
-                    env={k: v for k, v in env.items() if k not in (SETTINGS, "PYTHONPATH")},
+                    env={k: v for k, v in env.items() if k not in (SETTINGS, *READ_BY_FORK)},
                     cwd="/",
                     stdin=listener,
                     stdout=log,

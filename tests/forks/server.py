@@ -94,15 +94,29 @@ def place(files):
         os.close(file)
 
 
+def open_streams(env):
+    """Open the standard streams as Python does at its start."""
+    encoding, _, errors = env.get("PYTHONIOENCODING", "").partition(":")
+    errors = errors or ("strict" if encoding else sys.stdout.errors)
+    encoding = encoding or sys.stdout.encoding
+    is_unbuffered = bool(env.get("PYTHONUNBUFFERED"))
+    for number, name in enumerate(("stdin", "stdout", "stderr")):
+        buffering = 0 if number and is_unbuffered else -1
+        raw = open(number, "wb" if number else "rb", buffering, closefd=False)  # noqa: SIM115
+        stream = io.TextIOWrapper(
+            raw,
+            encoding,
+            "backslashreplace" if name == "stderr" else errors,
+            line_buffering=name == "stderr" or raw.isatty(),
+            write_through=is_unbuffered,
+        )
+        setattr(sys, name, stream)
+        setattr(sys, f"__{name}__", stream)
+
+
 def prepare(cwd, env, path):
     """Give the fork what a new interpreter would have."""
-    for number, name in enumerate(("stdin", "stdout", "stderr")):
-        old = getattr(sys, name)
-        raw = open(number, old.mode + "b", 0 if number and old.write_through else -1, closefd=False)  # noqa: SIM115
-        by_line = number == 2 or raw.isatty()
-        new = io.TextIOWrapper(raw, old.encoding, old.errors, None, by_line, old.write_through)
-        setattr(sys, name, new)
-        setattr(sys, f"__{name}__", new)
+    open_streams(env)
     os.chdir(cwd)
     os.environ.clear()
     os.environ.update(env)

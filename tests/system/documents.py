@@ -231,6 +231,9 @@ class Reader:
         if not step.startswith("gossip") or re.search("[|<>;&]", step.partition("#")[0]):
             return ["bash", "-c", step]
         program, *words = self._run(["bash", "-c", f"printf '%s\\n' {step}"]).splitlines()
+        if step.startswith("gossipd lab ") and forks.SETTINGS in os.environ:
+            # `gossipd lab` would become this program in a new interpreter.
+            return [sys.executable, "-P", "-m", "learner.experiments", *words[1:]]
         return [sys.executable, "-P", "-m", f"cli.{program}", *words]
 
     def _run(self, command: list[str]) -> str:
