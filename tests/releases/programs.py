@@ -54,6 +54,7 @@ COMMITS = tuple(release.commit for release in RELEASES)
 # What the probes import besides PyTorch, in this order. The server imports it once for all.
 LIBRARIES = {
     "jobs": ("sklearn.datasets",),
+    "own_code": ("sklearn.datasets", "ignite.engine"),
     "models": ("torchvision", "timm"),
     "scripts": (
         "torchvision",
@@ -61,6 +62,7 @@ LIBRARIES = {
         "peft",
         "transformers.trainer",
         "transformers.models.gpt2.modeling_gpt2",
+        "bitsandbytes",  # peft imports it for the first adapter
         "opacus",
         "sklearn.datasets",
     ),

@@ -1,6 +1,7 @@
 """Training scripts: the examples of the releases, and scripts that follow their documentation."""
 
 import re
+import shutil
 import textwrap
 
 from tests.releases.programs import COMMITS, source_of
@@ -76,6 +77,12 @@ class Base(nn.Module):
 model.insert(0, Base())
 """
 PRIVATE = {"privacy": {"mechanism": "records"}}
+
+# What an example computes for its reader after the training, and a smaller amount of it.
+SHORTER = {
+    "language_model/sources.py": ("EXCERPTS = 64", "EXCERPTS = 1"),
+    "language_model/train.py": ('write(b"def ", 300)', 'write(b"def ", 3)'),
+}
 
 # By name: the text after START, and the settings of the job.
 WRITTEN = {
@@ -197,7 +204,15 @@ def write(folder):
         file.write_text(text)
         cases[name] = {"file": str(file), "job": job}
     # The last release has these examples of the one before it unchanged.
-    examples = source_of(RELEASES[-1]) / "examples"
+    examples = shutil.copytree(
+        source_of(RELEASES[-1]) / "examples",
+        folder / "released",
+        ignore=shutil.ignore_patterns("__pycache__"),
+    )
+    for name, (long, short) in SHORTER.items():
+        text = (examples / name).read_text()
+        assert long in text
+        (examples / name).write_text(text.replace(long, short))
     for file in [*sorted(examples.glob("*/train.py")), *sorted(examples.glob("scripts/*.py"))]:
         text = file.read_text()
         # A config needs a daemon, which the probe lacks.
