@@ -22,7 +22,7 @@ PACKAGES := $(filter-out tests/system/% %/lab/ %/__pycache__/,$(wildcard tests/*
 
 .PHONY: install install-dev install-all wheel demo test test-all test-long test-system test-alone \
 	installer test-windows other-types test-first-half test-second-half test-quick lint types \
-	javascript reference site check-python check-mac clean
+	test-simulations javascript reference site check-python check-mac clean
 
 # A file with which others install gossipd.
 wheel: check-python
@@ -71,11 +71,21 @@ other-types: $(INSTALLED)
 javascript: $(JAVASCRIPT_TOOLS)
 	node .ci/javascript/check.js
 
-test-all: test test-long test-system test-alone
+test-all: test test-simulations test-long test-system test-alone
+
+# Their long tests only compute. They must have no limit in real time, because .ci/run gives them
+# only the CPU time that other stages leave.
+SIMULATIONS := $(wildcard \
+	$(addprefix tests/learner/,exchange lab privacy test_algorithms.py training/test_odd_jobs.py) \
+	$(addprefix tests/overlay/,machine topology test_healing.py test_lying_member.py) \
+	tests/overlay/test_simulator_large.py tests/overlay/test_simulator_scenarios.py \
+	tests/study/statistics)
+test-simulations: $(TRAINERS)
+	$(BIN)/python -m pytest -n 2 --dist worksteal -m "long and not alone" -rsfE $(SIMULATIONS)
 
 test-long: $(TRAINERS)
 	$(BIN)/python -m pytest -n 3 --dist loadgroup -m "long and not alone" -rsfE \
-		--ignore tests/system --ignore tests/windows
+		$(addprefix --ignore=,tests/system tests/windows $(SIMULATIONS))
 
 # Real daemons run apart from the tests that compute: they notice within a second that another
 # daemon does not answer.
