@@ -84,9 +84,12 @@ class GradientCorrection:
 
         A script that takes no step between `write_mean` and this call can pass its segments as
         `in_place`, the same ones until `end`."""
+        import torch
+
         weights = self._parameters()
         if list(self._slots) != list(map(id, weights)):
-            self._make_slots(weights, in_place)
+            with torch.inference_mode(False), torch.no_grad():  # later steps change the sums
+                self._make_slots(weights, in_place)
         if self._is_in_place or not self._is_written:
             self._clear_sums()
         self._is_written = False

@@ -29,13 +29,14 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 
 import torch
 from torch import Tensor
+from torch.nn.functional import pad
 
 from learner.aggregation.pieces import Chain, Computed, Vector, dense, pieces, read, shifted
-from learner.algorithms.base import Algorithm, Memory
+from learner.algorithms.base import Algorithm, Memory, is_built_in
 from learner.algorithms.round import Round, edit_pieces, places
 from learner.algorithms.scaffold_evidence import (
     RISE,
@@ -45,7 +46,7 @@ from learner.algorithms.scaffold_evidence import (
     update_gain,
 )
 from learner.job import settings as job
-from learner.job.fields import FIELDS, HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT, Field
+from learner.job.fields import HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT, TRAINED_MODEL, Field, exact
 from learner.model.fragments import take_to_cpu
 from learner.model.part import Part
 from learner.training.local_training import Correction, CorrectsGradients, LocalTraining
@@ -89,7 +90,9 @@ class Scaffold(Algorithm):
         """In how many successive rounds the first peer has had a tracker, and a partner none."""
 
     def part(self, round: int) -> Part:
-        return Part.packed(self.fragments, FIELDS["scaffold"])
+        further = map(exact, self.scalars[:-2])  # of a derived class
+        fields = [TRAINED_MODEL, *further, HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT]
+        return Part.packed(self.fragments, fields)
 
     def models(self, messages: Tensor) -> Tensor:
         return messages[:, : self.fragments.values]
@@ -108,6 +111,16 @@ class Scaffold(Algorithm):
                 name: state[name].clone() for name in state if name.startswith("memory.")
             }
         return _without(state, "memory.gradient")  # a resumed round does not read it
+
+    def restore(self, state: dict[str, Tensor]) -> None:
+        super().restore(state)
+        # They will be changed in place, and may be views of a checkpoint's file.
+        self.memory = {name: tensor.clone() for name, tensor in self.memory.items()}
+
+    def savepoint(self, *, mixes: bool) -> Callable[[], None]:
+        if mixes or self.trainer.fails_unchanged or not is_built_in(self):
+            return super().savepoint(mixes=mixes)
+        return partial(self.restore, super().state())  # steps change no tensor of the memory
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,7 +170,8 @@ class ScaffoldRound(Round):
         tracker = self._own_tracker()
         norm = _norm(tracker[part] for part in pieces(0, self._weight_count))
         log_norm = has_tracker * (norm + TINY).log()
-        return Chain([*model, (1, has_tracker), (1, log_norm), (self._weight_count, tracker)])
+        scalars = pad(torch.cat([has_tracker, log_norm], 1), (len(algorithm.scalars) - 2, 0))
+        return Chain([*model, (len(algorithm.scalars), scalars), (self._weight_count, tracker)])
 
     def _begin(self, round: int) -> None:
         """Keep the weights from which the round starts."""

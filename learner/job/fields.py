@@ -60,6 +60,7 @@ TRACKER = Field("tracker", Kind.ROUND)
 MEAN_GRADIENT = Field("gradient", Kind.ROUND, "fast int8")
 HAS_GRADIENT = exact("has gradient")
 LOG_NORM = exact("log norm")
+AGE = exact("age", why_whole="an age belongs to a whole model")  # it sets the mixing weights
 
 ASYNC_DPSGD = 'earlier versions know it without this; dpsgd with mode "async" is the same'
 _ADAPTIVE = "its step sizes do not fit trackers of which a part was exchanged"
@@ -79,7 +80,7 @@ FIELDS: dict[str, Fields] = {
     "gtadam": (ROUND_MODEL, replace(TRACKER, why_whole=_ADAPTIVE)),
     "gt-nsgdm": (Field("tracker or model", Kind.ROUND, why_whole=_ALTERNATING),),
     "sgp": (ROUND_MODEL, exact("mass", why_whole="its masses belong to whole models")),
-    "gossip-learning": (TRAINED_MODEL, exact("age", why_whole="an age belongs to a whole model")),
+    "gossip-learning": (TRAINED_MODEL, AGE),
     "gradient-gossip": (Field("gradient", Kind.ROUND),),
     "gossip-nesterov": (replace(MODEL, update=Update.OUTER_OPTIMIZER),),
     "noloco": (ROUND_MODEL, Field("update", Kind.ROUND)),
@@ -97,9 +98,14 @@ def is_one_model(fields: Fields) -> bool:
     return [field.kind for field in fields] == [Kind.STATE] and not why_whole(fields)
 
 
+def mixes_by_graph(fields: Fields) -> bool:
+    """Whether the next model is the mean of the peers' updated ones, by the graph's weights."""
+    return any(field.update for field in fields) and AGE not in fields
+
+
 def averages_updates(fields: Fields) -> bool:
-    """Whether the next model is the plain mean of the peers' updated ones, as in a masked sum."""
-    return any(field.update for field in fields) and not why_whole(fields)
+    """Whether it needs only that mean, value by value, which a masked sum gives."""
+    return mixes_by_graph(fields) and not why_whole(fields)
 
 
 def averages_steps(fields: Fields) -> bool:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from torch import Tensor
 
-from learner.job.fields import Field, Kind, exact
+from learner.job.fields import MEAN_GRADIENT, Field, Kind, exact
 from learner.model.fragments import Fragments, Ranges, replaced, take
 
 BUFFERS = exact("buffers")
@@ -89,19 +89,22 @@ class Part:
                 yield field, slice(start, start + count)
             start += count
 
-    def count(self, kind: Kind) -> int:
-        """How many values of a kind travel."""
-        return sum(count for field, count in self.fields if field.kind is kind)
-
     @property
     def exact(self) -> int:
         """How many values are never rounded."""
-        return self.count(Kind.EXACT)
+        return sum(count for field, count in self.fields if field.kind is Kind.EXACT)
 
     @property
     def not_additive(self) -> Ranges:
         """The values that travel and are no state, so that a late difference means nothing."""
         return _joined([span for field, span in self.spans() if field.kind is not Kind.STATE])
+
+    momentary = not_additive  # its name up to 0.5.0, for derived algorithms
+
+    @property
+    def coarse(self) -> int:
+        """How many values a message ends with that travel in few bits in every job."""
+        return sum(count for field, count in self.fields if field == MEAN_GRADIENT)
 
     @property
     def values(self) -> int:

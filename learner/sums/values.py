@@ -10,7 +10,6 @@ from torch import Tensor
 from torch.nn.functional import pad
 
 from learner.algorithms.base import Algorithm
-from learner.job.fields import Kind
 from learner.model.fragments import take
 from learner.sums.masked_sum import PIECE, Words
 
@@ -25,7 +24,7 @@ class JointValues:
         bits = 16 if algorithm.settings.gossip.wire == "bf16" else 32
         message = algorithm.part(1)
         self._further = message.values - fragments.values  # scalars and gradients, after the model
-        gradients = message.count(Kind.ROUND)
+        gradients = message.coarse
         self.words = Words(message.values, message.exact, bits, gradients, len(algorithm.scalars))
         self._ranges = fragments.ranges(1)
         self._is_whole = fragments.values == layout.dimension

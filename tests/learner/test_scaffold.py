@@ -117,6 +117,21 @@ def test_with_a_delay_it_beats_dpsgd_and_resumes_with_the_same_bits():
     assert (corrected.x - problem.optimum()).norm() < 0.75 * (plain.x - problem.optimum()).norm()
 
 
+def test_a_derived_class_can_send_a_scalar_of_its_own():
+    class Counting(scaffold.Scaffold):
+        scalars = ("count", *scaffold.Scaffold.scalars)
+
+        def local(self, round):
+            message = super().local(round)
+            message[:, self.fragments.values] = 7
+            return message
+
+    plain, other = (begin("scaffold", Quadratics.random(5), local_steps=STEPS) for _ in "ab")
+    derived = Counting(other.trainer, other.settings)
+    assert derived.message_values == plain.message_values + 1
+    torch.testing.assert_close(play(derived, PATH, range(1, 4)), play(plain, PATH, range(1, 4)))
+
+
 def test_it_follows_its_equations(monkeypatch):
     monkeypatch.setattr("learner.training.local_training.CORRECTION_DTYPE", torch.float32)
     monkeypatch.setattr("learner.aggregation.pieces.PIECE_VALUES", 3)

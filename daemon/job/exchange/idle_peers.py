@@ -33,11 +33,10 @@ from daemon.job.exchange.inbox import Gathered
 from daemon.job.exchange.interface import Trained
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.waiting import SILENT_S
+from learner.job.fields import mixes_by_graph
 from learner.job.settings import Job
 from learner.protocol.shared_memory import Payload
 
-# Algorithms that average locally trained models by the graph's weights.
-AVERAGING = ("dpsgd", "ad-psgd", "qg-dsgdm", "gossip-nesterov", "scaffold")
 # The largest sum of the weights of differences. They act a round late, so with a sum of 1 the
 # models would oscillate for ever; half of that leaves room for quasi-global momentum.
 MAX_COMPARED = 0.5
@@ -47,7 +46,7 @@ MAX_COMPARED_IDLE = 0.25
 
 def heeds_lags(job: Job, number: int) -> bool:
     """Tell whether idle peers get other weights in round `number` of a job."""
-    return job.algorithm.name in AVERAGING and not job.robust.active and not job.rests(number)
+    return mixes_by_graph(job.message_fields) and not job.robust.active and not job.rests(number)
 
 
 def newest_lag(local: LocalPeer, peer: str) -> int:

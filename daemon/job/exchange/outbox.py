@@ -104,6 +104,7 @@ class Outbox:
         self._samples = samples
         self._take_model = take_model
         self._rounds: dict[int, Blob] = {}
+        self._newest_round = NEWEST  # also after its message is freed
         self._lies: dict[int, dict[str, Blob]] = {}
         self._model: Blob | None = None
         self._model_of = (0, False), 0  # when `_model` was taken, and which part it is
@@ -115,6 +116,7 @@ class Outbox:
         forged = {peer: self._blob(lie, number) for peer, lie in outgoing.lies.items()}
         self._rounds[number] = message
         self._lies[number] = forged
+        self._newest_round = max(self._rounds)
         self._is_outdated = False
         self._model = None
         for old in sorted(self._rounds)[: -self._kept()]:
@@ -122,15 +124,18 @@ class Outbox:
 
     def release(self, number: int) -> None:
         """Free round `number`'s message, unless it is the newest."""
-        if number in self._rounds and number != max(self._rounds):
+        if number in self._rounds and number != self._newest_round:
             del self._rounds[number], self._lies[number]
 
     def on_delivered(self, number: int) -> None:
-        """Free the newest message, which all its receivers have. An attacker keeps it as its
-        model."""
-        if number == max(self._rounds, default=None) and not self._lies[number]:
-            del self._rounds[number], self._lies[number]
-            self._is_outdated = True  # an earlier message must not pass for the newest
+        """Free the newest message, which all its receivers have, and those that it has displaced.
+        An attacker keeps it as its model."""
+        if number != max(self._rounds, default=None) or self._lies[number]:
+            return
+        for old in list(self._rounds):
+            if old == number or old <= number - self._kept():
+                del self._rounds[old], self._lies[old]
+        self._is_outdated = True
 
     async def find(self, peer: str, want: Want, *, completed: int, has_ended: bool = False) -> Blob:
         """The blob that a neighbour requests, after `completed` rounds here. If the run
@@ -153,7 +158,7 @@ class Outbox:
         self._model = None
 
     def _round(self, peer: str, version: int) -> Blob:
-        wanted = max(self._rounds, default=NEWEST) if version == NEWEST else version
+        wanted = self._newest_round if version == NEWEST else version
         if wanted not in self._rounds:
             raise FetchFailed(f"round {version} is not served")
         return self._lies[wanted].get(peer, self._rounds[wanted])

@@ -10,7 +10,8 @@ Rules kept here:
   so that neither runs ahead. If the algorithm allows it, they exchange over several rounds
   (`slow_exchanges`);
 - partners confirm a large message with a `Receipt`. When all have, the next message gets its
-  memory. A late or older partner confirms nothing, and can fetch it as long as `outbox` says;
+  memory. A late or older partner confirms nothing, and can fetch it as long as `outbox` says. One
+  that crashes after its receipt repeats the round without this message;
 - some algorithms keep a sum over all peers (trackers, masses). When a peer joins or leaves, all
   peers restart this sum. Peers that have restarted do not mix with peers that have not: each
   announcement contains the `epoch`, a digest of the participating peers, and messages of another

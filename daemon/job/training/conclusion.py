@@ -19,6 +19,7 @@ from daemon.job.monitors.best_model import BestModel
 from daemon.job.monitors.monitors import Monitors
 from daemon.job.monitors.status_metrics import evaluate_last
 from daemon.job.posting.final_models import FinalModels
+from daemon.job.record.statements import OLDER
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.round.counter import RoundCounter
 from daemon.job.state.metric_drops import collapse_warning
@@ -83,7 +84,10 @@ class Conclusion:
         self._monitors.on_finished(evaluation.scores if evaluation else None)
         await self._checkpoints.save()
         tally = self._local.contribution.tally
-        has_ended_before = tally is not None and bool(tally.model_sha256)
+        # Releases before 0.3.0 kept no tally, so their finished runs have no rounds in this one.
+        has_ended_before = tally is not None and (
+            bool(tally.model_sha256) or (OLDER in tally.gaps and not tally.rounds)
+        )
         if not (has_ended_before or progress.checkpoint.error):
             await trim_earlier_runs(self._local, self._folder)
         final = await self._one_model.post()

@@ -22,6 +22,7 @@ def test_each_algorithm_sends_the_fields_that_the_checks_know(name):
     ("rule", "names"),
     [
         (fields.is_one_model, "consensus dgd dgd-classic dpsgd qg-dsgdm gossip-nesterov"),
+        (fields.mixes_by_graph, "dpsgd ad-psgd qg-dsgdm gossip-nesterov scaffold"),
         (fields.averages_updates, "dpsgd qg-dsgdm gossip-nesterov scaffold"),
         (fields.averages_steps, "dpsgd qg-dsgdm scaffold"),
     ],

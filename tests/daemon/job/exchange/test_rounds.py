@@ -310,6 +310,16 @@ async def test_a_message_is_freed_when_its_last_receiver_confirms_it(opened):
             await rounds.exchange.provide(PEERS[0], first)
 
 
+async def test_an_unconfirmed_message_is_freed_while_later_ones_are_confirmed(opened):
+    async with opened(0) as rounds:
+        await rounds.play()
+        for number in range(2, rounds.exchange.lead + 4):
+            await rounds.play()
+            for peer in PEERS:
+                rounds.exchange.on_note(peer, Receipt(RUN, number))
+        assert not rounds.exchange._outbox._rounds
+
+
 async def test_a_confirmed_message_stays_for_a_neighbour_on_a_slow_connection(opened):
     async with opened(0) as rounds:
         await rounds.play(d=1000)
