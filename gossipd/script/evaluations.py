@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any
 from gossipd.script.protocol import Refused
 from gossipd.script.ranks import Ranks
 from gossipd.script.record_count import CountedMetrics, RecordCounter
+from gossipd.script.step_hooks import weak_method
 from gossipd.script.subclasses import plain
 from gossipd.script.terminal import say
 from gossipd.script.weights import modules_of
@@ -119,9 +120,9 @@ class LateEvaluations:
         self._reference: Callable[[], Callable[[], Metrics] | None] = lambda: evaluate
         if inspect.isfunction(evaluate) and not (evaluate.__closure__ or evaluate.__defaults__):
             return  # it refers only to global names
-        weak_type = weakref.WeakMethod if inspect.ismethod(evaluate) else weakref.ref
+        make_weak: Any = weak_method if inspect.ismethod(evaluate) else weakref.ref
         with contextlib.suppress(TypeError):  # an object with __slots__
-            self._reference = weak_type(evaluate)
+            self._reference = make_weak(evaluate)
 
     def answer(self) -> dict[str, Any]:
         """See `Evaluations.answer`. Raises Refused if the script has dropped the function."""

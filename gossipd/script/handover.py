@@ -7,6 +7,8 @@ step, new tensors that no optimizer has, and an optimizer that overwrites the mi
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.connection import Attachment
@@ -192,6 +194,19 @@ class Handover:
             sent[:] = mixed  # later changes are relative to this model
         self._mixing_samples = (before, self._weights.sample())
         self._idle_sample = None
+
+    @contextmanager
+    def showing_shared_model(self, attachment: Attachment) -> Iterator[None]:
+        """Give the script the learner's model within this block. All processes call this."""
+        buffers = attachment.welcome.exchanges_buffers
+        shared = attachment.segments.model if attachment.segments else None
+        own = None if shared is None else memoryview(bytearray(shared.nbytes))
+        self._weights.write(own, buffers=buffers)
+        self._weights.replace(shared, buffers=buffers)
+        try:
+            yield
+        finally:
+            self._weights.replace(own, buffers=buffers)
 
     def finish(self) -> None:
         """The job has ended, and the script has its final weights."""

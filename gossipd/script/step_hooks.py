@@ -38,7 +38,7 @@ class StepListener(Protocol):
 
 @dataclass
 class _Hook:
-    method: weakref.WeakMethod[Method]
+    method: Callable[[], Method | None]
     is_before: bool
     handle: RemovableHandle | None = None  # once it is registered
 
@@ -67,7 +67,7 @@ def hook_steps(optimizer: Any, before: Method, after: Method | None = None) -> N
     hooks = _hooks.setdefault(optimizer, [])
     for method, is_before in ((before, True), (after, False)):
         if method is not None and all(hook.method() != method for hook in hooks):
-            hooks.append(_Hook(weakref.WeakMethod(method), is_before))
+            hooks.append(_Hook(weak_method(method), is_before))
 
 
 def hook_method(optimizer: Any, name: str, before: Method, after: Method | None = None) -> None:
@@ -103,12 +103,24 @@ def hook_method(optimizer: Any, name: str, before: Method, after: Method | None 
     weakref.finalize(before.__self__, restore)
 
 
+def weak_method(method: Any) -> Callable[[], Method | None]:
+    """As `weakref.WeakMethod`, without its callback, which can print a traceback at exit."""
+    reference = weakref.ref(method.__self__)
+    function = method.__func__
+
+    def bind() -> Method | None:
+        owner = reference()
+        return None if owner is None else types.MethodType(function, owner)
+
+    return bind
+
+
 def weakly(method: Method) -> Method:
     """Make a function that calls a bound method while its object lives, and then does nothing.
     Other functions are returned as they are."""
     if not inspect.ismethod(method):
         return method
-    reference = weakref.WeakMethod(method)
+    reference = weak_method(method)
 
     def call_if_alive(*arguments: Any) -> Any:
         alive = reference()

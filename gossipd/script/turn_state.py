@@ -135,7 +135,7 @@ def handle(state: State, event: Event, steps: int) -> Transition:
         case Script.ATTACHED:
             return State(Phase.EXCHANGING, round=state.round, rounds_done=state.round), []
         case Script.WAITS:
-            phase = Phase.EXCHANGING if state.phase is Phase.ENDED else state.phase
+            phase: Phase = Phase.EXCHANGING if state.phase is Phase.ENDED else state.phase
             return replace(state, phase=phase, lag=0), []
         case Script.GREW:
             return _detached(state), [Do.DISCONNECT, Do.ATTACH]

@@ -28,7 +28,7 @@ from gossipd.script.local_steps import LocalSteps
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.preemption import is_preempted
 from gossipd.script.private_steps import PrivateTraining
-from gossipd.script.protocol import Refused, RunRefused
+from gossipd.script.protocol import Message, Refused, RunRefused
 from gossipd.script.ranks import Ranks
 from gossipd.script.requests import (
     Evaluate,
@@ -280,7 +280,7 @@ class Turns:
                 self._handover.undo()
                 self._connection.send("undone")
             case Evaluate():
-                self._connection.send("figures", **self._evaluations.answer_together())
+                self._connection.send("figures", **self._evaluate())
             case Say(reason):
                 say(reason)
             case Refuse(reason):
@@ -300,6 +300,13 @@ class Turns:
                 self._handover.leave()
             case _:
                 assert_never(effect)
+
+    def _evaluate(self) -> Message:
+        """Evaluate the round's model, which is exported: without the steps of a delay."""
+        if self._state.phase is not Phase.EXCHANGING or not self.steps.taken:
+            return self._evaluations.answer_together()
+        with self._handover.showing_shared_model(self._attachment):
+            return self._evaluations.answer_together()
 
     def _begin_turn(self, turn: Turn) -> None:
         """Leave the job and raise Refused if the script is private, and the job is not."""

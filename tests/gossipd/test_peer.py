@@ -74,6 +74,17 @@ def test_with_a_delay_the_change_is_added_to_weights_that_moved_on(learner, scri
     assert one.model["w"].tolist() == learner.ask(Snapshot())[1].tolist()
 
 
+def test_with_a_delay_the_rounds_model_is_evaluated_and_the_later_steps_are_kept(learner, script):
+    one = script(evaluate=lambda: {"accuracy": one.model["w"][0].item()})
+    learner.configure(local_steps=4, delay=2)
+    learner.round(1, theirs=zeros())
+    assert learner.ask(Evaluate())[0].accuracy == 3
+    _, sent = learner.round(2, theirs=zeros())
+    assert sent.tolist() == [-1] * 4
+    learner.finish()
+    assert one.ended().error is None
+
+
 def test_only_trainable_tensors_and_floating_buffers_travel(learner, script):
     model = nn.Sequential(nn.Linear(3, 2), nn.BatchNorm1d(2), nn.Linear(2, 1))
     model[0].requires_grad_(False)
