@@ -174,9 +174,11 @@ async def test_weighted_records_give_the_same_models(peers, algorithm, liars, go
     ],
 )
 async def test_masked_sums_of_whole_batches_give_the_same_models(
-    peers, algorithm, wire, weighting, personal
+    peers, algorithm, wire, weighting, personal, monkeypatch
 ):
-    """Daemons draw secret batches, so only whole ones can be compared."""
+    """Daemons draw secret batches, so only whole ones can be compared. Their order changes the last
+    bits, which a rounding to bfloat16 would magnify."""
+    monkeypatch.setattr("learner.training.local_training.CORRECTION_DTYPE", torch.float32)
     job = job_of(algorithm, topology="complete", wire=wire)
     job = dataclasses.replace(
         job,

@@ -5,6 +5,7 @@ import time
 
 import pytest
 import trio
+from safetensors.torch import load_file
 
 from cli.control import approval, status
 from cli.control import runs as study
@@ -440,7 +441,7 @@ async def test_a_repeat_trains_with_todays_sites_and_keeps_the_earlier_run(peers
         a, b, c = await founded(start, job, "Budapest", "Zurich")
         await finished([a, b, c])
         first, before = a.job.run, saved_runs(a.config.data_dir)[0].newest
-        model = before.read_bytes()
+        model = load_file(before)["x"].clone()
         late = await start("late", site="Oslo", **ASKS)
         await c.call("job.leave", name=first)
         await until_roster([a], Zurich="has withdrawn")
@@ -457,7 +458,7 @@ async def test_a_repeat_trains_with_todays_sites_and_keeps_the_earlier_run(peers
         for peer in (a, b, late):
             assert await rounds_of(peer) == {1, 2, 3}
             assert peer.progress.position.earlier == 3 * continues
-        assert before.read_bytes() == model
+        assert load_file(before)["x"].equal(model)
         assert await rounds_of(a, first) == {1, 2, 3}
 
 
