@@ -246,6 +246,7 @@ class _Script:
             follows_clock=not self.whole_turns,
             why_uncorrected=IS_FLOWER if self.whole_turns else uncorrected,
             reads_segment_names=True,
+            follows_plans=not self.whole_turns and self.privately is None,
             has_nesterov_momentum=has_nesterov_momentum(self.optimizers),
             optimizer=self.optimizer_settings,
         )

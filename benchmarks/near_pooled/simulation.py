@@ -14,7 +14,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from benchmarks.near_pooled.runs import METHODS, Run
+from benchmarks.near_pooled.runs import METHODS, Run, Stress
 from benchmarks.near_pooled.scripts import AnyScript, script_of
 from gossipd.script.correction import GradientCorrection
 from gossipd.script.optimizers import Optimizers
@@ -25,6 +25,7 @@ from learner.job.reading import job_from_table
 from learner.job.settings import Job
 from learner.lab import rounds
 from learner.lab.conditions import Conditions
+from learner.lab.joint import JointPeers
 from learner.lab.weights import Weights
 from learner.model.fragments import Ranges, put
 from learner.model.vector import Layout
@@ -34,7 +35,8 @@ from learner.training.local_training import Correction, Progress
 class ScriptTraining:
     """What the algorithms need of `LocalTraining`, for one script in this process."""
 
-    def __init__(self, script: AnyScript, round_steps: int) -> None:
+    def __init__(self, script: AnyScript, round_steps: int, overlap: int = 0) -> None:
+        """The script takes the first `overlap` steps of a round before it gets the mixed model."""
         model = script.model
         frozen = [name for name, weight in model.named_parameters() if not weight.requires_grad]
         self.layout = Layout.of(model, constant=frozen)
@@ -43,6 +45,9 @@ class ScriptTraining:
         self.round_steps = round_steps
         self.steps_done = 0
         self._script = script
+        self._overlap = overlap
+        self._sent: Tensor | None = None  # with an overlap, the model after the last round's steps
+        self._next_correction: memoryview | None = None
         self._correction = Correction.zeros(1, self.layout.trained)
         self._hook: GradientCorrection | None = None
 
@@ -67,18 +72,35 @@ class ScriptTraining:
             weights = self._tensors[: self.layout.parameters]
             optimizers = Optimizers(self._script.optimizers)
             self._hook = GradientCorrection(optimizers, lambda: weights, Ranks())
-        memory = None
+        self._next_correction = None
         if correction is not None:
             both = torch.cat([correction.gradient, correction.lookahead], 1)
-            memory = _memory_of(both.view(torch.uint8))
-        self._hook.begin_turn(memory)
+            self._next_correction = _memory_of(both.view(torch.uint8))
 
     def run(self, steps: int) -> None:
-        for _ in range(steps):
+        early_steps = 0 if self._sent is None else self._overlap
+        for _ in range(early_steps):
+            self._script.step()
+        if self._sent is not None:
+            self._add_mixing(self._sent)
+        if self._hook is not None:
+            self._hook.begin_turn(self._next_correction)
+        for _ in range(steps - early_steps):
             self._script.step()
         self.steps_done += steps
         for tensor, part in zip(self._tensors, self.layout.parts(self.x[0]), strict=True):
             part.copy_(tensor.detach().view_as(part))
+        self._sent = self.x.clone() if self._overlap else None
+
+    def _add_mixing(self, sent: Tensor) -> None:
+        """As in a script, the parameters get the difference, and the buffers are replaced."""
+        layout = self.layout
+        rows = zip(self._tensors, layout.parts(self.x[0]), layout.parts(sent[0]), strict=True)
+        for index, (tensor, mixed, before) in enumerate(rows):
+            if index < layout.parameters:
+                tensor.detach().add_((mixed - before).view_as(tensor))
+            else:
+                tensor.detach().copy_(mixed.view_as(tensor))
 
     def take_mean_gradient(self) -> Tensor | None:
         assert self._hook is not None
@@ -87,6 +109,11 @@ class ScriptTraining:
 
     def put(self, x: Tensor, ranges: Ranges | None = None) -> None:
         put(self.x, ranges or (slice(0, self.layout.dimension),), x)
+        if self._sent is None:
+            self.load()
+
+    def load(self) -> None:
+        """Give the script the model `x`."""
         for tensor, part in zip(self._tensors, self.layout.parts(self.x[0]), strict=True):
             tensor.detach().copy_(part.view_as(tensor))
 
@@ -108,13 +135,16 @@ def simulate(run: Run, data: Path) -> float | None:
     scripts = [script_of(run, data, owner) for owner in range(count)]
     training = {"rounds": run.rounds, "local_steps": run.local_steps}
     table = {"model": {"name": "script"}, "seed": run.seed, "training": training}
+    stress = run.conditions if run.method.startswith("scaffold") else Stress()
+    table["plan"] = {"bits": stress.bits}
     job = job_from_table(table | METHODS[run.method], source=run.method)
     leaving = random.Random(run.seed).sample(
         range(count), int(run.conditions.leaving_share * count)
     )
     leaves = tuple((job.training.rounds // 5 + 1, owner) for owner in leaving)
 
-    peers = _lockstep(job, scripts, Conditions(leaves=leaves))
+    trainers = [ScriptTraining(script, run.local_steps, stress.overlap) for script in scripts]
+    peers = _peers(job, trainers, Conditions(leaves=leaves), stress)
     try:
         for _ in range(job.training.rounds):
             peers.step()
@@ -124,16 +154,23 @@ def simulate(run: Run, data: Path) -> float | None:
             raise
         return None
     peers.merge()
+    trainers[peers.present[0]].load()
     return scripts[peers.present[0]].score()
 
 
-def _lockstep(job: Job, scripts: list[AnyScript], conditions: Conditions) -> rounds.Lockstep:
+def _peers(
+    job: Job, trainers: list[Any], conditions: Conditions, stress: Stress
+) -> rounds.Lockstep:
     """The laboratory's peers, with the scripts in the place of its built-in trainers."""
-    trainers: list[Any] = [ScriptTraining(script, job.training.local_steps) for script in scripts]
-    parts = [torch.arange(script.samples) for script in scripts]
-    weights = Weights(job, len(scripts), seed=str(job.seed))
+    parts = [torch.arange(trainer.samples[0]) for trainer in trainers]
+    weights = Weights(job, len(trainers), seed=str(job.seed))
     empty = torch.empty(0)
     no_records = Dataset(empty, empty, empty, empty, classes=0)
+    if stress.bits:
+        bits = [stress.bits] * (len(trainers) - 1) + [stress.bits / stress.slowness]
+        return JointPeers(
+            job, no_records, parts, conditions=conditions, trainers=trainers, bits=bits
+        )
     return rounds.Lockstep(
         job, no_records, parts, weights=weights, conditions=conditions, trainers=trainers
     )

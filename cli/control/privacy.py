@@ -63,6 +63,7 @@ KINDS = {
     "masked tensor": "a masked part of what a program here gave to average",
     "mean": "the result of an average, or a part of it",
     "kept mean": "the last result of an average, for a member that has asked for it",
+    "probe": "zeros, with which a partner has measured the speed of the line",
     "sketch": "a few numbers that tell whether two models are equal",
 }
 WHAT_IS_SUMMED = (

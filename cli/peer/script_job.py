@@ -18,6 +18,8 @@ from learner.job.settings import Job
 
 # The keys of [training] that a script may decide (`gossipd.script.plan`).
 PLANNED = ("rounds", "local_steps")
+# The releases whose daemons refuse a [plan].
+WITHOUT_PLANS = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.")
 
 
 def submit_job(daemon: Daemon, job: Job | None, file: Path | None) -> None:
@@ -28,10 +30,13 @@ def submit_job(daemon: Daemon, job: Job | None, file: Path | None) -> None:
         if shown["job"] is not None or daemon.call("node.status")["role"] != "founder":
             return
         job = default_script_job()
+    if daemon.call("node.info")["version"].startswith(WITHOUT_PLANS):
+        job = replace(job, leaves_plan=False)
     if shown["job"] is not None and file is not None:
         current = job_from_table(shown["job"], source="the network's job", is_posted=True)
         template = shown.get("template")
-        if template == as_submitted(job):
+        # The second is what 0.5.0 has stored of the same file.
+        if template in (as_submitted(job), as_submitted(replace(job, leaves_plan=False))):
             return
         if not (template and current.experiment.number):  # else each run is planned from the file
             chosen_keys = shown.get("chosen_keys", [])  # a daemon of 0.4.0 chooses nothing

@@ -164,6 +164,8 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
     is_closed = job.get("study", {}).get("closed")
     if is_closed:
         sends = "the model after each round, to sites of the study"
+    elif answer.get("has_plan"):
+        sends += ", or on slow lines to all members"
     if sums := answer.get("sums"):
         whom = "the study's sites" if is_closed else "all members"
         sends = f"your update after each round, masked, in slices to {whom}"

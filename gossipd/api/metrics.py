@@ -30,6 +30,15 @@ class RoundFigures(TypedDict, total=False):
     bytes_received: Annotated[int | None, "bytes of this job's messages and models from others"]
 
 
+class ExchangePlan(TypedDict):
+    """How an exchange was compressed, and overlapped with steps."""
+
+    bits: Annotated[float, "about so many a weight in this peer's message; 0 for a whole model"]
+    rounds: Annotated[int, "how many rounds were trained since the exchange before"]
+    overlap: Annotated[int, "the steps that were taken during the exchange"]
+    slowest: Annotated[str | None, "the id of a member whose line is far slower than the others'"]
+
+
 class RoundMetrics(RoundFigures):
     """A round has ended, with these metrics."""
 
@@ -57,6 +66,10 @@ class RoundMetrics(RoundFigures):
     step_scale: NotRequired[
         Annotated[float, "the factor by which their change was scaled for that"]
     ]
+    steps_s: NotRequired[
+        Annotated[float, "a script's seconds in its steps since the last exchange"]
+    ]
+    plan: NotRequired[Annotated[ExchangePlan, "unless it is that of a job without a plan"]]
 
 
 class StoredRound(RoundMetrics):

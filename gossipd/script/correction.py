@@ -83,11 +83,12 @@ class GradientCorrection:
         Of several processes, only the first has it. It must not change until `write_mean`.
 
         A script that takes no step between `write_mean` and this call can pass its segments as
-        `in_place`, the same ones until `end`."""
+        `in_place`, the same ones until `end` or until it passes none."""
         import torch
 
         weights = self._parameters()
-        if list(self._slots) != list(map(id, weights)):
+        has_left_place = self._is_in_place and in_place is None
+        if has_left_place or list(self._slots) != list(map(id, weights)):
             with torch.inference_mode(False), torch.no_grad():  # later steps change the sums
                 self._make_slots(weights, in_place)
         if self._is_in_place or not self._is_written:

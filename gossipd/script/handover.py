@@ -55,6 +55,7 @@ class Handover:
         )
         self._ranks = ranks
         self._correction: GradientCorrection | None = None  # once a learner asks for it
+        self._has_lag = False  # whether a turn has had one; until then `sent` takes no memory
         self._check_replaced()
 
     @property
@@ -71,6 +72,7 @@ class Handover:
 
     def on_attached(self, attachment: Attachment) -> None:
         """A learner has welcomed the script."""
+        self._has_lag = False
         if attachment.welcome.has_guard:
             self._recovery.on_attached(attachment)
         if attachment.welcome.has_secure_aggregation:
@@ -142,14 +144,24 @@ class Handover:
             return
         if self._unshared_watcher is not None:
             self._unshared_watcher.after_turn()
-        if segments.sent is not None:
-            segments.sent[:] = segments.model
+        if (sent := self._sent(attachment)) is not None:
+            sent[:] = segments.model
         if not has_moved and not self._has_moved:
             say(
                 f"{steps} steps have changed no weight. Call peer.step() after"
                 " loss.backward() and optimizer.step(), and attach the model that they train"
             )
         self._has_moved = self._has_moved or has_moved
+
+    def expect_lag(self, attachment: Attachment) -> None:
+        """From this turn on, the script may take steps between a snapshot and `apply`."""
+        segments = attachment.segments
+        if not self._has_lag and segments is not None and segments.sent is not None:
+            segments.sent[:] = segments.model
+        self._has_lag = True
+
+    def _sent(self, attachment: Attachment) -> memoryview | None:
+        return attachment.segments.sent if attachment.segments and self._has_lag else None
 
     def take_correction(self, attachment: Attachment, *, is_zero: bool) -> None:
         """A turn begins: correct its gradients, if the learner asks for that."""
@@ -164,7 +176,7 @@ class Handover:
         elif segments.correction is None:  # a daemon of release 0.5.0
             self._correction.begin_turn(None if is_zero else segments.gradient)
         else:
-            in_place = segments if segments.sent is None else None
+            in_place = None if self._has_lag else segments
             self._correction.begin_turn(None if is_zero else segments.correction, in_place=in_place)
 
     def end_correction(self) -> None:
@@ -179,7 +191,7 @@ class Handover:
         segments = attachment.segments
         buffers = attachment.welcome.exchanges_buffers
         mixed = segments.model if segments is not None else None
-        sent = segments.sent if segments is not None else None
+        sent = self._sent(attachment)
         before = self._weights.sample()
         with moving_along(self._optimizers):
             if keeps_steps and changed is not None:

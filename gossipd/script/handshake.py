@@ -57,6 +57,8 @@ class Hello:
     why_uncorrected: str | None = None
     """Why `scaffold` cannot correct the script's gradients; '' if it can."""
     reads_segment_names: bool = False
+    follows_plans: bool = False
+    """Whether the script can take turns of several rounds, with a delay that changes."""
     has_nesterov_momentum: bool = False
     optimizer: dict[str, str] = field(default_factory=dict)
     """The settings of its optimizers, by name."""
@@ -156,6 +158,7 @@ _HELLO_KEYS: _Keys = {
     "by_clock": ("follows_clock", bool),
     "uncorrected": ("why_uncorrected", str),
     "named_segments": ("reads_segment_names", bool),
+    "plans": ("follows_plans", bool),
     "nesterov": ("has_nesterov_momentum", bool),
     "optimizer": ("optimizer", _to_texts),
 }

@@ -13,6 +13,7 @@ from gossipd.script.protocol import Message
 from gossipd.script.ranks import Ranks
 from gossipd.script.requests import Snapshot, Turn
 from gossipd.script.step_counter import StepCounter
+from gossipd.script.step_times import StepTimes
 
 
 class LocalSteps:
@@ -20,6 +21,7 @@ class LocalSteps:
 
     def __init__(self, handover: Handover, optimizers: Optimizers | None, ranks: Ranks) -> None:
         self.steps = StepCounter(optimizers, ranks)
+        self.times = StepTimes()
         self.losses = Losses()
         self.metrics = ReportedMetrics()
         self._handover = handover
@@ -33,7 +35,10 @@ class LocalSteps:
 
     def begin_turn(self, attachment: Attachment, turn: Turn) -> None:
         """Prepare the optimizers and the guard. The weights are the mixed ones."""
-        self.steps.per_turn = turn.steps
+        self.steps.per_round = turn.steps
+        self.steps.per_turn = turn.total_steps
+        if turn.delay:
+            self._handover.expect_lag(attachment)
         if turn.discards and self._optimizers is not None:
             drop_momentum(self._optimizers.all)
         if turn.mu and self._optimizers is not None:
@@ -50,6 +55,7 @@ class LocalSteps:
 
     def after_step(self) -> None:
         """Complete a step, before anything reads its weights."""
+        self.times.end_step()
         if self.steps.taken:
             self._handover.after_step()
             self._step_scaler.after_step()
@@ -87,9 +93,12 @@ class LocalSteps:
         loss, named_losses = self.losses.take()
         finite = not steps or self._handover.are_finite(attachment)
         sizes = self._handover.measure(attachment) if steps else None
+        steps_s, step_s = self.times.take(self.steps.taken)
         done = {
             "steps": steps,
             "loss": loss if steps else None,
+            "steps_s": steps_s,
+            "step_s": step_s,
             "first_loss": first_loss,
             "sizes": sizes,
             "judged": guard.has_judged,
@@ -121,6 +130,7 @@ class LocalSteps:
 
     def forget_steps(self) -> None:
         """Count steps and losses from zero."""
+        self.times.take(0)
         self.steps.taken = 0
         self.losses = Losses()
 

@@ -13,6 +13,7 @@ From the script:
 - done: the turn is over.
   - `steps`: how many it had, perhaps 0 if the script `ends`;
   - `loss`, `first_loss`: the mean and the first loss, or null. `figures`: the script's metrics;
+  - `steps_s`, `step_s`: the seconds in all its steps, and in a usual one;
   - `finite`: whether all weights are finite;
   - `ends`: whether the script trains no further;
   - `samples`: the size of its training set from now on, or 0 if that is unchanged;
@@ -34,6 +35,7 @@ From the learner:
 - refuse: `reason`;
 - turn: do `steps` optimizer steps in round `round` of `rounds`.
   - `delay`: take in the next model after so many steps;
+  - `span` > 0: the turn follows a plan, and has so many rounds of `steps`, from `round` on;
   - `noise`, `clip`: in a private job, the noise relative to the clipping norm, and that norm;
   - `mu` > 0: replace the optimizer's momentum first (`gossipd.script.momentum`);
   - `discards`: the last turn was undone, so drop the optimizer's momentum;

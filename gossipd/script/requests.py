@@ -16,6 +16,7 @@ class Turn:
     rounds: int
     steps: int
     delay: int
+    span: int = 0
     noise: float = 0.0
     clip: float = 0.0
     mu: float = 0.0
@@ -25,6 +26,16 @@ class Turn:
     judges: bool = False
     norm: float = 0.0
     corrected: bool = False
+
+    @property
+    def last_round(self) -> int:
+        """The round with which the turn ends."""
+        return self.round + max(1, self.span) - 1
+
+    @property
+    def total_steps(self) -> int:
+        """The steps of all its rounds."""
+        return self.steps * max(1, self.span)
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,8 +20,10 @@ class StepCounter:
     def __init__(self, optimizers: Optimizers | None, ranks: Ranks) -> None:
         self.taken = 0
         """The steps since the weights were last handed in."""
+        self.per_round = 1
+        """The job's steps in a round. By the clock, learning rate schedules count so many."""
         self.per_turn = 1
-        """The job's steps in a turn. By the clock, learning rate schedules count so many."""
+        """The same for a turn, which a plan may give several rounds."""
         self.borrowed = 0
         """The steps that extended turns have taken from the next ones."""
         self.is_extended = False
@@ -64,7 +66,7 @@ class StepCounter:
             in_turn = -self._deadline.steps_beyond(self.taken) if is_complete else 1
             return in_turn, math.inf
         in_turn = self.per_turn - self.borrowed - self.taken
-        return in_turn, in_turn + later_rounds * self.per_turn
+        return in_turn, in_turn + later_rounds * self.per_round
 
     def end_turn(self) -> None:
         """Count from 0 again, and carry the extra steps over to the next turn."""

@@ -3,7 +3,8 @@
 Theory of operation. The learner gives the script a turn. After its steps, the script offers their
 result, and the learner asks for a *snapshot* of the weights, which it mixes with the neighbours'.
 The script *applies* the mixed model `lag` steps after the snapshot, and waits for it there if it
-has to. So waiting for each exchange is a lag of zero, and `training.delay` is a longer one.
+has to. So waiting for each exchange is a lag of zero, and `training.delay` or a plan's
+overlap is a longer one.
 
     DETACHED ─Attached→ EXCHANGING ─Turn→ TRAINING ─TurnDone→ OFFERING ─Snapshot, Undo→ EXCHANGING
                                           TRAINING ─TurnDone, ends→ ENDING ─Snapshot, Undo→ ENDED
@@ -57,6 +58,7 @@ class State:
 
     phase: Phase = Phase.DETACHED
     round: int = 0
+    """The last one of the turn."""
     rounds_done: int = 0
     lag: int = 0
     """The steps between a snapshot and the use of its result."""
@@ -165,7 +167,7 @@ def handle(state: State, event: Event, steps: int) -> Transition:
 def _answer(state: State, request: Request | None) -> Transition:
     match request:
         case Turn():
-            state = replace(state, round=request.round, rounds_done=request.round - 1)
+            state = replace(state, round=request.last_round, rounds_done=request.round - 1)
             state = replace(state, phase=Phase.TRAINING, lag=request.delay, is_turn_new=True)
             return state, [request]
         case Snapshot() | Undo():

@@ -98,6 +98,7 @@ class Turns:
         self._privately = privately
         self._end_warnings = end_warnings
         self._on_left = on_left
+        self._is_planned = False  # the turn; its exchange need not come with the end of a round
         self._run_steps = 0  # the last value of `steps_done`
         self._polled_at = time.monotonic()
 
@@ -126,13 +127,14 @@ class Turns:
             self._poll()
         is_done = self.has_done_turn()
         if self._is_attached:
-            self.local.ask_guard(later_rounds=self._peer.rounds - self._peer.round, is_done=is_done)
+            self.local.ask_guard(later_rounds=self._later_rounds, is_done=is_done)
         if is_done and self._handover.guard.is_waiting:
             self.steps.is_extended = True
         elif is_done:
             self._offer()
             while self.steps.borrowed and self.has_done_turn():  # all its steps were borrowed
                 self._offer()
+        self._count_round()
         self._handle(Script.STEPPED)
 
     def end_turn(self, samples: int) -> None:
@@ -197,14 +199,27 @@ class Turns:
             return self.steps.taken
         if self._peer.finished:
             return self._run_steps
+        # A peer may have to repeat a round, but schedules must not go back.
+        self._run_steps = min(self._peer.steps, max(self._run_steps, self._position))
+        return self._run_steps
+
+    @property
+    def _position(self) -> int:
+        state = self._state
         if self.steps.is_by_clock and state.rounds_done < state.round:
             in_turn = (self.steps.per_turn - 1) // 2
         else:
             in_turn = self.steps.position_in_turn()
-        position = state.rounds_done * self.steps.per_turn + in_turn
-        # A peer may have to repeat a round, but schedules must not go back.
-        self._run_steps = min(self._peer.steps, max(self._run_steps, position))
-        return self._run_steps
+        return state.rounds_done * self.steps.per_round + in_turn
+
+    @property
+    def _later_rounds(self) -> int:
+        return self._peer.rounds - self._state.round
+
+    def _count_round(self) -> None:
+        """Keep `peer.round` what it would be without a plan: that of the next step."""
+        if self._is_planned and self._state.phase in (Phase.TRAINING, Phase.EXCHANGING):
+            self._peer.round = min(self._peer.rounds, self._position // self.steps.per_round + 1)
 
     def warn_if_plan_is_longer(self, planned_steps: int) -> None:
         """Tell the owner at the beginning if the job ends before the script's own plan."""
@@ -250,11 +265,12 @@ class Turns:
 
     def _receive(self, *, wait: bool) -> bool:
         """Handle the next message. Returns False if there is none, or it is too early for it."""
-        if (event := self._state.held) is None:
-            if (message := self._connection.receive(wait=wait)) is None:
-                return False
-            event = read_request(message)
-        self._handle(event)
+        with self.local.times.paused():
+            if (event := self._state.held) is None:
+                if (message := self._connection.receive(wait=wait)) is None:
+                    return False
+                event = read_request(message)
+            self._handle(event)
         return self._state.held is None
 
     def _handle(self, event: Event) -> None:
@@ -314,9 +330,13 @@ class Turns:
         self._peer.rounds = turn.rounds
         self._peer.round_s = turn.seconds
         self._peer.steps = turn.rounds * turn.steps
-        if turn.round == turn.rounds > 1:
-            self._end_warnings.on_last_round(steps=turn.steps, seconds=turn.seconds)
+        has_plan = turn.span > 0 and not turn.seconds
+        self._is_planned = has_plan and (turn.span > 1 or turn.delay > 0 or self.steps.taken > 0)
+        if turn.last_round == turn.rounds > 1:
+            steps_left = turn.total_steps - (self.steps.taken if has_plan else 0)
+            self._end_warnings.on_last_round(steps=steps_left, seconds=turn.seconds)
         self.local.begin_turn(self._attachment, turn)
+        self._count_round()
         if self._privately is not None:
             self._handle(Script.WAITS)  # daemons of release 0.1.0 give it a delay, too
             try:

@@ -38,9 +38,10 @@ class Round:
     def __init__(self, algorithm: Algorithm) -> None:
         self.algorithm = algorithm
 
-    def snapshot(self, round: int, *, copy: bool = True) -> Vector:
+    def snapshot(self, round: int, *, copy: bool = True, span: int = 1) -> Vector:
         """Take the steps of a round, and return the messages [n, m], which are valid until `apply`.
-        Without `copy` they may be the models themselves."""
+        Without `copy` they may be the models themselves. The steps may be those of a `span` of
+        rounds, of which `round` is the last."""
         if copy or not is_built_in(self.algorithm):  # a class from outside may not know `copy`
             return self.algorithm.message(round)
         return self.algorithm.message(round, copy=False)

@@ -37,7 +37,7 @@ from torch.nn.functional import pad
 
 from learner.aggregation.pieces import Chain, Computed, Vector, dense, pieces, read, shifted
 from learner.algorithms.base import Algorithm, Memory, is_built_in
-from learner.algorithms.round import Round, edit_pieces, places
+from learner.algorithms.round import Place, Round, edit_pieces, places
 from learner.algorithms.scaffold_evidence import (
     RISE,
     Limits,
@@ -110,7 +110,7 @@ class Scaffold(Algorithm):
             return state | {
                 name: state[name].clone() for name in state if name.startswith("memory.")
             }
-        return _without(state, "memory.gradient")  # a resumed round does not read it
+        return without(state, "memory.gradient")  # a resumed round does not read it
 
     def restore(self, state: dict[str, Tensor]) -> None:
         super().restore(state)
@@ -154,10 +154,10 @@ class ScaffoldRound(Round):
 
     # Before the exchange.
 
-    def snapshot(self, round: int, *, copy: bool = True) -> Vector:
+    def snapshot(self, round: int, *, copy: bool = True, span: int = 1) -> Vector:
         """The message is never a copy: it reads the model, the gradient and the correction."""
         algorithm = self.algorithm
-        self._begin(round)
+        self._begin(round - span + 1)
         self._corrected.correct_by(self._correction())
         algorithm._take_steps()  # noqa: SLF001 (derived classes may use any public name)
         gradient = self._corrected.take_mean_gradient()
@@ -168,14 +168,14 @@ class ScaffoldRound(Round):
             return Chain([*model, (count, torch.zeros(()).expand(len(algorithm.x), count))])
         has_tracker = self._keep_gradient(gradient, round)
         tracker = self._own_tracker()
-        norm = _norm(tracker[part] for part in pieces(0, self._weight_count))
+        norm = norm_of(tracker[part] for part in pieces(0, self._weight_count))
         log_norm = has_tracker * (norm + TINY).log()
         scalars = pad(torch.cat([has_tracker, log_norm], 1), (len(algorithm.scalars) - 2, 0))
         return Chain([*model, (len(algorithm.scalars), scalars), (self._weight_count, tracker)])
 
     def _begin(self, round: int) -> None:
         """Keep the weights from which the round starts."""
-        memory = _without(self.algorithm.memory, *OF_THE_MESSAGE)
+        memory = without(self.algorithm.memory, *OF_THE_MESSAGE)
         head_start = memory.pop("ahead.change", None)
         if "round" in memory and not 0 <= round - int(memory["round"][0]) <= MAX_AGE:
             memory = {}
@@ -202,7 +202,7 @@ class ScaffoldRound(Round):
     def _keep_gradient(self, gradient: Tensor, round: int) -> Tensor:
         """Keep the mean gradient until `apply`. Returns whether it is sound, [n, 1] of 1 or 0."""
         gradient = self._weights_in(gradient)
-        norm = _norm([gradient]).nan_to_num(math.inf, math.inf)
+        norm = norm_of([gradient]).nan_to_num(math.inf, math.inf)
         usual = self.algorithm.memory.get("norm", norm).cpu()
         usual = torch.where(usual > 0, usual, norm)
         is_sound = norm.isfinite() & (norm <= MAX_JUMP * usual)
@@ -236,7 +236,7 @@ class ScaffoldRound(Round):
 
     def apply(self, mixed: Vector) -> None:
         algorithm = self.algorithm
-        memory = _without(algorithm.memory, "start", *OF_THE_MESSAGE)
+        memory = without(algorithm.memory, "start", *OF_THE_MESSAGE)
         is_incomplete = False
         if "gradient" in algorithm.memory:
             trackers, limits = self._survey(mixed)
@@ -265,22 +265,22 @@ class ScaffoldRound(Round):
                 mean[:, place.in_model] = piece
                 yield piece
 
-        norm = _norm(mix_trackers())
+        norm = norm_of(mix_trackers())
         share = self._read(mixed, HAS_GRADIENT, slice(0, 1))
         # A tracker far above the others raises their mean, but hardly their geometric mean.
         geometric_norm = (self._read(mixed, LOG_NORM, slice(0, 1)) / (share + TINY)).exp()
         is_sound = memory["has_tracker"].cpu() * (norm <= MAX_JUMP * geometric_norm)
 
         history = self._history()
-        kept = KEPT * _sample(history["correction"])
-        mean_gradient = _sample(self._weights_in(mean))
-        change = mean_gradient - share * (_sample(memory["gradient"]) + kept)
+        kept = KEPT * sample_of(history["correction"])
+        mean_gradient = sample_of(self._weights_in(mean))
+        change = mean_gradient - share * (sample_of(memory["gradient"]) + kept)
         has_partner = change.norm(dim=1) > ALONE * mean_gradient.norm(dim=1)
         is_used = is_sound * has_partner[:, None]
         limits = judge_model(
             memory,
-            start=_sample(memory["start"]),
-            momentum=_sample(history["momentum"]),
+            start=sample_of(memory["start"]),
+            momentum=sample_of(history["momentum"]),
             correction=kept + is_used * change,
             mean_gradient=is_used * mean_gradient,
         )
@@ -303,8 +303,8 @@ class ScaffoldRound(Round):
             if part.start >= self._weight_count:  # averaged buffers
                 x.copy_(mixed_x)
                 continue
-            stored = {name: history[name][:, part] for name in HISTORY}
-            correction, gain, momentum, beta = (piece.to(x.dtype) for piece in stored.values())
+            stored = {name: history[name][:, part] for name in ("correction", "momentum", "beta")}
+            correction, momentum, beta = (piece.to(x.dtype) for piece in stored.values())
             mean_gradient = trackers.mean[:, place.in_model].to(x.dtype)
 
             drift = x - mixed_x
@@ -315,22 +315,49 @@ class ScaffoldRound(Round):
             stored["beta"].copy_(beta.clamp_(max=limits.max_beta))
             stored["momentum"].copy_(move)
 
-            gradient = gradients[:, part]
-            next_correction = torch.addcmul(mean_gradient, gradient, of_gradient)
+            next_correction = torch.addcmul(mean_gradient, gradients[:, part], of_gradient)
             next_correction.addcmul_(correction, of_correction)
-            update_gain(
-                gain,
+            self._renew_correction(
+                history,
+                place,
+                limits,
                 correction=correction,
                 next_correction=next_correction,
                 drift=drift,
                 joint_step=joint_step,
-                own_gradient=gradient,
                 mean_gradient=mean_gradient,
             )
-            stored["gain"].copy_(gain.mul_(limits.gain_factor))
-            stored["correction"].copy_(next_correction)
-            cap = gradient.abs().mul_(CAP)
-            history["capped"][:, place.in_model] = next_correction.clamp_(-cap, cap).mul_(gain)
+
+    def _renew_correction(
+        self,
+        history: Memory,
+        place: Place,
+        limits: Limits,
+        *,
+        correction: Tensor,
+        next_correction: Tensor,
+        drift: Tensor,
+        joint_step: Tensor,
+        mean_gradient: Tensor,
+    ) -> None:
+        """Store a piece of the next correction, its gain, and what the steps get of it. The
+        tensors are those of `update_gain`."""
+        part = place.in_message
+        gradient = self.algorithm.memory["gradient"][:, part].cpu()
+        gain = history["gain"][:, part].to(gradient.dtype)
+        update_gain(
+            gain,
+            correction=correction,
+            next_correction=next_correction,
+            drift=drift,
+            joint_step=joint_step,
+            own_gradient=gradient,
+            mean_gradient=mean_gradient,
+        )
+        history["gain"][:, part] = gain.mul_(limits.gain_factor)
+        history["correction"][:, part] = next_correction
+        cap = gradient.abs().mul_(CAP)
+        history["capped"][:, place.in_model] = next_correction.clamp_(-cap, cap).mul_(gain)
 
     def apply_late(self, share: float | Tensor, mine: Vector, theirs: Vector) -> None:
         """Only the models are exchanged. In the laboratory, the other peers' `share` is 0."""
@@ -388,7 +415,7 @@ class ScaffoldRound(Round):
         return history | {"capped": capped if self._in_place else torch.zeros_like(capped)}
 
 
-def _norm(parts: Iterable[Tensor]) -> Tensor:
+def norm_of(parts: Iterable[Tensor]) -> Tensor:
     """Return each peer's Euclidean norm, [n, 1], from the pieces of the vectors."""
     with torch.inference_mode():
         norms = [torch.linalg.vector_norm(piece, dim=1) for piece in parts]
@@ -396,7 +423,7 @@ def _norm(parts: Iterable[Tensor]) -> Tensor:
     return norm
 
 
-def _sample(values: Tensor) -> Tensor:
+def sample_of(values: Tensor) -> Tensor:
     """Copy evenly spaced columns of [n, w], as float32 on the CPU."""
     count = values.shape[1]
     if count <= SAMPLE_VALUES:
@@ -409,5 +436,5 @@ def _sampled_columns(count: int) -> Tensor:
     return torch.arange(SAMPLE_VALUES) * count // SAMPLE_VALUES
 
 
-def _without(memory: Memory, *names: str) -> Memory:
+def without(memory: Memory, *names: str) -> Memory:
     return {name: tensor for name, tensor in memory.items() if name not in names}

@@ -78,6 +78,13 @@ def update_beta(beta: Tensor, *, momentum: Tensor, mean_gradient: Tensor) -> Non
     beta.add_(descends, alpha=RISE)
 
 
+def update_sparse_beta(beta: Tensor, *, momentum: Tensor, mean_gradient: Tensor) -> None:
+    """Do `update_beta` for a compressed mean gradient, whose zeros are no evidence."""
+    slope = (mean_gradient * momentum).sign_()
+    beta.addcmul_(beta, slope.relu(), value=-BACK_OFF)
+    beta.sub_(slope.clamp_(max=0), alpha=RISE)
+
+
 @dataclass(frozen=True, slots=True)
 class Limits:
     """What the tests of the whole model allow, [n, 1] each, and the `memory` for the next ones."""

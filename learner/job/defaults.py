@@ -65,6 +65,8 @@ def as_submitted(job: Job) -> dict[str, Any]:
         algorithm = table.pop("algorithm")
         if job.algorithm_keys:
             table["algorithm"] = {key: algorithm[key] for key in job.algorithm_keys}
+    if job.leaves_plan:
+        table["plan"] = {}
     plain: dict[str, Any] = json.loads(json.dumps(table))  # with lists in place of tuples
     return plain
 

@@ -42,6 +42,7 @@ from learner.job.edges import FORM, check_edges, edges_of
 from learner.job.references import is_code_reference
 from learner.job.sections.experiment import check_experiment
 from learner.job.sections.model import check_intercepts
+from learner.job.sections.plan import check_plan
 from learner.job.sections.study import check_study
 from learner.job.secure_sums import check_secure_sums, with_defaults
 from learner.job.settings import FEW_A_ROUND, MODELS, Algorithm, Gossip, Job
@@ -115,7 +116,19 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
         table = {**table, "data": {"source": OWN, **target_given_by(data["columns"]), **data}}
     table = with_defaults(table)
     job = parse(Job, table, source=source, check=_check_posted if is_posted else _check_new)
-    return replace(job, algorithm_keys=algorithm_keys)
+    leaves_name = algorithm_keys is not None and "name" not in algorithm_keys
+    return replace(
+        job, algorithm_keys=algorithm_keys, leaves_plan=leaves_name and _leaves_plan(table)
+    )
+
+
+def _leaves_plan(table: dict[str, Any]) -> bool:
+    """Whether a valid table says nothing about the exchange. An empty [plan] says so too, which
+    `learner.job.defaults.as_submitted` needs for a table with all keys."""
+    if "plan" in table:
+        return not table["plan"]
+    names_steps = {"local_steps", "delay"} & table.get("training", {}).keys()
+    return not names_steps and "wire" not in table.get("gossip", {})
 
 
 def _is_complete(algorithm: dict[str, Any]) -> bool:
@@ -281,6 +294,7 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
     problems += check_experiment(job.experiment, source, trains_script=job.trains_script)
     problems += check_delay(job, source)
     problems += check_clock(job, source)
+    problems += check_plan(job, source)
     problems += check_scaling(job, source)
     problems += check_privacy(job, source)
     problems += check_secure_sums(job, source)

@@ -24,6 +24,7 @@ from learner.job.references import call, is_code_reference
 from learner.job.sections.data import AUGMENTATIONS, Data, Partition
 from learner.job.sections.experiment import Experiment
 from learner.job.sections.model import AS_RELEASED, BY_OUTPUTS, MODELS, Model
+from learner.job.sections.plan import PlanSettings
 from learner.job.sections.statistics import Statistics
 from learner.job.sections.study import Study
 from learner.job.sections.training import Privacy, Training
@@ -327,9 +328,12 @@ class Job:
     study: Study = section(Study)
     statistics: Statistics = section(Statistics)
     experiment: Experiment = section(Experiment)
+    plan: PlanSettings = section(PlanSettings)
     # The keys that the file of a job for scripts has in [algorithm] (`learner.job.defaults`). None
     # for other jobs, and for a posted job or its copy, which has all of them.
     algorithm_keys: tuple[str, ...] | None = found(None)
+    # Whether that file leaves the exchange to gossipd as well.
+    leaves_plan: bool = found(False)
 
     @property
     def has_statistics(self) -> bool:

@@ -24,6 +24,7 @@ from learner.job.wires import chosen, with_wire
 from learner.lab.clock import Asynchronous
 from learner.lab.conditions import Conditions
 from learner.lab.federated import Federated, Federation
+from learner.lab.joint import JointPeers, has_joint_model
 from learner.lab.liars import Liars
 from learner.lab.rounds import Lockstep, distance
 from learner.lab.sums import MaskedSums, check_simulated
@@ -68,8 +69,8 @@ class Snapshot:
 @dataclass(slots=True)
 class Outcome:
     """The result of a run. `models_sent`: the length of all messages of one peer, in models;
-    `error`: why it ended early, or ''; `threads`: torch's. `bytes_sent`, with secure aggregation
-    only: the most that a peer has sent to all others together.
+    `error`: why it ended early, or ''; `threads`: torch's. `bytes_sent`, only with secure aggregation
+    or a plan: the most that a peer has sent to all others together.
 
     After the last round, `metrics` has the mean of each figure over the peers, and `constant` the
     figures of the constant answer; `main` names the one that matters most. `warning` says why the
@@ -177,7 +178,7 @@ def run(
         _train(peers, outcome, snapshots, on_round)
         sent = peers.round * peers.vectors_sent
         outcome.models_sent = math.ceil(sent / job.gossip.fragments) if kind == "gossip" else sent
-        if isinstance(peers, MaskedSums):
+        if isinstance(peers, MaskedSums | JointPeers):
             outcome.bytes_sent = max(peers.bytes_sent)
         if not outcome.error:
             _finish(peers, outcome)
@@ -293,6 +294,12 @@ def build(
     if job.privacy.secure_aggregation and kind == "gossip":
         check_simulated(conditions, liars)
         return MaskedSums(job, dataset, parts, conditions=conditions, device=used)
+    if kind == "gossip" and has_joint_model(job, len(parts)):
+        if liars.active or conditions.slow:
+            raise LearnerError(
+                "job", "plan.bits is not simulated with liars or slow lines; leave one of them out"
+            )
+        return JointPeers(job, dataset, parts, conditions=conditions, device=used)
     alone = kind in ("local", "centralized")
     liars = Liars() if alone else liars
     weights: Mixing = NoMixing(len(parts))

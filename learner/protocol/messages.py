@@ -45,7 +45,18 @@ from learner.protocol.privacy import (
     PrivacyPlanned,
 )
 from learner.protocol.records import CompareRecords, Difference, RecordsCompared
-from learner.protocol.rounds import LocalDone, Meet, Met, Mix, Mixed, RanAhead, RunAhead, RunLocal
+from learner.protocol.rounds import (
+    Encode,
+    Encoded,
+    LocalDone,
+    Meet,
+    Met,
+    Mix,
+    Mixed,
+    RanAhead,
+    RunAhead,
+    RunLocal,
+)
 from learner.protocol.scripts import AwaitScript, ScriptAttached, ScriptTold, TellScript
 from learner.protocol.sums import DescribeJoint, SumCommand, SumReply, Term
 from learner.protocol.totals import Compute, Computed, ReadRows, RowsRead, TakeTotal
@@ -82,6 +93,8 @@ __all__ = [
     "Configure",
     "Configured",
     "CountPrivacy",
+    "Encode",
+    "Encoded",
     "Evaluate",
     "Evaluated",
     "Export",
@@ -166,13 +179,13 @@ Command = (
     Configure | RunLocal | GoOn | Mix | Meet | Bootstrap | Snapshot | Evaluate | Export | Import
     | SaveCheckpoint | AwaitScript | TellScript | PlanPrivacy | Attack | OfferMerge | Merge | Judge
     | RunAhead | Finish | HashModel | CountPrivacy | SumCommand | ReadRows | Compute | TakeTotal
-    | CompareRecords | MeanCommand
+    | CompareRecords | MeanCommand | Encode
 )  # fmt: skip
 Reply = (
     Configured | LocalDone | Working | Mixed | Met | Bootstrapped | SnapshotTaken | Evaluated
     | Exported | Imported | CheckpointSaved | ScriptAttached | ScriptTold | PrivacyPlanned
     | Attacked | MergeOffered | Merged | Judged | RanAhead | Finished | Failed | ModelHashed
-    | PrivacyCounted | SumReply | RowsRead | Computed | RecordsCompared | MeanStepDone
+    | PrivacyCounted | SumReply | RowsRead | Computed | RecordsCompared | MeanStepDone | Encoded
 )  # fmt: skip
 Message = Command | Reply
 

@@ -16,6 +16,9 @@ class RunLocal:
     neighbours for which an attacker forges messages. `rests`: do no optimizer step. `records`: the
     training records of all `sites`; both are 0 if sites do not tell them (`learner.job.sizes`).
     `effective_steps`: as how many steps a round by the clock counts, 0 if no pace is known.
+
+    If the round `is_planned`, LocalDone has no payload, and Encode follows. A script then takes the
+    steps of `span` rounds, of which `round` is the last, and `overlap` more during the exchange.
     """
 
     round: int
@@ -25,6 +28,9 @@ class RunLocal:
     records: int = 0
     sites: int = 0
     effective_steps: int = 0
+    is_planned: bool = False
+    span: int = 1
+    overlap: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +43,9 @@ class LocalDone:
     only mix; `samples`: its training records now, 0 for other trainers. By the clock, the steps
     count as `effective_steps`, for which their change was multiplied by `scale`. `outlier`: what
     the owner has to know of `training.guard`. Steps that it has held back are not in `steps`.
-    `can_evaluate` is false for a script without `evaluate`."""
+    `can_evaluate` is false for a script without `evaluate`. A script tells its seconds in all
+    steps (`steps_s`) and in a usual one (`step_s`), and whether it `follows_plan`s with a span or
+    an overlap. `base`: as in Mixed."""
 
     round: int
     loss: float | None
@@ -50,6 +58,28 @@ class LocalDone:
     scale: float = 1.0
     outlier: OwnerMessage = NO_MESSAGE
     can_evaluate: bool = True
+    steps_s: float = 0.0
+    step_s: float = 0.0
+    follows_plan: bool = False
+    base: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Encode:
+    """Make the message of a planned round: changes of the joint model with about so many `bits` a
+    weight, or for 0 the whole message. `is_last`: of the run. Answered by Encoded."""
+
+    round: int
+    bits: float = 0.0
+    is_last: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Encoded:
+    """Payload: the message. It has changes of the `base` with this digest, or is whole for ''."""
+
+    base: str
+    seconds: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +111,9 @@ class Mix:
 
     `counts`: the round is complete. Otherwise this peer is cut off from the others, and does the
     round's work again. `judged`: the sender whose message a following Judge is about.
+
+    With an `own_place`, the mean is the next joint model (`learner.exchange.joint_model`). All
+    messages then have the form of this peer's, which comes at that index among the senders.
     """
 
     round: int
@@ -92,6 +125,7 @@ class Mix:
     copies: tuple[str, ...] = ()
     counts: bool = True
     judged: str = ""
+    own_place: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +135,8 @@ class Mixed:
     `change` is the relative change of the model in this round, None unless the job needs it; `loss`
     the mean training loss of steps after mixing, None without any. `weights`: the final weight of
     each vector in the inbox (0: rejected by the rule), None for rules that work coordinate by
-    coordinate. `rejected`: the indices of vectors with NaN or infinity."""
+    coordinate. `rejected`: the indices of vectors with NaN or infinity. `base`: the digest of what
+    the next changes would refer to, '' without a joint model."""
 
     round: int
     loss: float | None
@@ -110,6 +145,7 @@ class Mixed:
     distance: float | None
     weights: tuple[float, ...] | None
     rejected: tuple[int, ...]
+    base: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ from gossipd.script.protocol import VERSION, Message
 from gossipd.script.segments import released_names, segment_names
 from learner.errors import LearnerError
 from learner.job.algorithms import QUASI_GLOBAL, SCAFFOLD
+from learner.job.sections.plan import may_have_plan
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 from learner.script.by_clock import check_follows_clock
@@ -118,6 +119,7 @@ def make_welcome(job: Job, hello: Hello, *, part: int, needs_weights: bool) -> W
     """Accept a script. With `needs_weights`, the run begins with the script's weights."""
     corrects = job.algorithm.name == SCAFFOLD and not why_uncorrected(job, hello)
     list_names = segment_names if hello.reads_segment_names else released_names
+    has_delay = job.training.delay > 0 or (hello.follows_plans and may_have_plan(job))
     return Welcome(
         pid=os.getpid(),
         part=part,
@@ -125,7 +127,7 @@ def make_welcome(job: Job, hello: Hello, *, part: int, needs_weights: bool) -> W
         exchanges_buffers=job.model.buffers == "average",
         needs_initial_weights=needs_weights,
         has_guard=job.training.guard,
-        segment_names=list_names(has_delay=job.training.delay > 0, corrects=corrects),
+        segment_names=list_names(has_delay=has_delay, corrects=corrects),
         corrects_gradients=corrects,
         has_secure_aggregation=job.privacy.secure_aggregation,
         continues_after_end=True,

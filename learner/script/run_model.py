@@ -21,6 +21,7 @@ from gossipd.script import frozen
 from gossipd.script.handshake import Hello, Properties, to_properties
 from learner.errors import LearnerError
 from learner.job.algorithms import SCAFFOLD
+from learner.job.sections.plan import may_have_plan
 from learner.job.settings import Job
 from learner.model.vector import Layout
 from learner.protocol.tensors import (
@@ -188,7 +189,8 @@ class RunModel:
 
     def _new_memory(self, layout: Layout) -> SharedModel:
         corrects = self._job.algorithm.name == SCAFFOLD
-        return SharedModel(layout, has_delay=self._job.training.delay > 0, corrects=corrects)
+        has_delay = self._job.training.delay > 0 or may_have_plan(self._job)
+        return SharedModel(layout, has_delay=has_delay, corrects=corrects)
 
 
 def _all_properties(hello: Hello) -> Properties:

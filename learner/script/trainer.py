@@ -33,6 +33,7 @@ from learner.errors import LearnerError
 from learner.job.settings import Job
 from learner.model.fragments import Ranges, put
 from learner.model.vector import ANOTHER_MODEL, Layout
+from learner.protocol.rounds import RunLocal
 from learner.script.answers import evaluation_of, finite_metrics
 from learner.script.attachment import NOT_FINITE, AttachedScript
 from learner.script.by_clock import Scaling, TurnClock
@@ -86,7 +87,8 @@ class ScriptTrainer:
         self.is_held_back = False  # this round's turn
         self.between_steps: Callable[[], None] = lambda: None
         self._job = job
-        self._round = 0
+        self._round = 0  # the first one of the turn
+        self._command = RunLocal(0)  # which has the turn's plan
         self._norm = 0.0  # of the parameters before the turn, for the guard
         self._checked_norm: float | None = None  # the same from `check`, until `x` changes
         self._drops_momentum = False  # whether the script has to, before its next turn
@@ -168,7 +170,7 @@ class ScriptTrainer:
         """Optimizer steps per round; by the clock, as many as are expected."""
         if self.clock is not None:
             return max(self.steps_done + 1, self.clock.usual_steps)
-        return self._job.training.local_steps
+        return self._job.training.local_steps * self._command.span
 
     @property
     def steps_done(self) -> int:
@@ -200,11 +202,20 @@ class ScriptTrainer:
         self._noise = noise
         self._planned_rate = self.rate
 
+    @property
+    def follows_plans(self) -> bool:
+        """Whether the script can take a turn of several rounds, and an overlap that changes."""
+        return self._script.hello.follows_plans
+
+    def follow_plan(self, command: RunLocal) -> None:
+        """Give the next turn the command's span and overlap."""
+        self._command = command
+
     def begin(self, round: int, *, rests: bool = False) -> None:
-        """Start round `round` (from 1). If it `rests`, the script waits."""
+        """Start the turn that ends with round `round`. If it `rests`, the script waits."""
         if rests and not self._rests and not self._script.has_ended:
             self.tell("say", ONLY_MIXING)
-        self._round = round
+        self._round = round - self._command.span + 1
         self._rests = rests
         self.is_held_back = False
         if self.clock is not None:
@@ -264,6 +275,12 @@ class ScriptTrainer:
     def _send_turn(self, steps: int) -> None:
         training = self._job.training
         delay = 0 if self.rate else training.delay
+        span = 0
+        if self._command.is_planned and self.follows_plans and not delay:
+            span = self._command.span
+            delay = self._command.overlap
+        else:  # the script that the plan was made for may have been replaced
+            steps *= self._command.span
         judges = self.guard is not None and not self._job.privacy.active
         if self.guard is not None:
             self._norm = self._checked_norm or self._parameter_norm()
@@ -276,6 +293,7 @@ class ScriptTrainer:
             rounds=training.rounds,
             steps=steps,
             delay=delay,
+            span=span,
             noise=self._noise,
             clip=self._job.privacy.clip,
             mu=script_mu(self._job),
@@ -311,7 +329,13 @@ class ScriptTrainer:
             self._drawn = 0
         has_loss = done["loss"] is not None and math.isfinite(done["loss"])
         losses = torch.tensor([done["loss"]]) if has_loss else None
-        self._progress = Progress(losses, done["steps"], finite_metrics(done["figures"]))
+        self._progress = Progress(
+            losses,
+            done["steps"],
+            finite_metrics(done["figures"]),
+            steps_s=done.get("steps_s", 0.0),
+            step_s=done.get("step_s", 0.0),
+        )
 
     def _take_turn(self, done: Message) -> bool:
         """Take in the script's weights. Returns False if the guard holds them back."""

@@ -29,7 +29,9 @@ from learner.exchange.influence import Influence
 from learner.exchange.interface import NO_PAYLOAD, Answer, Exchange
 from learner.exchange.merging import Merging
 from learner.exchange.peer import GossipExchange
+from learner.exchange.planned import PlannedExchange
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
+from learner.job.sections.plan import may_have_plan
 from learner.job.settings import Job
 from learner.model import checkpoint
 from learner.model.vector import Layout
@@ -133,7 +135,12 @@ class Session:
         job, algorithm, pool = self._job, self._algorithm, self._pool
         if job.privacy.secure_aggregation:
             return SumExchange(job, algorithm, folder=Path(command.checkpoint_dir), pool=pool)
-        return GossipExchange(job, algorithm, part=command.part, pool=pool, attacker=attacker)
+        exchange = PlannedExchange if may_have_plan(job) else GossipExchange
+        return exchange(job, algorithm, part=command.part, pool=pool, attacker=attacker)
+
+    @property
+    def _planned(self) -> PlannedExchange | None:
+        return self._exchange if isinstance(self._exchange, PlannedExchange) else None
 
     def serving(self, command: messages.Message) -> AbstractContextManager[None]:
         """The block in which to carry out a command (`Exchange.serving`). Raises LearnerError."""
@@ -212,6 +219,10 @@ class Session:
                 self._algorithm.restart()
             if command.sites and isinstance(self._trainer, FollowsSites):
                 self._trainer.use_sites(command.records, command.sites)
+            if self._planned is not None:
+                self._planned.prepare(command)
+            if self._script is not None:
+                self._script.follow_plan(command)
             self._trainer.begin(command.round, rests=command.rests)
             message = self._exchange.snapshot(command.round)
             self._trainer.check()
@@ -228,12 +239,27 @@ class Session:
             samples=self._trainer.samples[0] if self._job.trains_script else 0,
             outlier=self._guard.take_warning(command.round) if self._guard else NO_MESSAGE,
             can_evaluate=self._script is None or self._script.evaluates,
+            steps_s=progress.steps_s,
+            step_s=progress.step_s,
+            follows_plan=self._script is not None and self._script.follows_plans,
+            base=self._base,
         )
         if clock is not None:
             reply = dataclasses.replace(reply, effective_steps=clock.counted, scale=clock.scale)
             if isinstance(clock, RoundClock):  # a resumed round counts its earlier steps, too
                 reply = dataclasses.replace(reply, steps=self._trainer.steps_done)
         return reply, sent
+
+    def encode(self, command: messages.Encode, payload: Received) -> Answer:
+        if self._planned is None:
+            raise LearnerError("job", "Encode needs a job that can have a plan")
+        self._pauses.begin_work()
+        base, message = self._planned.encode(command)
+        return messages.Encoded(base, self._pauses.worked_s), message
+
+    @property
+    def _base(self) -> str:
+        return "" if self._planned is None else self._planned.base
 
     def run_ahead(self, command: messages.RunAhead, payload: Received) -> Answer:
         trainer = self._trainer
@@ -260,9 +286,10 @@ class Session:
             self._trainer.repeat()
         _, loss = self._take_progress()
         change = self._model.relative_change()
+        base = self._base
         seconds = self._pauses.worked_s
         reply = messages.Mixed(
-            command.round, loss, change, seconds, done.distance, done.weights, done.rejected
+            command.round, loss, change, seconds, done.distance, done.weights, done.rejected, base
         )
         return reply, done.payload
 

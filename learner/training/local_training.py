@@ -24,12 +24,14 @@ CORRECTION_DTYPE = torch.bfloat16  # enough for gradients that have travelled in
 class Progress:
     """The mean training loss of each peer (float32 [n], None without any) over the last `steps`
     batches, and other figures that a training script has reported. `ended`: it trains no
-    further."""
+    further. A script also tells its seconds in all steps (`steps_s`), and in a usual one."""
 
     losses: Tensor | None
     steps: int
     figures: dict[str, float] = field(default_factory=dict)
     ended: bool = False
+    steps_s: float = field(default=0.0, compare=False)
+    step_s: float = field(default=0.0, compare=False)
 
 
 @runtime_checkable

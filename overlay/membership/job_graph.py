@@ -32,6 +32,8 @@ class JobGraph:
     def wanted(self) -> frozenset[str]:
         """The members to which this peer needs a link for this job."""
         links = self.topology.links(self.me)
+        if self.choice.links_all and self._takes_part(self.me):
+            links = frozenset(self.learners()) - {self.me}
         return links if self.exact is None else links | self.exact.links(self.me)
 
     def average_exactly(self, but: frozenset[str] | None) -> None:

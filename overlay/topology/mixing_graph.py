@@ -54,7 +54,7 @@ class Choice:
     `degree`: neighbours per peer in `expander` (even) and `random-regular`, maximum partners per
     round in `base-k`, rounds of the period in `random-matching`. `probability`: of each edge in
     `erdos-renyi`. `edges`: those of `static`. `own`: the user's function, for a name that is not in
-    NAMES.
+    NAMES. With `links_all`, all members of the graph are linked, also those that do not mix.
     """
 
     name: str = "expander"
@@ -62,6 +62,7 @@ class Choice:
     probability: float = 0.5
     edges: tuple[NamedEdge, ...] = ()
     own: OwnGraph | None = None
+    links_all: bool = False
 
     @property
     def rings(self) -> int:

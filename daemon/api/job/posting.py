@@ -28,7 +28,7 @@ from daemon.job.posting.orders import GO_ON, PAUSE, STOP
 from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of, reach_to_read
 from daemon.job.training import freezing
-from daemon.job.training.defaults import MAX_REASON, in_words
+from daemon.job.training.defaults import MAX_REASON, has_plan, in_words
 from daemon.job_commands import text_with_job
 from daemon.node import Node
 from daemon.results.stored_runs import StoredRuns
@@ -106,6 +106,7 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
         "budget": str(of_new_run(job)),
         "totals": revealed(posted.job),
         "chosen_keys": list(choice.keys) if choice else [],
+        "has_plan": has_plan(job.notices, posted),
         "fallback": in_words(posted.job, choice),
         "template": None if template is None else as_submitted(template),
         "job": as_table(posted.job),
@@ -156,6 +157,7 @@ def unposted(settings: Job, config: Config) -> ShownJob:
         "budget": "",
         "totals": revealed(settings),
         "chosen_keys": [],
+        "has_plan": settings.plan.is_named,
         "fallback": "",
         "template": None,
         "code": None,

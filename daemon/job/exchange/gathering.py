@@ -62,6 +62,7 @@ class Gathering:
         self._send_note = send_note
         self._late_rounds = Counter[str]()  # successive ones without a partner's message
         self.max_duration_s = math.inf  # of a transfer that is not too slow for a round
+        self.min_patience_s = 0.0  # the least of that; a plan raises it
 
     def is_slow(self, peer: str) -> bool:
         """Whether this peer or the other one finds their connection too slow for a round."""
@@ -71,6 +72,16 @@ class Gathering:
         """A neighbour has left. It may return over a faster connection."""
         self._late_rounds.pop(peer, None)
         self._slow.forget(peer)
+
+    def may_announce(self, peer: str, number: int, began: float) -> bool:
+        """Whether a partner still trains a round, and is not silent, in a wait since `began`."""
+        view = self._local.view
+        # A partner is silent while it waits for the run to begin, and may hear of that later.
+        state = view.state(peer)
+        awaits_start = number == 1 and state is not None and state.life is State.WAITING
+        heard_at = began if awaits_start else view.heard_at(peer)
+        is_heard = trio.current_time() < heard_at + SILENT_S
+        return is_heard and view.may_announce(peer, self._run, number)
 
     async def gather(
         self, number: int, partners: tuple[str, ...], local_s: float
@@ -97,7 +108,8 @@ class Gathering:
         while True:
             now = trio.current_time()
             durations_s = self._durations_s(partners)
-            self.max_duration_s = max_duration_s(durations_s.values(), local_s)
+            usual_s = max_duration_s(durations_s.values(), local_s)
+            self.max_duration_s = max(usual_s, self.min_patience_s)
             missing = [peer for peer in partners if not self._inbox.got(peer, number)]
             if not missing:
                 break
@@ -135,10 +147,7 @@ class Gathering:
         if self._max_byzantine and self._late_rounds[peer] >= LATE_ROUNDS:
             return False
         if view.may_announce(peer, self._run, number):
-            # A partner is silent while it waits for the run to begin, and may hear of that later.
-            state = view.state(peer)
-            awaits_start = number == 1 and state is not None and state.life is State.WAITING
-            return now < (began if awaits_start else view.heard_at(peer)) + SILENT_S
+            return self.may_announce(peer, number, began)
         transfer = self._inbox.transfer(peer)
         return (
             view.offers(peer, number)

@@ -25,6 +25,7 @@ import trio
 from daemon.job.state.group import Group
 from daemon.job.state.trust import LAYOUT, SIZE, WRONG_ROUND
 from daemon.job.state.waiting import Transfer
+from gossipd.api.metrics import ExchangePlan
 from learner.protocol.channel import Buffer
 from learner.protocol.shared_memory import Payload
 from overlay.identity.ids import short
@@ -124,6 +125,8 @@ class Gathered:
     exchanged: tuple[str, ...] = ()  # peers whose exchanges over several rounds were just added
     summed: tuple[str, ...] = ()  # peers whose updates are in a sum, and were not `received`
     idle_s: float = 0.0  # in the state `waiting`, without a group; no time of the round
+    plan: ExchangePlan | None = None  # if it differs from a round without one
+    own_place: int | None = None  # as in `Mix`, if the mean becomes the joint model
 
     @property
     def models(self) -> int:

@@ -25,6 +25,7 @@ from typing import ClassVar, Protocol, runtime_checkable
 
 import trio
 
+from daemon.job.exchange.group_plan import Turn
 from daemon.job.exchange.inbox import Gathered
 from daemon.job.exchange.outbox import Outgoing, TakeModel
 from daemon.job.processes.learner_process import Learner
@@ -32,7 +33,8 @@ from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Note
 from learner.job.settings import Job
-from learner.protocol.messages import Configured, Mixed
+from learner.protocol.channel import Buffer
+from learner.protocol.messages import Configured, LocalDone, Mixed
 from overlay.transfer.data_link import Blob
 from overlay.wire.messages import Want
 
@@ -48,6 +50,7 @@ class Setup:
     job: Job
     configured: Configured  # the learner's reply to Configure
     take_model: TakeModel
+    has_plan: Callable[[], bool] = lambda: False  # by now; the job's author may tell it later
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +100,17 @@ class SpansRounds(Protocol):
     async def add_completed(self) -> tuple[str, ...]:
         """Between two rounds: add the completed exchanges to the model, and return their peers.
         Raises LearnerFailed, LearnerDied."""
+
+
+@runtime_checkable
+class PlansTurns(Protocol):
+    """An exchange that chooses the length of each turn, and the form of its message."""
+
+    turn: Turn | None
+    """Set by `before_training`. None for an ordinary round, whose steps make its message."""
+
+    async def encode(self, done: LocalDone) -> Buffer:
+        """After the steps of a `turn`, return its message. Raises LearnerFailed, LearnerDied."""
 
 
 class Exchange(Protocol):

@@ -21,7 +21,7 @@ Rules kept here:
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import ClassVar
 
@@ -31,7 +31,7 @@ from daemon.job.exchange.copies import CHANGES, Copies
 from daemon.job.exchange.edges import ANSWER, ASK
 from daemon.job.exchange.gathering import Gathering
 from daemon.job.exchange.idle_peers import LockstepLags
-from daemon.job.exchange.inbox import MODEL, STREAM, Gathered, Inbox
+from daemon.job.exchange.inbox import MODEL, STREAM, Gathered, Inbox, check_fit
 from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
 from daemon.job.exchange.mixing_graph import mixing_row, participants, row_and_receivers
 from daemon.job.exchange.outbox import Outbox, Receivers
@@ -56,7 +56,7 @@ from daemon.job.state.topics import MERGE
 from learner.job.sizes import weighs_records
 from overlay.topology.mixing_graph import Row
 from overlay.transfer.data_link import Blob
-from overlay.wire.messages import AT_ONCE_SINCE, CHUNK_BYTES, Want
+from overlay.wire.messages import AT_ONCE_SINCE, CHUNK_BYTES, Offer, Want
 
 # Messages up to this size are requested a round earlier, so that the request has arrived even if
 # training takes no time. This costs the memory of a second message from each partner. Larger ones
@@ -93,6 +93,8 @@ class RoundExchange:
         self.epoch = 0  # a digest of the participating peers
         # By neighbour and kind, to be repeated on a new link.
         self._last_notes: defaultdict[str, dict[type, Announce | Passed]] = defaultdict(dict)
+        # The last announcement for those that are no partners, and who has had one of that round.
+        self._announced: tuple[Announce, set[str]] | None = None
         self._receivers = Receivers()
         self._lags = LockstepLags(local, job)
         # With gossip.wire topk, messages are changes of copies.
@@ -105,7 +107,7 @@ class RoundExchange:
             size_bytes=configured.message_bytes,
             changed=local.touch_round,
             refuse=local.trust.refuse,
-            check=None if self._copies is None else self._copies.check,
+            check=self._check_offer,
         )
         self._gathering = Gathering(
             local,
@@ -152,7 +154,7 @@ class RoundExchange:
         match note:
             case Announce():
                 self._background.speeds.on_announced(peer, note.line_s)
-                if note.round == completed + 1:
+                if note.round == self._next_number:
                     self._pull(peer, note)
             case Passed():  # the neighbour did not mix this peer's message
                 if completed < note.round <= completed + self.lead + 1:
@@ -166,6 +168,11 @@ class RoundExchange:
         """A new link: repeat what the neighbour may have missed while there was none."""
         for note in self._last_notes[peer].values():
             self._local.send(peer, note)
+        if self._announced is not None and peer not in self._announced[1]:
+            # Or it would wait for this announcement until the next one.
+            note, told = self._announced
+            told.add(peer)
+            self._send_note(peer, note)
         self._edges.on_linked(peer)
 
     def on_lost(self, peer: str) -> None:
@@ -255,7 +262,7 @@ class RoundExchange:
                 self._outbox.put(number, trained.message)
             await self._lags.keep_pace(trained, self.lead)
             gathered = await self._exchange(number, trained.local_s)
-            gathered = self._lags.weigh(trained, gathered)
+            gathered = self._weigh(trained, gathered)
         held = () if copies is None else copies.held
         gathered = replace(gathered, copies=held, exchanged=self._exchanged)
         averaged = await mix(gathered, counts=not trained.is_cut_off)
@@ -305,8 +312,7 @@ class RoundExchange:
         sizes = self._local.sizes  # as they were announced, also if others arrive meanwhile
         weighs = weighs_records(self._job)
         self._announce(number, receivers, sizes.around(partners, row) if weighs else 0.0)
-        if self._configured.message_bytes <= EARLY_BYTES and number < self._job.training.rounds:
-            self._ask(number + 1, mixing=partners)
+        self._ask_early(number, partners)
         began = trio.current_time()
         view = self._local.view
         early_s = view.early_s(partners, number, began)
@@ -350,6 +356,37 @@ class RoundExchange:
         """The last message for a neighbour, whole."""
         return self._outbox.newest(peer) if self._copies is None else self._copies.taken()
 
+    # What a plan changes (`planned`).
+
+    @property
+    def _next_number(self) -> int:
+        """The round whose messages this peer mixes next."""
+        return self._local.progress.position.round + 1
+
+    @property
+    def _form(self) -> str:
+        """See `Announce.form`."""
+        return ""
+
+    def _check_offer(self, stream: str, offer: Offer) -> None:
+        """Raises Unfit for a message that cannot be used."""
+        if self._copies is not None:
+            self._copies.check(stream, offer)
+        else:
+            check_fit(offer, self._configured.layout, self._configured.message_bytes)
+
+    def _expected_senders(self, number: int) -> Collection[str]:
+        graph = self._local.overlay.graph
+        return graph.mixing(graph.me, number - 1).keys()
+
+    def _ask_early(self, number: int, partners: Sequence[str]) -> None:
+        """Request the small messages of the round after `number`."""
+        if self._configured.message_bytes <= EARLY_BYTES and number < self._job.training.rounds:
+            self._ask(number + 1, mixing=partners)
+
+    def _weigh(self, trained: Trained, gathered: Gathered) -> Gathered:
+        return self._lags.weigh(trained, gathered)
+
     # The partners of a round.
 
     @property
@@ -380,6 +417,14 @@ class RoundExchange:
         """Announce a round to all neighbours. Those that are no partners also need its number."""
         line_s = self._background.speeds.own_s
         lag = self._lags.own(number)
+
+        def note_of(pair: str) -> Announce:
+            degree = len(receivers)
+            return Announce(
+                self._run, number, pair, degree, self.epoch, around, line_s, lag, self._form
+            )
+
+        self._announced = note_of(NOTHING), set(self._local.overlay.links)
         for peer in self._local.overlay.links:
             if peer not in receivers:
                 pair = NOTHING
@@ -387,10 +432,7 @@ class RoundExchange:
                 pair = SLOW
             else:
                 pair = MIX
-            note = Announce(
-                self._run, number, pair, len(receivers), self.epoch, around, line_s, lag
-            )
-            self._send_note(peer, note)
+            self._send_note(peer, note_of(pair))
         mixing = [peer for peer in receivers if peer not in self._slow]
         self._receivers.add(number, mixing, kept=self.lead + 1)
 
@@ -410,7 +452,7 @@ class RoundExchange:
         overlay = self._local.overlay
         view = self._local.view
         copies = self._copies
-        for peer in overlay.graph.mixing(overlay.graph.me, number - 1):
+        for peer in self._expected_senders(number):
             stream: str | None = self._stream(peer)
             if copies is not None and peer in mixing:
                 stream = copies.stream_after(peer, number - 1)

@@ -49,10 +49,12 @@ class Evaluator:
         self._next_at = -math.inf  # the earliest time for that
         local.influence.clear()
 
-    def begin(self, number: int, done: LocalDone) -> None:
-        """Round `number` has done its local training."""
+    def begin(self, number: int, done: LocalDone, *, span: int = 1) -> None:
+        """The `span` rounds up to `number` have done their local training."""
         self._evaluations.worked(done.steps, done.seconds)
-        self._is_due = done.can_evaluate and self._evaluations.is_due(number, trio.current_time())
+        now = trio.current_time()
+        is_due = any(self._evaluations.is_due(number - before, now) for before in range(span))
+        self._is_due = done.can_evaluate and is_due
         self._results = []
 
     @property

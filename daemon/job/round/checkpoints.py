@@ -41,15 +41,16 @@ class Checkpoints:
         """Show the round of a checkpoint that an earlier process has saved."""
         progress.checkpoint.round = round
 
-    def is_due(self, completed: int | None = None) -> bool:
-        """Whether to save now, after `completed` rounds or (None) in the middle of a round."""
-        is_wanted = completed is not None and completed % self._job.training.checkpoint_every == 0
+    def is_due(self, completed: int | None = None, *, span: int = 1) -> bool:
+        """Whether to save now: after `completed` rounds, of which the last `span` were one turn, or
+        (None) in the middle of a round."""
+        is_wanted = completed is not None and completed % self._job.training.checkpoint_every < span
         return is_wanted or self._is_postponed or trio.current_time() > self._due_at
 
-    async def end_round(self, completed: int | None) -> None:
+    async def end_round(self, completed: int | None, *, span: int = 1) -> None:
         """Save if it is time for it, as in `is_due`. A training script begins its next round first;
         only if that was too short for a checkpoint, it waits."""
-        if self.is_due(completed):
+        if self.is_due(completed, span=span):
             if self._job.trains_script and not self._is_postponed:
                 self._is_postponed = True
             else:

@@ -21,9 +21,17 @@ from itertools import repeat
 
 import trio
 
+from daemon.job.exchange.group_plan import Turn
 from daemon.job.exchange.idle_peers import newest_lag
 from daemon.job.exchange.inbox import Gathered
-from daemon.job.exchange.interface import Averaged, Exchange, Setup, SpansRounds, Trained
+from daemon.job.exchange.interface import (
+    Averaged,
+    Exchange,
+    PlansTurns,
+    Setup,
+    SpansRounds,
+    Trained,
+)
 from daemon.job.exchange.outbox import Outgoing
 from daemon.job.monitors.evaluator import Evaluator
 from daemon.job.privacy.leak_meter import LeakMeter
@@ -70,6 +78,7 @@ class Rounds:
         self._work = work
         self._counter = counter
         self._spanning = exchange if isinstance(exchange, SpansRounds) else None
+        self._planner = exchange if isinstance(exchange, PlansTurns) else None
         self._ledger = ledger
         self._paces = paces
         self._lies = lies
@@ -87,7 +96,8 @@ class Rounds:
     async def run(
         self, number: int, *, is_run_over: Callable[[], bool] = lambda: False
     ) -> RoundResult | None:
-        """Run round `number`, and return its result; None if it was discarded.
+        """Run round `number`, and return its result; None if it was discarded. A plan may add the
+        next rounds to it; the result then has the last one's number.
 
         An exchange that can wait without a limit gives up when `is_run_over()` is true. Raises
         LearnerFailed or LearnerDied."""
@@ -99,6 +109,9 @@ class Rounds:
         local.progress.waits.begin_round()
         bytes_before = self._unreported or (local.bytes_sent, local.bytes_received)
         have_peers_changed = await self._exchange.before_training(number)
+        planner = self._planner if self._planner and self._planner.turn else None
+        turn = (planner and planner.turn) or Turn()
+        number += turn.span - 1
         self._lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
         rests = await self._ledger.rests(number, has_ended=bool(work.ended))
         total_records = local.sizes.total
@@ -113,16 +126,21 @@ class Rounds:
             total_records,
             site_count,
             effective_steps,
+            is_planned=planner is not None,
+            span=turn.span,
+            overlap=turn.overlap,
         )
         done, vectors = await work.train(command)
         self._paces.announce(number, done.steps)
         if self._exchange.is_joint:
             self._announce_spent(not done.steps and (done.ended or self._ledger.is_spent))
         if done.steps:
-            local.contribution.on_steps(number, local.progress.data.samples)
+            local.contribution.on_steps(number, local.progress.data.samples, span=turn.span)
             await self._ledger.on_steps()
+        if planner is not None:
+            vectors = await planner.encode(done)
         # A cut-off peer repeats one number. With the repeats, evaluations still become due.
-        self._evaluator.begin(number + counter.repeats, done)
+        self._evaluator.begin(number + counter.repeats, done, span=turn.span)
         partners = counter.partners()
         is_cut_off = not counter.counts(partners)
         trained = Trained(
@@ -244,6 +262,7 @@ class Rounds:
             copies=gathered.copies,
             counts=counts,
             judged=self._evaluator.whom_to_judge(gathered.received),
+            own_place=gathered.own_place,
         )
         payload += gathered.steps  # no training steps: vectors that are added without a weight
         mixed, vectors = await self._work.call(command, Mixed, payload)
@@ -311,6 +330,8 @@ class Rounds:
             steps=done.steps if job.training.round_s else None,
             effective_steps=done.effective_steps if job.training.round_s else None,
             step_scale=round(done.scale, 6) if job.training.round_s else None,
+            steps_s=done.steps_s or None,
+            plan=gathered.plan,
             early_s=gathered.early_s,
             exchange_s=gathered.exchange_s,
             has_others=local.others() > 0,

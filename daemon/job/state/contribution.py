@@ -169,8 +169,8 @@ class Contribution:
         if self.tally is not None and not self.tally.model_sha256:
             self.tally.epsilon = epsilon
 
-    def on_steps(self, number: int, records: int) -> None:
-        """This peer has taken steps in round `number`, on so many records."""
+    def on_steps(self, number: int, records: int, *, span: int = 1) -> None:
+        """This peer has taken steps on so many records, in `span` rounds up to `number`."""
         if (tally := self.tally) is None:
             return
         tally.records = records
@@ -183,7 +183,7 @@ class Contribution:
         tally.ended_at = time.time()
         tally.began_at = tally.began_at or tally.ended_at
         if number > tally.last_round:
-            tally.rounds = tally.rounds + 1
+            tally.rounds += min(span, number - tally.last_round)
             tally.last_round = number
 
     def on_round(self, seconds: float, *, has_mixed: bool) -> None:

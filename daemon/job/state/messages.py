@@ -18,6 +18,7 @@ from daemon.job.state.average_notes import AverageNote
 from daemon.job.state.sum_notes import GroupTerms, SumState
 from gossipd.inputs.preparation import AS_SEEN, AS_STORED, BY_RECORD, SAME_INPUTS, WHOLE
 from gossipd.script.frozen import agree
+from learner.job.sections.plan import MAX_FIXED_ROUNDS, PLANS_SINCE
 from learner.job.settings import AS_RELEASED
 from learner.protocol.tensors import MAX_MEANING, mean_the_same
 from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES
@@ -222,7 +223,8 @@ class Announce(Packed, frozen=True, tag="round"):
     `around`: in a job that weighs records, those of the sender and its partners
     (`learner.job.sizes`). `line_s`: how long a message takes over the sender's line, 0 if unknown
     (`exchange.line_speeds`). `lag`: how many of the last rounds have no step in the message; 0
-    unless the sender is idle (`exchange.idle_peers`).
+    unless the sender is idle (`exchange.idle_peers`). `form`: of the message, in a job with a plan
+    (`exchange.group_plan`).
     """
 
     run: str
@@ -233,6 +235,7 @@ class Announce(Packed, frozen=True, tag="round"):
     around: Annotated[float, since(SIZES_SINCE)] = 0.0
     line_s: Annotated[float, since(LINES_SINCE)] = 0.0
     lag: Annotated[int, since(IDLE_SINCE)] = 0
+    form: Annotated[str, msgspec.Meta(max_length=64), since(PLANS_SINCE)] = ""
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.lag)
@@ -268,6 +271,36 @@ class Receipt(Packed, frozen=True, tag="receipt"):
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.round)
+
+
+class Conditions(Packed, frozen=True, tag="conditions"):
+    """What the sender brings to exchange number `round` of a job with a plan (`exchange.planned`).
+    Since PLANS_SINCE.
+
+    Its turn has `span` rounds, and `overlap` steps will follow during the exchange. `base` is the
+    digest of its joint model, or ''. `group` is a digest of it and its partners. `steps_s`: the
+    time of a round's steps, 0 without any. `work_s`: of encoding and mixing. `rates`: the bytes a
+    second at which each partner's messages arrive, by the beginning of its id. `follows_plan`:
+    whether its turns can have a span and an overlap."""
+
+    run: str
+    round: int
+    span: Annotated[int, msgspec.Meta(ge=1, le=MAX_FIXED_ROUNDS)]
+    overlap: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)]
+    base: Annotated[str, msgspec.Meta(max_length=64)]
+    group: int
+    steps_s: float
+    work_s: float
+    rates: dict[str, float]
+    follows_plan: bool
+
+    def __post_init__(self) -> None:
+        _check_round(self.run, self.round)
+        # These comparisons also refuse NaN.
+        if not all(0 <= seconds < 1e9 for seconds in (self.steps_s, self.work_s)):
+            raise ValueError("out of range")
+        if not all(1e-3 <= rate < 1e18 for rate in self.rates.values()):
+            raise ValueError("out of range")
 
 
 HALF = 0.5
@@ -428,6 +461,7 @@ Note = (
     | Announce
     | Passed
     | Receipt
+    | Conditions
     | Have
     | Paired
     | Shared

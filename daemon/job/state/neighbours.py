@@ -264,6 +264,11 @@ class View:
         neighbour = self._valid_report(peer)
         return neighbour.announced.get(number) if neighbour is not None else None
 
+    def has_announced(self, peer: str) -> bool:
+        """Whether a neighbour has announced any round since its learner started."""
+        neighbour = self._valid_report(peer)
+        return neighbour is not None and bool(neighbour.announced)
+
     def early_s(self, partners: Collection[str], number: int, now: float) -> float:
         """How long ago more than half of the partners had announced a round, 0 if they have not."""
         since_s = [

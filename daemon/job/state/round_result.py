@@ -10,6 +10,7 @@ from dataclasses import dataclass, fields, replace
 from operator import attrgetter
 from typing import Any
 
+from gossipd.api.metrics import ExchangePlan
 from learner.protocol.messages import Evaluated, Scores
 
 
@@ -56,6 +57,8 @@ class RoundResult:
     step_scale: float | None = None
     bytes_sent: int | None = None  # of this job's messages and models
     bytes_received: int | None = None
+    steps_s: float | None = None  # a script's time in its steps, as it has measured that
+    plan: ExchangePlan | None = None  # of the exchange, if it differs from one without a plan
 
     # Only for the monitors; these are not stored.
     early_s: float = 0.0  # how much earlier half of the partners finished their local training
@@ -114,7 +117,16 @@ class RoundResult:
 _NOT_STORED = ("round", "early_s", "exchange_s", "has_others", "is_restored", "evaluation")
 STORED = tuple(field.name for field in fields(RoundResult) if field.name not in _NOT_STORED)
 # Rows have these only if they were measured.
-SPARSE = ("dropped", "choosing", "reporting", "steps", "effective_steps", "step_scale")
+SPARSE = (
+    "dropped",
+    "choosing",
+    "reporting",
+    "steps",
+    "effective_steps",
+    "step_scale",
+    "steps_s",
+    "plan",
+)
 # The status shows the newest value of these.
 IN_STATUS = tuple(
     key for key in STORED if key not in (*SPARSE, "exchanged", "merged", "local_s", "mix_s")

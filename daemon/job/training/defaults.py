@@ -1,10 +1,11 @@
 """Chooses the algorithm of a job for scripts that names none, and remembers that it was a choice.
 
-The choice is between scaffold, which corrects the drift between sites, and plain dpsgd.
+The choice is between scaffold, which corrects the drift between sites, and plain dpsgd. A job that
+says nothing about its exchange either gets a plan (`daemon.job.exchange.planned`).
 
 `learner.job.defaults` has the rule. A posted job always names its algorithm, so that a member with
 an older release can read it once it has dpsgd. What was left open, and why the job does not use
-scaffold, is in a notice of the job's author on the topic DEFAULTS.
+scaffold, is in a notice of the job's author on the topic DEFAULTS. So is whether it has a plan.
 
 Rules kept here:
 - a copy of the current job leaves open what that did, unless it changes the value. Scripts and
@@ -36,6 +37,7 @@ from daemon.job.state.notice_values import Codec
 from daemon.job.training.checkpoint_folders import GAVE_WAY, SavedRun
 from daemon.storage.store import StoreFailed
 from gossipd.printable import printable
+from gossipd.script.plan import IS_FLOWER
 from learner.job.algorithms import SCAFFOLD
 from learner.job.defaults import (
     NAME,
@@ -46,6 +48,7 @@ from learner.job.defaults import (
     open_keys,
     without_correction,
 )
+from learner.job.sections.plan import may_have_plan
 from learner.job.settings import Job
 from learner.metadata.totals import has_totals
 
@@ -63,12 +66,13 @@ class Choice:
 
     `keys` are the chosen settings of [algorithm]. `reason` says why the run does not use scaffold.
     `script` is what the submitter's script has reported. `gives_way` is true if the run is about to
-    be replaced by one with dpsgd."""
+    be replaced by one with dpsgd. If it `plans`, its exchanges are as with `plan.auto`."""
 
     keys: tuple[str, ...] = ()
     reason: str = ""
     script: ScriptTraits = field(default_factory=ScriptTraits)
     gives_way: bool = False
+    plans: bool = False
 
 
 def _decode(text: str) -> Choice:
@@ -80,6 +84,7 @@ def _decode(text: str) -> Choice:
             printable(str(table["reason"])[:MAX_REASON]),
             ScriptTraits(str(script["uncorrected"]), bool(script["has_samples"])),
             bool(table["gives_way"]),
+            bool(table.get("plans")),  # 0.5.0 has none
         )
     except (KeyError, TypeError) as error:
         raise ValueError(f"no choice of defaults: {error}") from None
@@ -87,6 +92,24 @@ def _decode(text: str) -> Choice:
 
 DEFAULTS = topics.DEFAULTS.with_codec(Codec(lambda choice: json.dumps(asdict(choice)), _decode))
 Post = Callable[[Job, Choice], Awaitable[PostedJob]]
+
+
+def choice_of(notices: Notices, posted: PostedJob | None) -> Choice | None:
+    """Return the choice for a run; None if its author has announced none."""
+    if posted is None or not posted.job.trains_script:
+        return None
+    for notice in notices.of_all(DEFAULTS.name, posted.run):
+        if posted.brief()["author"] in (None, notice.peer):
+            return DEFAULTS.value_of(notice.text)
+    return None
+
+
+def has_plan(notices: Notices, posted: PostedJob) -> bool:
+    """Whether a run's job names a plan, or its author has announced one."""
+    if posted.job.plan.is_named:
+        return True
+    choice = choice_of(notices, posted)
+    return choice is not None and choice.plans and may_have_plan(posted.job)
 
 
 class Defaults:
@@ -107,13 +130,7 @@ class Defaults:
 
     def current(self) -> Choice | None:
         """Return the choice for the current run; None if its author has announced none."""
-        posted = self._board.posted
-        if posted is None or not posted.job.trains_script:
-            return None
-        for notice in self._notices.of_all(DEFAULTS.name, posted.run):
-            if posted.brief()["author"] in (None, notice.peer):
-                return DEFAULTS.value_of(notice.text)
-        return None
+        return choice_of(self._notices, self._board.posted)
 
     def choose(
         self, job: Job, runs: Sequence[SavedRun], script: ScriptTraits | None = None
@@ -121,6 +138,7 @@ class Defaults:
         """Return a submitted job with its algorithm, and the choice. `runs` are the saved ones, the
         newest first. `script` is given if the submitter's script submits the job."""
         keys = open_keys(job)
+        plans = job.leaves_plan
         traits = script or ScriptTraits()
         posted = self._board.posted
         last = self.current()
@@ -129,6 +147,7 @@ class Defaults:
             keys = tuple(
                 key for key in last.keys if getattr(job.algorithm, key) == getattr(before, key)
             )
+            plans = last.plans and job.training.local_steps == posted.job.training.local_steps
             traits = script or last.script
             is_decided = traits == last.script or self._has_trained(posted, runs)
             if script is not None and is_decided and keys == last.keys:
@@ -142,7 +161,8 @@ class Defaults:
             earlier=self._last_trained(runs),
             older_member=self._older_member(job, counts=lambda peer: True),
         )
-        return job, Choice(keys, reason[:MAX_REASON], traits)
+        plans = plans and may_have_plan(job) and traits.uncorrected != IS_FLOWER
+        return job, Choice(keys, reason[:MAX_REASON], traits, plans=plans)
 
     def announce(self, posted: PostedJob, choice: Choice) -> None:
         """Tell all members the choice for a job that this peer has submitted."""

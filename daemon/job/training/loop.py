@@ -201,7 +201,7 @@ class Loop:
             if (result := await self._round(before + 1)) is not None:
                 completed = progress.position.round if progress.position.round > before else None
                 await self._best.see(result)
-                await self._checkpoints.end_round(completed)
+                await self._checkpoints.end_round(completed, span=result.round - before)
         progress.position.rejoin()
         self._ledger.release()
         await self._end(reason)

@@ -15,6 +15,7 @@ Neighbours can fetch a model or a message only through `Run.provide`, behind the
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -50,6 +51,7 @@ from daemon.job.training.bootstrap import (
     model_parts,
 )
 from daemon.job.training.configuration import Start
+from daemon.job.training.defaults import has_plan
 from daemon.job.training.failed_epsilon import mark_if_new
 from daemon.job.training.loop import Loop
 from learner.job.algorithms import SCAFFOLD
@@ -107,7 +109,8 @@ class Run:
         # Requests from outside the run are not watched: a long export is no lack of progress.
         self._watched = WatchedLearner(local, learner, job)
         learner = self._watched
-        setup = Setup(local, learner, nursery, run, job, public, self._take_model)
+        is_planned = partial(has_plan, notices, start.posted)
+        setup = Setup(local, learner, nursery, run, job, public, self._take_model, is_planned)
         self.exchange = exchange_of(job)(setup)
         self._counter = RoundCounter(
             setup, self.exchange, history=start.history, was_joint=start.was_joint

@@ -1,0 +1,93 @@
+"""Measures how quickly each partner's messages arrive, for the plan of the exchanges (`planned`).
+
+Rules kept here:
+- a rate includes the latency, and the other transfers that share the two lines. So a message of
+  `rate` × t bytes takes about t, and a plan that follows the rates settles at that;
+- the median of the last transfers counts, so one hiccup changes no plan;
+- before a partner's first message, a *probe* of zeros stands in for it. A whole model could take
+  longer than a hundred steps.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from statistics import median
+
+import trio
+
+from daemon.job.exchange.inbox import NEWEST
+from daemon.job.state.group import Group
+from overlay.transfer.data_link import Blob, FetchFailed
+from overlay.wire.messages import Offer
+
+PROBE = "probe"  # its stream, followed by a size in bytes
+KEPT = 3  # transfers
+# A probe grows from the first size by GROWTH, until it takes long enough to tell the rate.
+FIRST_PROBE_BYTES = 8192
+MAX_PROBE_BYTES = 8 << 20
+GROWTH = 4
+PROBE_S = 0.25
+MAX_PROBE_S = 5.0
+SHORTEST_S = 1e-4  # a clock may not tick during a transfer
+
+
+class LineRates:
+    """The rates of one run, in bytes a second."""
+
+    def __init__(self, overlay: Group, *, run: str, message_bytes: int) -> None:
+        """`message_bytes` is the size of a whole message."""
+        self._overlay = overlay
+        self._run = run
+        self._max_probe_bytes = min(message_bytes, MAX_PROBE_BYTES)
+        self._rates: dict[str, deque[float]] = {}
+
+    def of(self, peers: Iterable[str]) -> dict[str, float]:
+        """Return the rates of those peers that have one."""
+        return {peer: median(self._rates[peer]) for peer in peers if peer in self._rates}
+
+    def add(self, peer: str, size_bytes: int, duration_s: float) -> None:
+        """Record a transfer. A peer's first one counts for all that are kept."""
+        rate = size_bytes / max(duration_s, SHORTEST_S)
+        self._rates.setdefault(peer, deque([rate] * KEPT, maxlen=KEPT)).append(rate)
+
+    def forget(self, peer: str) -> None:
+        """A neighbour has left. It may return over another line."""
+        self._rates.pop(peer, None)
+
+    async def probe(self, peers: Iterable[str]) -> None:
+        """Measure the peers that have no rate yet, all at the same time."""
+        async with trio.open_nursery() as nursery:
+            for peer in peers:
+                if peer not in self._rates:
+                    nursery.start_soon(self._probe, peer)
+
+    def provide(self, stream: str) -> Blob:
+        """Return the probe that a neighbour requests. Raises FetchFailed."""
+        size = stream.removeprefix(f"{PROBE} ")
+        if not size.isdecimal() or len(size) > 10 or int(size) > self._max_probe_bytes:
+            raise FetchFailed(f"there is no stream {stream[:20]!r}")
+        return Blob(0, "", 0, bytes(int(size)))
+
+    async def _probe(self, peer: str) -> None:
+        size = min(FIRST_PROBE_BYTES, self._max_probe_bytes)
+        try:
+            while (took_s := await self._time_of(peer, size)) < PROBE_S:
+                if size == self._max_probe_bytes:
+                    break
+                size = min(GROWTH * size, self._max_probe_bytes)
+            if PROBE_S <= took_s < MAX_PROBE_S:  # a busy machine can look like a slow line, once
+                took_s = min(took_s, await self._time_of(peer, size))
+        except FetchFailed:
+            return  # the next round tries again
+        self.add(peer, size, took_s)
+
+    async def _time_of(self, peer: str, size: int) -> float:
+        def check(offer: Offer) -> None:
+            if offer.size_bytes != size:
+                raise FetchFailed(f"a probe of {offer.size_bytes} bytes instead of {size}")
+
+        began = trio.current_time()
+        with trio.move_on_after(MAX_PROBE_S):
+            await self._overlay.fetch(peer, self._run, f"{PROBE} {size}", NEWEST, check=check)
+        return trio.current_time() - began

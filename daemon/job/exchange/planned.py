@@ -1,0 +1,401 @@
+"""The exchange of a sync job with a plan: compressed changes, which overlap with the next steps.
+
+Theory of operation. Up to MAX_OWNERS members are all linked. Before each exchange, each tells the
+others its `Conditions`: its measured times, and the digest of its joint model. From these notes
+all find the same form of the messages, and the same next turn (`group_plan`). The messages then
+travel as in any sync round. A turn may span several rounds; its exchange has the last one's number.
+
+Rules kept here:
+- the plan costs no wait of its own, except for the partners' notes. Each is sent when a turn
+  begins, or after the steps if these have to tell something new;
+- only messages of the same form are mixed. What a lost exchange leaves unsent is sent later;
+- a member that joins or returns takes one round at a time, alone, until it has reached the number
+  of the others' exchange. They wait for that, as for any partner that trains;
+- a round waits for every line of at least MIN_RATE, so a line's speed changes no owner's weight;
+- with a partner that plans nothing, such as an older release, all rounds are those without a plan.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from statistics import median_low
+from typing import ClassVar
+
+import trio
+
+from daemon.job.exchange.gathering import CHECK_S
+from daemon.job.exchange.group_plan import (
+    GOSSIP,
+    WHOLE,
+    Decision,
+    Turn,
+    decide,
+    group_digest,
+    next_turn,
+)
+from daemon.job.exchange.inbox import Gathered, Unfit, check_fit
+from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
+from daemon.job.exchange.line_rates import KEPT, PROBE, LineRates
+from daemon.job.exchange.rounds import RoundExchange
+from daemon.job.state.gate import AllowedMessages
+from daemon.job.state.messages import Conditions, Note
+from daemon.job.state.trust import SIZE
+from gossipd.api.metrics import ExchangePlan
+from learner.job.planning import MIN_MESSAGE_BYTES, Plan, Workload
+from learner.job.sections.plan import MAX_OWNERS, PLANS_SINCE
+from learner.job.sizes import weighs_records
+from learner.protocol.channel import Buffer
+from learner.protocol.messages import Encode, Encoded, LocalDone
+from overlay.identity.ids import short
+from overlay.topology.mixing_graph import Row
+from overlay.transfer.data_link import Blob
+from overlay.wire.messages import Offer, Want
+
+# Of a line, in bytes a second: 0.1 Mbit/s. A slower one counts as too slow for a round.
+MIN_RATE = 12_500
+# How long a round waits for the further links that a plan needs.
+LINKS_S = 5.0
+# Changes are smaller than a whole message, unless a tiny model has many tensors.
+MAX_EXTRA_BYTES = 1 << 16
+
+
+class PlannedExchange(RoundExchange):
+    """The `Exchange` of jobs that may have a plan. Without one, it is a `RoundExchange`."""
+
+    allowed_messages: ClassVar[AllowedMessages] = RoundExchange.allowed_messages + AllowedMessages(
+        streams=(PROBE,), notes=(Conditions,)
+    )
+
+    def __init__(self, setup: Setup) -> None:
+        super().__init__(setup)
+        training = setup.job.training
+        size = setup.configured.message_bytes
+        self.turn: Turn | None = None
+        """That of the round which has begun; None without a plan."""
+        self._learner = setup.learner
+        self._has_plan = setup.has_plan
+        self._workload = Workload(
+            setup.configured.fragment_values, size, training.local_steps, training.rounds, False
+        )
+        self._rates = LineRates(setup.local.overlay, run=setup.run, message_bytes=size)
+        self._number = 0  # of the exchange that the turn leads to
+        self._decision = Decision()
+        self._members: Collection[str] = ()  # the others that have taken part in the decision
+        self._theirs: dict[str, Conditions] = {}  # the newest of each neighbour
+        self._own: Conditions | None = None  # as it was sent last
+        # What the next conditions say. The base is None while only the learner knows it.
+        self._base: str | None = None
+        self._follows_plan = False
+        self._steps_s: deque[float] = deque(maxlen=KEPT)
+        self._work_s: deque[float] = deque(maxlen=KEPT)
+        self._encode_s = 0.0
+        self._barrier_s = 0.0
+
+    @property
+    def lead(self) -> int:
+        spans = [note.span for note in self._theirs.values()]
+        return max(super().lead, self._decision.next_turn.span, self._span, *spans)
+
+    @property
+    def _span(self) -> int:
+        return 1 if self.turn is None else self.turn.span
+
+    @property
+    def _next_number(self) -> int:
+        return max(super()._next_number, self._number)
+
+    # Messages and requests from neighbours.
+
+    def on_note(self, peer: str, note: Note) -> None:
+        if not isinstance(note, Conditions):
+            super().on_note(peer, note)
+            return
+        is_first = peer not in self._theirs
+        self._theirs[peer] = note
+        if is_first:  # it may not have listened before
+            self._send_conditions([peer])
+
+    def on_linked(self, peer: str) -> None:
+        self._send_conditions([peer])
+        super().on_linked(peer)
+
+    def on_lost(self, peer: str) -> None:
+        super().on_lost(peer)
+        self._theirs.pop(peer, None)
+        self._rates.forget(peer)
+
+    def on_restarted(self, peer: str) -> None:
+        super().on_restarted(peer)
+        self._theirs.pop(peer, None)
+
+    async def provide(self, peer: str, want: Want) -> Blob:
+        if want.stream.startswith(PROBE):
+            return self._rates.provide(want.stream)
+        return await super().provide(peer, want)
+
+    # The steps of a round.
+
+    async def before_training(self, number: int) -> bool:
+        """Begin the turn whose first round is `number`."""
+        has_plan = self._has_plan() and len(self._local.overlay.graph.learners()) <= MAX_OWNERS
+        # A tiny message is never compressed, but its owner's line is waited for all the same.
+        size = self._workload.whole_bytes
+        is_planned = has_plan and (size >= MIN_MESSAGE_BYTES or self._job.plan.is_fixed)
+        await self._link_with_all(is_planned)
+        self._expect(size if has_plan else 0)
+        turn = self._decision.next_turn
+        if not is_planned and turn == Turn():
+            self.turn = None
+            self._decision = Decision()
+            self._base = None
+            self._number = number
+            return await super().before_training(number)
+
+        self.turn = replace(turn, span=max(1, min(turn.span, self._last_round - number + 1)))
+        self._number = number + self.turn.span - 1
+        if not self._job.plan.is_fixed and self._all_have_plans():
+            await self._rates.probe(self._partners())
+        if self._base is not None:
+            self._tell_conditions(self._base)
+        return await super().before_training(self._number)
+
+    async def encode(self, done: LocalDone) -> Buffer:
+        """After a turn's steps: agree on the form of the messages, and return this peer's. Raises
+        LearnerFailed, LearnerDied."""
+        assert self.turn is not None
+        began = trio.current_time()
+        self._follows_plan = done.follows_plan
+        if done.steps:
+            self._steps_s.append((done.step_s * done.steps or done.seconds) / self.turn.span)
+        elif done.ended:
+            self._steps_s.clear()
+        if self._base is None:
+            self._tell_conditions(done.base)
+        decision = self._decide(await self._hear_conditions())
+        self._barrier_s = trio.current_time() - began
+
+        is_last = self._number == self._job.training.rounds
+        command = Encode(self._number, decision.bits, is_last)
+        encoded, message = await self._learner.call(command, Encoded)
+        if decision.form != GOSSIP:
+            decision = replace(decision, form=encoded.base or WHOLE)
+        self._decision = decision
+        self._encode_s = encoded.seconds
+        self._base = None
+        self._expect(len(message))
+        return message
+
+    async def average(self, trained: Trained, mix: Mixer) -> Averaged:
+        if self.turn is None:
+            return await super().average(trained, mix)
+
+        async def mix_in_form(gathered: Gathered, *, counts: bool) -> Averaged:
+            now = trio.current_time()
+            for peer, message in gathered.received.items():
+                if (transfer := self._inbox.transfer(peer)) is not None:
+                    self._rates.add(peer, len(message.vectors), transfer.duration_s(now))
+            gathered = replace(
+                gathered, waited_s=gathered.waited_s + self._barrier_s, plan=self._described()
+            )
+            if self._decision.form != GOSSIP:
+                me = self._local.overlay.my_id
+                gathered = replace(gathered, own_place=sum(peer < me for peer in gathered.received))
+            return await mix(gathered, counts=counts)
+
+        averaged = await super().average(trained, mix_in_form)
+        self._work_s.append(self._encode_s + averaged.mixed.seconds)
+        self._base = averaged.mixed.base
+        return averaged
+
+    def on_model_replaced(self) -> None:
+        super().on_model_replaced()
+        self._begin_anew()
+
+    def on_rounds_skipped(self, rounds: int) -> None:
+        super().on_rounds_skipped(rounds)
+        self._begin_anew()
+
+    # The group.
+
+    def _begin_anew(self) -> None:
+        self._decision = Decision()
+        self._base = None
+        self._number = 0
+
+    @property
+    def _last_round(self) -> int:
+        return self._local.progress.ending.last_round or self._job.training.rounds
+
+    async def _link_with_all(self, is_wanted: bool) -> None:
+        """Ask for links to all members, or no longer. Without them, the first exchange would leave
+        the members with different joint models."""
+        local = self._local
+        overlay = local.overlay
+        others = set(overlay.graph.learners()) - {overlay.my_id}
+        is_wanted = is_wanted and not others <= overlay.graph.topology.links(overlay.my_id)
+        if overlay.graph.choice.links_all == is_wanted:
+            return
+        overlay.set_topology(replace(overlay.graph.choice, links_all=is_wanted))
+        with trio.move_on_after(LINKS_S):
+            while is_wanted and not all(map(local.view.state, others)):
+                await local.changed()
+
+    def _expect(self, size_bytes: int) -> None:
+        """Wait for messages of about this size as long as they take at MIN_RATE."""
+        links = len(self._local.overlay.links)
+        patience_s = size_bytes * links / MIN_RATE if self._all_have_plans() else 0.0
+        self._gathering.min_patience_s = patience_s
+
+    def _partners(self) -> list[str]:
+        """List the linked members that train with this peer, unless their lines are too slow."""
+        local = self._local
+        partners = local.view.partners(local.train_state(), local.overlay.links, lead=self.lead)
+        return [peer for peer in partners if not self._gathering.is_slow(peer)]
+
+    def _all_have_plans(self) -> bool:
+        overlay = self._local.overlay
+        return all(overlay.version_of(peer) >= PLANS_SINCE for peer in self._partners())
+
+    def _tell_conditions(self, base: str) -> None:
+        assert self.turn is not None
+        partners = self._partners()
+        self._own = Conditions(
+            self._run,
+            self._number,
+            self.turn.span,
+            self.turn.overlap,
+            base,
+            group_digest([self._local.overlay.my_id, *partners]),
+            median_low(self._steps_s or [0.0]),
+            median_low(self._work_s or [0.0]),
+            {short(peer): rate for peer, rate in self._rates.of(partners).items()},
+            self._follows_plan,
+        )
+        self._send_conditions(self._local.overlay.links)
+
+    def _send_conditions(self, peers: Collection[str]) -> None:
+        for peer in peers:
+            if self._own is not None and self._local.overlay.version_of(peer) >= PLANS_SINCE:
+                self._local.send(peer, self._own)
+
+    async def _hear_conditions(self) -> dict[str, Conditions] | None:
+        """Wait for the partners' conditions of this exchange. None if a partner plans nothing."""
+        local = self._local
+        began = trio.current_time()
+        try:
+            while True:
+                partners = self._partners()
+                is_unplanned = any(
+                    peer not in self._theirs and local.view.has_announced(peer) for peer in partners
+                )
+                if is_unplanned or not self._all_have_plans():
+                    return None
+                awaited = [
+                    peer
+                    for peer in partners
+                    if self._number_at(peer) < self._number
+                    and self._gathering.may_announce(peer, self._number, began)
+                ]
+                if not awaited:
+                    in_step = [peer for peer in partners if self._number_at(peer) == self._number]
+                    return {peer: self._theirs[peer] for peer in in_step}
+                local.progress.waits.wait_for(awaited, trio.current_time())
+                with trio.move_on_after(CHECK_S):
+                    await local.changed()
+        finally:
+            local.progress.waits.wait_for((), trio.current_time())
+
+    def _number_at(self, peer: str) -> int:
+        """Return the number of the exchange that a neighbour has told of last."""
+        return self._theirs[peer].round if peer in self._theirs else 0
+
+    def _decide(self, conditions: dict[str, Conditions] | None) -> Decision:
+        assert self._own is not None
+        me = self._local.overlay.my_id
+        rounds_left = max(0, self._last_round - self._number)
+        self._members = tuple(conditions or ())
+        if conditions is None or len(self._local.overlay.graph.learners()) > MAX_OWNERS:
+            turn = next_turn(self._job, Plan(), overlap=self._own.overlap, rounds_left=rounds_left)
+            return Decision(next_turn=turn)
+        conditions = {me: self._own, **conditions}
+        return decide(self._job, self._workload, conditions, me=me, rounds_left=rounds_left)
+
+    def _described(self) -> ExchangePlan | None:
+        """Return what this exchange does, unless that is the same as without a plan."""
+        assert self.turn is not None
+        decision = self._decision
+        if decision.form == GOSSIP and self.turn == Turn():
+            return None
+        return {
+            "bits": decision.bits,
+            "rounds": self.turn.span,
+            "overlap": self.turn.overlap,
+            "slowest": decision.slowest or None,
+        }
+
+    # What differs from a round without a plan.
+
+    @property
+    def _form(self) -> str:
+        return self._decision.form
+
+    def _check_offer(self, stream: str, offer: Offer) -> None:
+        """Changes have any size. Only the announcement tells a message's form."""
+        whole_bytes = self._workload.whole_bytes
+        if offer.size_bytes > whole_bytes + MAX_EXTRA_BYTES:
+            raise Unfit(SIZE, f"{offer.size_bytes} bytes offered instead of {whole_bytes}")
+        size = whole_bytes if self._own is None and not self._theirs else offer.size_bytes
+        check_fit(offer, self._configured.layout, size)
+
+    def _is_of_another_epoch(self, peer: str, number: int) -> bool:
+        note = self._local.view.announced(peer, number)
+        if note is not None and note.form != self._form:
+            return True
+        message = self._inbox.got(peer, number)
+        must_be_whole = message is not None and self._form in (GOSSIP, WHOLE)
+        return must_be_whole and len(message.vectors) != self._workload.whole_bytes
+
+    def _find_partners(self, number: int) -> tuple[Row, tuple[str, ...], tuple[str, ...]]:
+        row, partners, receivers = super()._find_partners(number)
+        if self.turn is None:
+            return row, partners, receivers
+        if self._form == GOSSIP:
+            partners = tuple(peer for peer in partners if self._number_at(peer) <= number)
+        else:
+            slow = filter(self._gathering.is_slow, partners)
+            partners = tuple(sorted({*self._members, *slow} & self._local.overlay.links.keys()))
+            row = dict.fromkeys(partners)
+        return row, partners, partners
+
+    def _expected_senders(self, number: int) -> Collection[str]:
+        return super()._expected_senders(number) if self._form == GOSSIP else self._members
+
+    def _ask_early(self, number: int, partners: Sequence[str]) -> None:
+        """A link serves two requests of a stream at a time only for successive rounds."""
+        if self._decision.next_turn.span == 1:
+            super()._ask_early(number, partners)
+
+    def _weigh(self, trained: Trained, gathered: Gathered) -> Gathered:
+        """In a joint round, all members give each message the same weight. Members without steps
+        have none."""
+        if self._form == GOSSIP:
+            return super()._weigh(trained, gathered)
+        local = self._local
+        me = local.overlay.my_id
+        notes = {peer: local.view.announced(peer, trained.round) for peer in gathered.received}
+        active = [peer for peer, note in notes.items() if note is None or not note.lag]
+        if not trained.is_idle:
+            active.append(me)
+        masses = dict.fromkeys([me, *notes], 0.0)
+        for peer in active or list(masses):
+            masses[peer] = local.sizes.of(peer) if weighs_records(self._job) else 1.0
+        total = math.fsum(masses.values())
+        weights = {peer: mass / total for peer, mass in masses.items()}
+        own_weight = weights.pop(me)
+        return replace(gathered, weights=weights, own_weight=own_weight)
+
+    def _newest(self, peer: str) -> Blob | None:
+        return super()._newest(peer) if self._form in (GOSSIP, WHOLE) else None

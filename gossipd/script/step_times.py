@@ -1,0 +1,48 @@
+"""Measure a script's time in steps: all its time, except while it deals with its learner."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+
+class StepTimes:
+    """The times of the steps since the weights were last handed in."""
+
+    def __init__(self) -> None:
+        self._since = time.perf_counter()
+        self._total_s = 0.0
+        self._step_began_s = 0.0  # the total when the current step began
+        self._longest_s = 0.0
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Do not count the time of this block."""
+        self._count()
+        try:
+            yield
+        finally:
+            self._since = time.perf_counter()
+
+    def end_step(self) -> None:
+        """A step is over."""
+        self._count()
+        self._longest_s = max(self._longest_s, self._total_s - self._step_began_s)
+        self._step_began_s = self._total_s
+
+    def take(self, steps: int) -> tuple[float, float]:
+        """Return the seconds of so many steps and of a usual one, and count anew. The longest step
+        is not usual: it may have compiled the model, or validated it."""
+        self._count()
+        total_s = self._total_s
+        step_s = (total_s - self._longest_s) / (steps - 1) if steps > 1 else total_s
+        self._total_s = 0.0
+        self._step_began_s = 0.0
+        self._longest_s = 0.0
+        return total_s, step_s
+
+    def _count(self) -> None:
+        now = time.perf_counter()
+        self._total_s += now - self._since
+        self._since = now

@@ -1,0 +1,216 @@
+"""The rounds of `dpsgd` and `scaffold` in a group that keeps one *joint* model.
+
+Theory of operation. All members have the joint weights z, as `start` in the algorithm's memory. The
+*base* is z plus the outer momentum's lookahead, which all compute alike, so it costs no bytes. A
+member sends a compressed change q ≈ x − base, and with `scaffold` a compressed tracker t. Then
+
+    z ← base + mean q        x ← x + mean q − q        c ← λc + mean t − t
+
+with q and t as they were sent. What compression has left out stays in x − z, and is sent later
+(error feedback). So the mean of all models is that of whole messages, and the corrections add up to
+zero. Compare SparseLoCo (Sarfi et al., 2025) and SCAFCOM (Huang, Li & Li, 2023).
+
+Rules kept here:
+- z, the momentum and its factors follow from the messages alone. So every member computes them,
+  also one without a gradient of its own;
+- they use no operation that one processor may fuse and another not. A difference would still do no
+  harm, because the members compare their bases (`learner.exchange.joint_model`);
+- whole models make a new joint model, whose momentum begins anew.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Protocol
+
+import torch
+from torch import Tensor
+
+from learner.algorithms.base import Algorithm, Memory
+from learner.algorithms.round import Place, Round, edit_pieces, places
+from learner.algorithms.scaffold import (
+    KEPT,
+    MAX_JUMP,
+    OF_THE_MESSAGE,
+    SHARE_ERROR,
+    TINY,
+    Scaffold,
+    ScaffoldRound,
+    norm_of,
+    sample_of,
+    without,
+)
+from learner.algorithms.scaffold_evidence import Limits, judge_model, update_sparse_beta
+
+START = "start"
+# What `scaffold` remembers of its own gradients. The rest of its memory is the same at all members.
+OWN = ("correction", "gain", "capped", "norm")
+
+
+class GroupMean(Protocol):
+    """The weighted mean of a group's messages as they were sent. Pieces are float32 [k]."""
+
+    is_of_changes: bool
+    """Whether the messages are changes of the base. Otherwise they have whole models."""
+    exact: Tensor
+    """The mean of the averaged buffers, and then of the scalars."""
+    gradient_count: int
+    """How many of the messages that count have a tracker."""
+    has_own_tracker: bool
+
+    def weights(self, part: slice, base: Tensor, own: Tensor) -> tuple[Tensor, Tensor]:
+        """Return a piece of the new joint weights, and of what stays unsent of the `own` ones."""
+
+    def tracker(self, part: slice) -> Tensor:
+        """Return a piece of the mean tracker."""
+
+    def own_tracker(self, part: slice) -> Tensor:
+        """Return a piece of this peer's tracker."""
+
+
+class JointRound(Round):
+    """The joint rounds of `dpsgd`, for one peer."""
+
+    @property
+    def weight_count(self) -> int:
+        """How many weights are exchanged, without the averaged buffers."""
+        fragments = self.algorithm.fragments
+        return fragments.values - fragments.exact
+
+    def base(self, part: slice) -> Tensor:
+        """Return a piece of the base, float32 [k]. The memory must have `start`."""
+        return self.algorithm.memory[START][0, part]
+
+    def apply_joint(self, mean: GroupMean, round: int) -> None:
+        """Take in the group's mean of a round."""
+        start = self._writable_start()
+        with torch.inference_mode():
+            for place, x in self._weight_pieces(mean):
+                part = place.in_message
+                joint, unsent = mean.weights(part, start[part], x)
+                start[part] = joint
+                torch.add(joint, unsent, out=x)
+        self.algorithm.memory = {START: start[None]}
+
+    def _writable_start(self) -> Tensor:
+        memory = self.algorithm.memory
+        return memory[START][0] if START in memory else torch.zeros(self.weight_count)
+
+    def _weight_pieces(self, mean: GroupMean) -> Iterator[tuple[Place, Tensor]]:
+        """Yield the pieces of the weights for the caller to change, and average the buffers."""
+        algorithm = self.algorithm
+        count = self.weight_count
+        for place, x in edit_pieces(algorithm.trainer, algorithm.exchanged_ranges):
+            part = place.in_message
+            if part.start < count:
+                yield place, x[0]
+            else:
+                x.copy_(mean.exact[part.start - count : part.stop - count])
+
+
+class JointScaffoldRound(ScaffoldRound, JointRound):
+    """The joint rounds of `scaffold`, for one peer."""
+
+    def base(self, part: slice) -> Tensor:
+        memory = self.algorithm.memory
+        start = memory[START][0, part]
+        if "beta" not in memory:
+            return start
+        return (memory["beta"][0, part] * memory["momentum"][0, part]).float().add_(start)
+
+    def apply_joint(self, mean: GroupMean, round: int) -> None:
+        algorithm = self.algorithm
+        history = self._writable_history()
+        kept = algorithm.memory
+        if not mean.is_of_changes:
+            kept = {name: kept[name] for name in (*OWN, START, *OF_THE_MESSAGE) if name in kept}
+            history["momentum"].zero_()
+            history["beta"].zero_()
+        algorithm.memory = kept | history | {"round": torch.tensor([[round]])}
+        has_tracker = mean.has_own_tracker
+        share = float(mean.exact[-2])
+        is_used, limits = self._survey_joint(mean, share, has_tracker=has_tracker)
+        self._update_joint(mean, limits, share=share if is_used and has_tracker else 0.0)
+
+        is_incomplete = has_tracker and share < 1 - SHARE_ERROR
+        algorithm.incomplete_rounds = algorithm.incomplete_rounds + 1 if is_incomplete else 0
+        algorithm.memory = without(algorithm.memory, *OF_THE_MESSAGE)
+        if mean.is_of_changes:  # else its samples are of this peer's own weights
+            algorithm.memory |= limits.memory
+
+    def _survey_joint(
+        self, mean: GroupMean, share: float, *, has_tracker: bool
+    ) -> tuple[bool, Limits]:
+        """The first pass, as `_survey`. It leaves the mean tracker in the lookahead's memory, and
+        returns whether that is used. `share` is that of the members with a tracker."""
+        memory = self.algorithm.memory
+        tracker = self._corrected.correction_buffers().lookahead
+
+        def mix_trackers() -> Iterator[Tensor]:
+            for place in places(self._weight_ranges):
+                piece = mean.tracker(place.in_message)[None]
+                tracker[:, place.in_model] = piece
+                yield piece
+
+        geometric_norm = (mean.exact[-1] / (share + TINY)).exp()
+        is_used = mean.gradient_count > 1
+        is_used = is_used and bool(norm_of(mix_trackers()) <= MAX_JUMP * geometric_norm)
+        if not is_used:
+            tracker.zero_()
+        mean_gradient = sample_of(self._weights_in(tracker))
+        correction = KEPT * sample_of(memory["correction"])
+        if is_used and has_tracker:
+            correction += mean_gradient - share * (sample_of(memory["gradient"]) + correction)
+        limits = judge_model(
+            memory,
+            start=sample_of(memory[START]),
+            momentum=sample_of(memory["momentum"]),
+            correction=correction,
+            mean_gradient=mean_gradient,
+        )
+        return is_used, limits
+
+    @torch.inference_mode()
+    def _update_joint(self, mean: GroupMean, limits: Limits, *, share: float) -> None:
+        """The second pass, as `_update`. With a `share` of zero, the correction only fades."""
+        memory: Memory = self.algorithm.memory
+        trackers = self._corrected.correction_buffers().lookahead[0]
+        for place, x in self._weight_pieces(mean):
+            part = place.in_message
+            base = self.base(part)
+            joint, unsent = mean.weights(part, base, x)
+            sent = x - unsent
+            torch.add(joint, unsent, out=x)
+            mean_gradient = trackers[place.in_model].float()
+
+            start = memory[START][0, part]
+            if mean.is_of_changes:
+                beta = memory["beta"][0, part].float()
+                momentum = memory["momentum"][0, part]
+                update_sparse_beta(beta, momentum=momentum.float(), mean_gradient=mean_gradient)
+                memory["beta"][:, part] = beta.clamp_(max=limits.max_beta[0])
+                momentum.copy_(joint - start)
+
+            if share:
+                correction = memory["correction"][:, part].float()
+                next_correction = torch.add(mean_gradient, correction, alpha=KEPT)
+                next_correction.sub_(mean.own_tracker(part), alpha=share)
+                self._renew_correction(
+                    memory,
+                    place,
+                    limits,
+                    correction=correction,
+                    next_correction=next_correction,
+                    drift=sent.sub_(joint)[None],
+                    joint_step=(joint - base)[None],
+                    mean_gradient=mean_gradient[None],
+                )
+            else:
+                memory["correction"][:, part].mul_(KEPT)
+                memory["capped"][:, place.in_model].mul_(KEPT)
+            start.copy_(joint)
+
+
+def joint_round_of(algorithm: Algorithm) -> JointRound:
+    """Return what runs the rounds of one peer's `dpsgd` or `scaffold`, joint or not."""
+    return JointScaffoldRound(algorithm) if type(algorithm) is Scaffold else JointRound(algorithm)
