@@ -38,6 +38,8 @@ class EndWarnings:
         """Announce the last round, which lasts `seconds`, or `steps` if that is 0."""
         if self._is_enabled:
             length = f"{seconds:g} s" if seconds else f"{steps} more steps"
+            if steps == 1 and not seconds:
+                length = "one more step"
             say(
                 f"the last round begins. After {length}, peer.finished is true: save your"
                 " model then"

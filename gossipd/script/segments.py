@@ -25,7 +25,7 @@ class Segments:
     model: memoryview
     """float32 [dimension]. The script writes when the learner asks for it, else the learner."""
     sent: memoryview | None = None
-    """If turns may have a delay, float32 [dimension]: the script's copy of `model` as it has seen it last."""
+    """If turns may have a delay, float32 [dimension]: `model` as the script has seen it last."""
     correction: memoryview | None = None
     """Towards the script, bfloat16 [2, trained]: `scaffold`'s correction, and its lookahead. Only
     the algorithm writes it, between turns."""

@@ -108,7 +108,8 @@ class JointModel:
 
         def new_zeros(part: slice, change: Floats) -> Integers:
             places = numpy.flatnonzero(message[part].numpy() == 0)
-            return places[change[places] != 0]
+            changed: Integers = places[change[places] != 0]
+            return changed
 
         exact = self._exact_of(message)
         tracker = None

@@ -35,8 +35,9 @@ Integers = NDArray[numpy.int64]
 MAX_LEVEL = 127
 MARK = -128  # the level of a marked value, which decodes as zero
 MAX_GAP = 256  # a longer one is bridged by levels of zero
-# Added before rounding down. Below a half, it saves more bits than it adds error.
-ROUNDING = 0.4
+# A magnitude is rounded up from this fraction of a step on. Above a half, that saves more bits than
+# it adds error. It varies, so that of equal magnitudes, as after Adam's first step, a part is sent.
+ROUND_UP = numpy.random.default_rng(0).uniform(0.55, 0.65, PIECE_VALUES).astype(numpy.float32)
 SMALL_SHARE = 0.005  # of all values: the smallest tensors, up to this share
 SAMPLE_VALUES = 1 << 14
 MAX_UNIT = 1e30  # so that no sum of decoded values is infinite
@@ -102,14 +103,14 @@ class SparseCode:
         for piece in self._pieces:
             values = vector[piece.part].numpy()
             in_steps = numpy.abs(values) * piece.spread(per_step)
-            is_sent = in_steps >= 1 - ROUNDING
+            is_sent = in_steps >= ROUND_UP[: len(values)]
             marks = () if marked is None else marked(piece.part, values)
             if len(marks):
                 in_steps[marks] = 0
                 is_sent[marks] = True
             places = numpy.flatnonzero(is_sent)
             sent = values[places]
-            levels = numpy.floor(in_steps[places] + ROUNDING).clip(max=MAX_LEVEL)
+            levels = numpy.floor(in_steps[places] - ROUND_UP[places] + 1).clip(max=MAX_LEVEL)
             numpy.copysign(levels, sent, out=levels)
             bounds = [*places.searchsorted(piece.starts), len(places)]
             for offset, tensor in enumerate(range(piece.tensors.start, piece.tensors.stop)):
@@ -246,7 +247,7 @@ def _cut(sizes: Integers) -> Iterator[_Piece]:
 def _bits_of(in_steps: NDArray[numpy.float64]) -> float:
     """Estimate the bits a value from a sample of magnitudes. A Huffman code takes at least one bit
     for a gap, and wastes a little on a level."""
-    counts = numpy.bincount((in_steps + ROUNDING).astype(numpy.intp))[1:]
+    counts = numpy.bincount((in_steps + 1 - ROUND_UP[: len(in_steps)]).astype(numpy.intp))[1:]
     counts = counts[counts > 0]
     if not (sent := int(counts.sum())):
         return 0.0

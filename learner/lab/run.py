@@ -69,8 +69,8 @@ class Snapshot:
 @dataclass(slots=True)
 class Outcome:
     """The result of a run. `models_sent`: the length of all messages of one peer, in models;
-    `error`: why it ended early, or ''; `threads`: torch's. `bytes_sent`, only with secure aggregation
-    or a plan: the most that a peer has sent to all others together.
+    `error`: why it ended early, or ''; `threads`: torch's. `bytes_sent`, only with secure
+    aggregation or a plan: the most that a peer has sent to all others together.
 
     After the last round, `metrics` has the mean of each figure over the peers, and `constant` the
     figures of the constant answer; `main` names the one that matters most. `warning` says why the

@@ -355,8 +355,9 @@ class PlannedExchange(RoundExchange):
         if note is not None and note.form != self._form:
             return True
         message = self._inbox.got(peer, number)
-        must_be_whole = message is not None and self._form in (GOSSIP, WHOLE)
-        return must_be_whole and len(message.vectors) != self._workload.whole_bytes
+        if message is None or self._form not in (GOSSIP, WHOLE):
+            return False
+        return len(message.vectors) != self._workload.whole_bytes
 
     def _find_partners(self, number: int) -> tuple[Row, tuple[str, ...], tuple[str, ...]]:
         row, partners, receivers = super()._find_partners(number)
