@@ -29,6 +29,7 @@ from torch import Tensor
 from learner.algorithms.base import Algorithm, Memory
 from learner.algorithms.round import Place, Round, edit_pieces, places
 from learner.algorithms.scaffold import (
+    CAP,
     KEPT,
     MAX_JUMP,
     OF_THE_MESSAGE,
@@ -40,9 +41,17 @@ from learner.algorithms.scaffold import (
     sample_of,
     without,
 )
-from learner.algorithms.scaffold_evidence import Limits, judge_model, update_sparse_beta
+from learner.algorithms.scaffold_evidence import (
+    Limits,
+    judge_model,
+    update_sparse_beta,
+    update_sparse_gain,
+)
 
 START = "start"
+# λ with changes. Most values of a tracker are not sent in a round, and their corrections would fade
+# meanwhile at the usual λ. It stays below 1, to forget a member that has left.
+KEPT_WITH_CHANGES = 0.98
 # What `scaffold` remembers of its own gradients. The rest of its memory is the same at all members.
 OWN = ("correction", "gain", "capped", "norm")
 
@@ -118,6 +127,11 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
             return start
         return (memory["beta"][0, part] * memory["momentum"][0, part]).float().add_(start)
 
+    def tracker(self, part: slice) -> Tensor:
+        """Return a piece of the tracker that goes with changes, float32 [k]."""
+        correction = self._history()["correction"][0, part].float()
+        return correction.mul_(KEPT_WITH_CHANGES).add_(self.algorithm.memory["gradient"][0, part])
+
     def apply_joint(self, mean: GroupMean, round: int) -> None:
         algorithm = self.algorithm
         history = self._writable_history()
@@ -175,40 +189,40 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
         """The second pass, as `_update`. With a `share` of zero, the correction only fades."""
         memory: Memory = self.algorithm.memory
         trackers = self._corrected.correction_buffers().lookahead[0]
+        kept = KEPT_WITH_CHANGES if mean.is_of_changes else KEPT
         for place, x in self._weight_pieces(mean):
             part = place.in_message
-            base = self.base(part)
-            joint, unsent = mean.weights(part, base, x)
-            sent = x - unsent
+            joint, unsent = mean.weights(part, self.base(part), x)
             torch.add(joint, unsent, out=x)
             mean_gradient = trackers[place.in_model].float()
-
-            start = memory[START][0, part]
             if mean.is_of_changes:
                 beta = memory["beta"][0, part].float()
                 momentum = memory["momentum"][0, part]
                 update_sparse_beta(beta, momentum=momentum.float(), mean_gradient=mean_gradient)
-                memory["beta"][:, part] = beta.clamp_(max=limits.max_beta[0])
-                momentum.copy_(joint - start)
+                memory["beta"][0, part] = beta.clamp_(max=limits.max_beta[0])
+                momentum.copy_(joint - memory[START][0, part])
+            memory[START][0, part] = joint
 
-            if share:
-                correction = memory["correction"][:, part].float()
-                next_correction = torch.add(mean_gradient, correction, alpha=KEPT)
-                next_correction.sub_(mean.own_tracker(part), alpha=share)
-                self._renew_correction(
-                    memory,
-                    place,
-                    limits,
-                    correction=correction,
-                    next_correction=next_correction,
-                    drift=sent.sub_(joint)[None],
-                    joint_step=(joint - base)[None],
-                    mean_gradient=mean_gradient[None],
-                )
-            else:
-                memory["correction"][:, part].mul_(KEPT)
-                memory["capped"][:, place.in_model].mul_(KEPT)
-            start.copy_(joint)
+            if not share:
+                memory["correction"][0, part].mul_(KEPT)
+                memory["capped"][0, place.in_model].mul_(KEPT)
+                continue
+            gradient = memory["gradient"][0, part]
+            gain = memory["gain"][0, part].float()
+            correction = memory["correction"][0, part].float()
+            next_correction = torch.add(mean_gradient, correction, alpha=kept)
+            next_correction.sub_(mean.own_tracker(part), alpha=share)
+            update_sparse_gain(
+                gain,
+                correction=correction,
+                next_correction=next_correction,
+                own_gradient=gradient,
+                mean_gradient=mean_gradient,
+            )
+            memory["gain"][0, part] = gain.mul_(limits.gain_factor[0])
+            memory["correction"][0, part] = next_correction
+            cap = gradient.abs().mul_(CAP)
+            memory["capped"][0, place.in_model] = next_correction.clamp_(-cap, cap).mul_(gain)
 
 
 def joint_round_of(algorithm: Algorithm) -> JointRound:

@@ -37,7 +37,7 @@ from torch.nn.functional import pad
 
 from learner.aggregation.pieces import Chain, Computed, Vector, dense, pieces, read, shifted
 from learner.algorithms.base import Algorithm, Memory, is_built_in
-from learner.algorithms.round import Place, Round, edit_pieces, places
+from learner.algorithms.round import Round, edit_pieces, places
 from learner.algorithms.scaffold_evidence import (
     RISE,
     Limits,
@@ -303,8 +303,8 @@ class ScaffoldRound(Round):
             if part.start >= self._weight_count:  # averaged buffers
                 x.copy_(mixed_x)
                 continue
-            stored = {name: history[name][:, part] for name in ("correction", "momentum", "beta")}
-            correction, momentum, beta = (piece.to(x.dtype) for piece in stored.values())
+            stored = {name: history[name][:, part] for name in HISTORY}
+            correction, gain, momentum, beta = (piece.to(x.dtype) for piece in stored.values())
             mean_gradient = trackers.mean[:, place.in_model].to(x.dtype)
 
             drift = x - mixed_x
@@ -315,49 +315,22 @@ class ScaffoldRound(Round):
             stored["beta"].copy_(beta.clamp_(max=limits.max_beta))
             stored["momentum"].copy_(move)
 
-            next_correction = torch.addcmul(mean_gradient, gradients[:, part], of_gradient)
+            gradient = gradients[:, part]
+            next_correction = torch.addcmul(mean_gradient, gradient, of_gradient)
             next_correction.addcmul_(correction, of_correction)
-            self._renew_correction(
-                history,
-                place,
-                limits,
+            update_gain(
+                gain,
                 correction=correction,
                 next_correction=next_correction,
                 drift=drift,
                 joint_step=joint_step,
+                own_gradient=gradient,
                 mean_gradient=mean_gradient,
             )
-
-    def _renew_correction(
-        self,
-        history: Memory,
-        place: Place,
-        limits: Limits,
-        *,
-        correction: Tensor,
-        next_correction: Tensor,
-        drift: Tensor,
-        joint_step: Tensor,
-        mean_gradient: Tensor,
-    ) -> None:
-        """Store a piece of the next correction, its gain, and what the steps get of it. The
-        tensors are those of `update_gain`."""
-        part = place.in_message
-        gradient = self.algorithm.memory["gradient"][:, part].cpu()
-        gain = history["gain"][:, part].to(gradient.dtype)
-        update_gain(
-            gain,
-            correction=correction,
-            next_correction=next_correction,
-            drift=drift,
-            joint_step=joint_step,
-            own_gradient=gradient,
-            mean_gradient=mean_gradient,
-        )
-        history["gain"][:, part] = gain.mul_(limits.gain_factor)
-        history["correction"][:, part] = next_correction
-        cap = gradient.abs().mul_(CAP)
-        history["capped"][:, place.in_model] = next_correction.clamp_(-cap, cap).mul_(gain)
+            stored["gain"].copy_(gain.mul_(limits.gain_factor))
+            stored["correction"].copy_(next_correction)
+            cap = gradient.abs().mul_(CAP)
+            history["capped"][:, place.in_model] = next_correction.clamp_(-cap, cap).mul_(gain)
 
     def apply_late(self, share: float | Tensor, mine: Vector, theirs: Vector) -> None:
         """Only the models are exchanged. In the laboratory, the other peers' `share` is 0."""
@@ -437,4 +410,5 @@ def _sampled_columns(count: int) -> Tensor:
 
 
 def without(memory: Memory, *names: str) -> Memory:
+    """Return a new dictionary without these entries."""
     return {name: tensor for name, tensor in memory.items() if name not in names}

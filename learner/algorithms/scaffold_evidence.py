@@ -78,6 +78,23 @@ def update_beta(beta: Tensor, *, momentum: Tensor, mean_gradient: Tensor) -> Non
     beta.add_(descends, alpha=RISE)
 
 
+def update_sparse_gain(
+    gain: Tensor,
+    *,
+    correction: Tensor,
+    next_correction: Tensor,
+    own_gradient: Tensor,
+    mean_gradient: Tensor,
+) -> None:
+    """Do `update_gain` with compressed changes, which show most weights' drift only rounds later.
+    A gain rises while the newest gradients ask for a correction of the same sign, and else falls.
+    It rises half as fast, because an overlap makes each correction a round older."""
+    agrees = (mean_gradient - own_gradient).mul_(correction).ge_(ZERO)
+    gain.add_(agrees, alpha=RISE / 2).clamp_(max=1)
+    gain.addcmul_(gain, agrees.sub_(1), value=BACK_OFF)
+    gain.mul_((correction * next_correction).ge_(ZERO))
+
+
 def update_sparse_beta(beta: Tensor, *, momentum: Tensor, mean_gradient: Tensor) -> None:
     """Do `update_beta` for a compressed mean gradient, whose zeros are no evidence."""
     slope = (mean_gradient * momentum).sign_()

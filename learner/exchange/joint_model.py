@@ -29,7 +29,7 @@ from torch import Tensor
 from learner.aggregation.mean import consensus_distance
 from learner.aggregation.pieces import Computed, Vector, pieces, shifted
 from learner.algorithms.base import Algorithm
-from learner.algorithms.joint import START, joint_round_of
+from learner.algorithms.joint import START, JointScaffoldRound, joint_round_of
 from learner.exchange.codecs import is_finite
 from learner.exchange.interface import Completed, Share
 from learner.exchange.sparse_code import Coded, Decoded, Floats, Integers, SparseCode
@@ -113,8 +113,8 @@ class JointModel:
 
         exact = self._exact_of(message)
         tracker = None
-        if self._has_trackers and exact[-2] and not is_last:
-            tracker = self._code.encode(self._tracker_of(message), TRACKER_SHARE * bits)
+        if isinstance(self.round, JointScaffoldRound) and exact[-2] and not is_last:
+            tracker = self._code.encode(Computed(self.round.tracker), TRACKER_SHARE * bits)
             bits *= 1 - TRACKER_SHARE
         change = Computed(lambda part: message[part] - self.round.base(part))
         weights = self._code.encode(change, bits, new_zeros)

@@ -30,7 +30,7 @@ STEPS_SHARE = 0.88
 # Bits a weight in one message. With the first, compression costs less quality than overlap. With
 # fewer than the second, a longer wait for a fuller message is better.
 ENOUGH_BITS = 3.0
-THIN_BITS = 1.5
+THIN_BITS = 2.0
 # The floors of the bits a weight and step: of the owners' mean, and of a single owner.
 MIN_MEAN_BITS = 0.12
 MIN_OWN_BITS = 0.08

@@ -1,0 +1,297 @@
+"""Jobs with a plan: real scripts in threads, over lines of limited speed, in virtual time."""
+
+import dataclasses
+import math
+import time
+
+import numpy as np
+import pytest
+import trio
+
+import gossipd
+from daemon.job.exchange import planned
+from learner.job.reading import job_from_table
+from learner.protocol.messages import Encoded, LocalDone, Mixed, RunLocal, Working
+from tests.daemon import unreliable_peers
+from tests.daemon.test_slow_lines import Lines
+from tests.daemon.unreliable_peers import begin, finish
+from tests.daemon.worlds import World, have_one_model, seeds
+
+STEP_S = 0.1
+STEPS = 10  # of a round
+VALUES = 10_000
+UPLOAD_S = 32 * STEP_S  # of one model
+pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
+
+
+class Script(unreliable_peers.Script):
+    """Each step adds 1 to `count`, and noise and its owner's number to `w`."""
+
+    def run(self):
+        self.weights = {"count": np.zeros(1, np.float32), "w": np.zeros(VALUES, np.float32)}
+        self.seen = []  # `round` and `steps_done` before each step
+        noise = np.random.default_rng(self.owner.number).normal(size=(7, VALUES))
+        while not (self.folder / "control.script").exists() and not self.is_killed:
+            time.sleep(0.002)
+        try:
+            self.peer = gossipd.attach(self.weights, data_dir=self.folder)
+        except (gossipd.NotRunning, gossipd.Refused):
+            assert self.is_killed
+            return
+        while not (self.peer.finished or self.is_killed) and len(self.seen) < self.owner.steps_left:
+            self.seen.append((self.peer.round, self.peer.steps_done))
+            self.weights["count"] += 1
+            self.weights["w"] += self.owner.number + noise[len(self.seen) % len(noise)]
+            self.peer.step()
+        if not self.is_killed:
+            self.peer.wait()
+        self.peer.close()
+
+
+class Owner(unreliable_peers.Owner):
+    """Its steps take STEP_S of virtual time, also those that overlap with an exchange."""
+
+    on_prepared = staticmethod(lambda peer: None)
+
+    def _prepare(self, peer):
+        super()._prepare(peer)
+        self._command = None
+        self._overlap = 0
+        self._overlap_ends_at = 0.0
+        self.on_prepared(peer)
+
+    def _take_over(self, learner):
+        super()._take_over(learner)
+        inner_call = learner.call
+
+        async def call(command, answer, payload=(), between=None):
+            if isinstance(command, RunLocal):
+                self._command = command
+            reply, data = await inner_call(command, answer, payload, between)
+            if isinstance(reply, LocalDone):
+                self._overlap = command.overlap
+                self._overlap_ends_at = trio.current_time() + command.overlap * STEP_S
+                reply = dataclasses.replace(reply, step_s=STEP_S, steps_s=reply.steps * STEP_S)
+            elif isinstance(reply, (Encoded, Mixed)):
+                reply = dataclasses.replace(reply, seconds=0.0)
+            return reply, data
+
+        learner.call = call
+
+    async def _start_script(self, between):
+        if self.script is None or self.script.is_killed:
+            self.script = Script(self)
+
+    async def _work(self, round, work_s, between):
+        if self.has_ended:
+            return
+        if min(self.hangs, default=math.inf) <= round:
+            await self._hang(self.hangs.pop(min(self.hangs)), round, between)
+        await trio.sleep_until(self._overlap_ends_at)
+        steps = self._command.span * STEPS - self._overlap
+        await trio.sleep(max(0, steps) * STEP_S)
+        await between(Working(round, steps, steps))
+
+    @property
+    def rows(self):
+        return [row for row in self.peer.saw("train.round") if row.get("merged") is None]
+
+    @property
+    def plans(self):
+        return [row.get("plan") for row in self.rows]
+
+    def share_in_steps(self):
+        rows = self.rows[1:]  # the first one has the probes
+        return sum(row["steps_s"] for row in rows) / sum(row["round_s"] for row in rows)
+
+
+class Network:
+    """The owners of one job, with the seconds in which each one's line carries a model."""
+
+    def __init__(self, upload_s, *, rounds, **sections):
+        # An inquiry of the guard would repeat steps.
+        training = {"rounds": rounds, "min_peers": len(upload_s), "guard": False}
+        training |= sections.pop("training", {})
+        table = {"model": {"name": "script"}, "training": training, **sections}
+        self.job = job_from_table(table, source="test")
+        self.upload_s = upload_s
+        self.lines = Lines({}, whole_bytes=4 * VALUES)
+        self.owners = [self.new_owner(name) for name in upload_s]
+
+    def new_owner(self, name):
+        def connect(peer):
+            self.lines.seconds[peer.id] = self.upload_s[name]
+            peer.overlay.fetch = self.lines._slowly(peer.id, peer.overlay.fetch)
+
+        owner = Owner(name, self.job)
+        owner.on_prepared = connect
+        return owner
+
+    async def train(self, start):
+        await begin(start, self.owners)
+        await finish(self.owners, 3000)
+        assert have_one_model([owner.peer for owner in self.owners])
+        assert not [event for owner in self.owners for event in owner.peer.saw("peer.refused")]
+
+
+def lines_of(names, upload_s=UPLOAD_S, **others):
+    return dict.fromkeys(names, upload_s) | others
+
+
+def check_mean(network):
+    """Every owner has counted the same, and every step once."""
+    steps = network.job.training.rounds * STEPS
+    count, *weights = network.owners[0].peer.model().tolist()
+    mean_number = np.mean([owner.number for owner in network.owners])
+    assert count == pytest.approx(steps, rel=1e-3)
+    assert np.mean(weights) == pytest.approx(mean_number * steps, rel=0.02)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("upload_s", "min_share"),
+    [
+        (lines_of("abcd"), 0.8),
+        (lines_of("abcdefgh"), 0.65),
+        (lines_of("abcd", d=5 * UPLOAD_S), 0.5),  # these lines are as slow in both directions
+        (lines_of("abcd", 5 * UPLOAD_S), 0.4),
+    ],
+)
+async def test_slow_lines_cost_little_time_and_no_weight(peers, upload_s, min_share, monkeypatch):
+    monkeypatch.setattr(planned, "MIN_RATE", 1000)  # the model is far smaller than a real one
+    network = Network(upload_s, rounds=75 if len(upload_s) == 4 else 25)
+    async with peers() as start:
+        await network.train(start)
+        check_mean(network)
+        for owner in network.owners:
+            assert owner.share_in_steps() > min_share
+            assert {row["mixed"] for row in owner.rows} == {len(upload_s) - 1}
+            assert all(plan["bits"] for plan in owner.plans)
+            steps = range(network.job.training.rounds * STEPS)
+            assert owner.script.seen == [(step // STEPS + 1, step) for step in steps]
+        slowest = network.owners[-1].peer.id if len(set(upload_s.values())) > 1 else None
+        assert network.owners[0].plans[-2]["slowest"] == slowest
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("upload_s", "sections"),
+    [
+        (0.05, {}),
+        (UPLOAD_S, {"algorithm": "dpsgd"}),
+        (UPLOAD_S, {"training": {"local_steps": STEPS}}),
+        (UPLOAD_S, {"plan": {"auto": False}}),
+    ],
+)
+async def test_quick_lines_and_named_settings_keep_the_exchange(peers, upload_s, sections):
+    network = Network(lines_of("abc", upload_s), rounds=4, **sections)
+    async with peers() as start:
+        await network.train(start)
+        assert [owner.plans for owner in network.owners] == [[None] * 4] * 3
+
+
+@pytest.mark.long
+async def test_the_plan_follows_a_line_that_changes(peers):
+    network = Network(lines_of("abc", 0.05), rounds=60, algorithm="dpsgd", plan={"auto": True})
+    first = network.owners[0]
+    async with peers() as start:
+        await begin(start, network.owners)
+        for round, upload_s in [(10, UPLOAD_S), (35, 0.05)]:
+            await first.peer.until(lambda round=round: first.peer.progress.position.round >= round)
+            network.lines.seconds = dict.fromkeys(network.lines.seconds, upload_s)
+        await finish(network.owners)
+        check_mean(network)
+        plans = {row["round"]: row.get("plan") for row in first.rows}
+        assert [plans[round] for round in (*range(1, 11), *range(45, 61))] == [None] * 26
+        assert all(plans[round]["bits"] and plans[round]["overlap"] for round in range(17, 35))
+
+
+@pytest.mark.long
+async def test_a_fixed_plan_gives_the_same_bits_on_any_line(peers, tmp_path):
+    models = []
+    for upload_s in (0.05, UPLOAD_S):
+        plan = {"bits": 2.0, "rounds": 3, "overlap": 25}
+        network = Network(lines_of("abc", upload_s), rounds=12, plan=plan)
+        async with peers() as start:
+            await network.train(start)
+            check_mean(network)
+            first = network.owners[0]
+            assert [row["round"] for row in first.rows] == [1, 4, 7, 10, 12]
+            assert [plan["overlap"] for plan in first.plans] == [0, 25, 25, 19, 0]
+            models.append(first.peer.model())
+        for name in "abc":
+            (tmp_path / name).rename(tmp_path / f"{name} {upload_s}")
+    assert models[0].equal(models[1])
+
+
+@pytest.mark.long
+async def test_the_others_go_on_without_a_line_below_the_stated_rate(peers):
+    network = Network(lines_of("abc", 1.0), rounds=30)
+    first, _, last = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await first.peer.until(lambda: first.peer.progress.position.round >= 2)
+        network.lines.seconds[last.peer.id] = 100.0
+        await finish(network.owners, 3000)
+        assert have_one_model([owner.peer for owner in network.owners])
+        assert sum(row["slow"] for row in first.rows) > len(first.rows) / 2
+        assert {row["mixed"] for row in first.rows} <= {1, 2}
+
+
+class PlannedWorld(World):
+    """Events happen one after the other, at any moment of a turn or its exchange."""
+
+    def __init__(self, start, seed):
+        super().__init__(start, seed)
+        upload_s = {name: self.draw.choice([1.0, UPLOAD_S, 8.0]) for name in "abcde"}
+        self.network = Network(upload_s, rounds=90, training={"min_peers": 2})
+        self.owners = {owner.name: owner for owner in self.network.owners}
+
+    async def start_peer(self, name, job):
+        await self.owners[name].start(self.start)
+        return self.owners[name].peer
+
+    async def happen(self):
+        draw = self.draw
+        await trio.sleep(draw.uniform(2, 15))
+        events = ["restart", "cut", "pause", "learner dies", "stall", "line"]
+        absent = sorted(self.owners.keys() - self.peers.keys())
+        events += ["join"] if absent else []
+        events += ["crash"] if len(self.peers) > 3 else []
+        event = draw.choice(events)
+        name = absent[0] if event == "join" else draw.choice(sorted(self.peers)[1:])
+        lasts_s = draw.choice([0.05, 2.0, 12.0])
+        if event == "stall":
+            self.log(f"stall, {name}, {lasts_s} s")
+            self.owners[name].hangs[0] = lasts_s
+        elif event == "line":
+            self.log(f"line, {name}")
+            self.network.lines.seconds[self.peers[name].id] = draw.choice([0.1, 1.0, 8.0])
+        else:
+            await self.befall(name, event, lasts_s)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", seeds(3))
+async def test_a_world_ends_with_one_model_and_applies_no_update_twice(peers, seed, monkeypatch):
+    monkeypatch.setattr(planned, "MIN_RATE", 1000)
+    async with peers() as start:
+        world = PlannedWorld(start, seed)
+        await begin(start, world.network.owners[:3])
+        world.peers = {name: world.owners[name].peer for name in "abc"}
+        first = world.owners["a"]
+        for _ in range(4):
+            if first.peer.progress.position.round < 45:
+                await world.happen()
+        owners = [world.owners[name] for name in world.peers]
+        await finish(owners, 2000)
+        await trio.sleep(30)
+
+        assert have_one_model(world.peers.values())
+        assert not [event for peer in world.peers.values() for event in peer.saw("peer.refused")]
+        # All have found together again, and send changes.
+        assert first.rows[-2]["mixed"] == len(owners) - 1
+        assert first.plans[-2]["bits"]
+        # A cut-off peer repeats rounds, and a returning one lacks some.
+        counts = [len(owner.script.seen) for owner in owners]
+        assert 0.9 * 90 * STEPS < float(first.peer.model()[0]) <= 1.001 * max(counts)

@@ -1,0 +1,107 @@
+import pytest
+
+from learner.job.defaults import as_submitted
+from learner.job.planning import MAX_STEPS, MIN_OWN_BITS, Owner, Plan, Workload, plan_exchange
+from learner.job.reading import job_from_json, job_from_table
+from learner.schema import SchemaError
+
+WEIGHTS = 10**7
+MBIT = 125_000
+
+
+def planned(*mbits, steps_s=1.0, work_s=0.0, weights=WEIGHTS, rounds=100, can_overlap=True):
+    """The plan of owners with these uplinks, and the share of their time in steps."""
+    workload = Workload(weights, 5 * weights, 10, rounds, can_overlap)
+    owners = [Owner(steps_s, work_s, MBIT * mbit / (len(mbits) - 1)) for mbit in mbits]
+    plan = plan_exchange(workload, owners)
+    bits = plan.bits or [40] * len(owners)
+    transfer_s = max(b * weights / 8 / owner.rate for b, owner in zip(bits, owners, strict=True))
+    wait_s = max(0, work_s + transfer_s - plan.overlap * steps_s / 10)
+    return plan, plan.rounds * steps_s / (plan.rounds * steps_s + wait_s)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"steps_s": 50.0},  # they take 80 % of the time
+        {"weights": 100_000, "steps_s": 0.001},  # the exchange takes a moment
+        {"steps_s": 0.0},  # no script trains any more
+    ],
+)
+def test_nothing_changes_where_nothing_is_gained(options):
+    assert planned(100, 100, 100, 100, **options)[0] == Plan()
+
+
+def test_compression_comes_before_overlap():
+    plan, share = planned(100, 100, 100, 100, steps_s=10.0)
+    assert (plan.rounds, plan.overlap) == (1, 0)
+    assert share > 0.85
+
+
+@pytest.mark.parametrize(
+    ("mbits", "min_share"),
+    [([100] * 4, 0.85), ([100] * 8, 0.7), ([100, 100, 100, 20], 0.65), ([20] * 4, 0.45)],
+)
+def test_steps_take_most_of_the_time_on_ordinary_lines(mbits, min_share):
+    plan, share = planned(*mbits)
+    assert share > min_share
+    assert plan.overlap < 10 * plan.rounds <= MAX_STEPS
+
+
+def test_a_slow_owner_sends_less_but_the_others_wait_at_the_floor():
+    plan, share = planned(100, 100, 100, 1)
+    assert plan.bits[-1] == pytest.approx(MIN_OWN_BITS * 10 * plan.rounds, abs=0.01)
+    assert plan.bits[0] > plan.bits[-1]
+    assert share < 0.1
+
+
+def test_whole_models_overlap_if_the_arithmetic_takes_longer_than_the_line():
+    plan, share = planned(10_000, 10_000, work_s=1.5)
+    assert plan.bits == ()
+    assert share > 0.85
+
+
+def test_a_short_run_keeps_its_exchanges_and_some_jobs_only_compress():
+    assert planned(20, 20, 20, 20, rounds=20)[0].rounds == 1
+    plan, _ = planned(20, 20, 20, 20, can_overlap=False)
+    assert (plan.rounds, plan.overlap) == (1, 0)
+    assert plan.bits
+
+
+def script_job(**table):
+    return job_from_table({"model": {"name": "script"}, **table}, source="test")
+
+
+@pytest.mark.parametrize(
+    ("table", "leaves_plan"),
+    [
+        ({}, True),
+        ({"training": {"min_peers": 3, "rounds": 9}, "algorithm": {"weighting": "samples"}}, True),
+        ({"algorithm": "scaffold"}, False),
+        ({"training": {"local_steps": 10}}, False),
+        ({"training": {"delay": 0}}, False),
+        ({"gossip": {"wire": "fp32"}}, False),
+        ({"plan": {"auto": False}}, False),
+    ],
+)
+def test_a_job_leaves_its_plan_open_unless_it_names_its_exchange(table, leaves_plan):
+    job = script_job(**table)
+    assert job.leaves_plan == leaves_plan
+    assert job_from_table(as_submitted(job), source="test").leaves_plan == leaves_plan
+    assert "plan" not in job.to_json()  # so every release reads it
+    assert not job_from_json(job.to_json(), source="test").leaves_plan
+
+
+@pytest.mark.parametrize(
+    ("table", "problem"),
+    [
+        ({"plan": {"auto": True}, "gossip": {"topology": "ring"}}, "the topology ring"),
+        ({"plan": {"bits": 2}, "privacy": {"secure_aggregation": True}}, "secure aggregation"),
+        ({"plan": {"auto": True, "bits": 2}}, "does not go with a fixed plan"),
+        ({"plan": {"rounds": 2, "overlap": 20}}, "at most 19"),
+        ({"plan": {"overlap": 2}, "training": {"round_s": 5}}, "without training.round_s"),
+    ],
+)
+def test_an_impossible_plan_is_refused(table, problem):
+    with pytest.raises(SchemaError, match=problem):
+        script_job(**table)
