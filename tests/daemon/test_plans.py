@@ -292,6 +292,7 @@ async def test_a_world_ends_with_one_model_and_applies_no_update_twice(peers, se
         # All have found together again, and send changes.
         assert first.rows[-2]["mixed"] == len(owners) - 1
         assert first.plans[-2]["bits"]
-        # A cut-off peer repeats rounds, and a returning one lacks some.
-        counts = [len(owner.script.seen) for owner in owners]
-        assert 0.9 * 90 * STEPS < float(first.peer.model()[0]) <= 1.001 * max(counts)
+        # A cut-off peer repeats rounds, and a returning one lacks some. One that takes its model
+        # from a partner in the middle of an exchange repeats a little of that partner's turn.
+        most = max(len(owner.script.seen) for owner in owners)
+        assert 0.9 * 90 * STEPS < float(first.peer.model()[0]) < most + STEPS / len(owners)

@@ -23,7 +23,7 @@ from daemon.job.exchange.slow_connections import SlowConnections
 from daemon.job.life import State
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Passed
-from daemon.job.state.waiting import SILENT_S, max_duration_s, straggler_deadline
+from daemon.job.state.waiting import SILENT_S, Transfer, max_duration_s, straggler_deadline
 
 # If Byzantine partners are possible, a partner that was late in this many successive rounds is not
 # waited for until it is in time again. In any job, its connection is slow if a transfer then
@@ -62,7 +62,7 @@ class Gathering:
         self._send_note = send_note
         self._late_rounds = Counter[str]()  # successive ones without a partner's message
         self.max_duration_s = math.inf  # of a transfer that is not too slow for a round
-        self.min_patience_s = 0.0  # the least of that; a plan raises it
+        self.enough_rate = math.inf  # bytes a second; with a plan, no such transfer is too slow
 
     def is_slow(self, peer: str) -> bool:
         """Whether this peer or the other one finds their connection too slow for a round."""
@@ -108,8 +108,7 @@ class Gathering:
         while True:
             now = trio.current_time()
             durations_s = self._durations_s(partners)
-            usual_s = max_duration_s(durations_s.values(), local_s)
-            self.max_duration_s = max(usual_s, self.min_patience_s)
+            self.max_duration_s = max_duration_s(durations_s.values(), local_s)
             missing = [peer for peer in partners if not self._inbox.got(peer, number)]
             if not missing:
                 break
@@ -146,6 +145,8 @@ class Gathering:
         view = self._local.view
         if self._max_byzantine and self._late_rounds[peer] >= LATE_ROUNDS:
             return False
+        if self._is_of_another_epoch(peer, number):
+            return False
         if view.may_announce(peer, self._run, number):
             return self.may_announce(peer, number, began)
         transfer = self._inbox.transfer(peer)
@@ -153,11 +154,15 @@ class Gathering:
             view.offers(peer, number)
             and peer not in self._slow
             and not self._inbox.failed(peer, number)
-            and not self._is_of_another_epoch(peer, number)
             and transfer is not None
             and now < transfer.stalls_at()
-            and durations_s.get(peer, 0.0) <= self.max_duration_s
+            and not self._is_too_slow(transfer, durations_s.get(peer, 0.0))
         )
+
+    def _is_too_slow(self, transfer: Transfer, duration_s: float) -> bool:
+        if self.enough_rate < math.inf and not transfer.size_bytes:
+            return False  # its offer still waits behind other data
+        return duration_s > max(self.max_duration_s, transfer.size_bytes / self.enough_rate)
 
     def _continue_without(self, peer: str, number: int, durations_s: Mapping[str, float]) -> None:
         """Do not mix a partner's message in this round, and tell the partner."""
@@ -165,10 +170,11 @@ class Gathering:
             return
         transfer = self._inbox.transfer(peer)
         slow = False
-        if transfer is not None and self._local.view.offers(peer, number):
+        is_wanted = not self._is_of_another_epoch(peer, number)
+        if transfer is not None and is_wanted and self._local.view.offers(peer, number):
             is_often_late = self._late_rounds[peer] >= LATE_ROUNDS
             if trio.current_time() < transfer.stalls_at():
-                slow = durations_s.get(peer, 0.0) > self.max_duration_s
+                slow = self._is_too_slow(transfer, durations_s.get(peer, 0.0))
             elif is_often_late and not self._inbox.failed(peer, number):
                 slow = True
                 self._inbox.forget(peer)  # the next try gets as much time as a first transfer

@@ -38,12 +38,14 @@ class Turn:
 @dataclass(frozen=True, slots=True)
 class Decision:
     """The `form` of this exchange's messages, the `bits` a weight of this peer's, and the next
-    turn. `slowest` is the member whose line takes longest, if that is clearly one."""
+    turn. `slowest` is the member whose line takes longest, if that is clearly one. They are a
+    clique if each has named all others as its partners."""
 
     form: str = GOSSIP
     bits: float = 0.0
     next_turn: Turn = Turn()
     slowest: str = ""
+    is_clique: bool = True
 
 
 def group_digest(members: Collection[str]) -> int:
@@ -52,10 +54,16 @@ def group_digest(members: Collection[str]) -> int:
 
 
 def decide(
-    job: Job, workload: Workload, conditions: Mapping[str, Conditions], *, me: str, rounds_left: int
+    job: Job,
+    workload: Workload,
+    conditions: Mapping[str, Conditions],
+    *,
+    me: str,
+    rounds_left: int,
+    last: Decision,
 ) -> Decision:
     """Decide for the members that have sent their `conditions`, this peer among them.
-    `rounds_left` follow this exchange."""
+    `rounds_left` follow this exchange, and `last` is the decision before."""
     members = sorted(conditions)
     notes = [conditions[member] for member in members]
     owners = [
@@ -78,9 +86,11 @@ def decide(
     if plan.bits and own.base and all(note.base == own.base for note in notes):
         own_bits = plan.bits[members.index(me)] if rounds_left else MAX_BITS
         return Decision(own.base, own_bits, turn, slowest)
-    # Members that do not all mix with each other, as after a block, cannot share a model.
+    # Members that do not all mix with each other, as after a block, cannot share a model. Once,
+    # their notes may only be older than a join.
     is_clique = all(note.group == own.group for note in notes)
-    return Decision(WHOLE if plan.bits and is_clique else GOSSIP, 0.0, turn, slowest)
+    can_share = is_clique or last.is_clique
+    return Decision(WHOLE if plan.bits and can_share else GOSSIP, 0.0, turn, slowest, is_clique)
 
 
 def next_turn(job: Job, plan: Plan, *, overlap: int, rounds_left: int) -> Turn:

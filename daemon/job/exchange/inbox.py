@@ -260,7 +260,7 @@ class Inbox:
             self._check(stream, offer)
             if offer.version != version:
                 raise Unfit(WRONG_ROUND, f"round {offer.version} offered for round {version}")
-            incoming.begin(request)
+            incoming.begin(request).size_bytes = offer.size_bytes
 
         def progress(received: int, size: int) -> None:
             request.arrived_bytes = received

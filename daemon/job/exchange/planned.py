@@ -9,8 +9,8 @@ Rules kept here:
 - the plan costs no wait of its own, except for the partners' notes. Each is sent when a turn
   begins, or after the steps if these have to tell something new;
 - only messages of the same form are mixed. What a lost exchange leaves unsent is sent later;
-- a member that joins or returns takes one round at a time, alone, until it has reached the number
-  of the others' exchange. They wait for that, as for any partner that trains;
+- a member whose partner heads for a later exchange, as after a join, exchanges nothing. It takes
+  the shortest turns until it has reached that number, and the partner waits for it;
 - a round waits for every line of at least MIN_RATE, so a line's speed changes no owner's weight;
 - with a partner that plans nothing, such as an older release, all rounds are those without a plan.
 """
@@ -84,6 +84,7 @@ class PlannedExchange(RoundExchange):
         self._number = 0  # of the exchange that the turn leads to
         self._decision = Decision()
         self._members: Collection[str] = ()  # the others that have taken part in the decision
+        self._is_behind = False  # a partner heads for a later exchange
         self._theirs: dict[str, Conditions] = {}  # the newest of each neighbour
         self._own: Conditions | None = None  # as it was sent last
         # What the next conditions say. The base is None while only the learner knows it.
@@ -145,7 +146,9 @@ class PlannedExchange(RoundExchange):
         size = self._workload.whole_bytes
         is_planned = has_plan and (size >= MIN_MESSAGE_BYTES or self._job.plan.is_fixed)
         await self._link_with_all(is_planned)
-        self._expect(size if has_plan else 0)
+        shared_rate = MIN_RATE / max(1, len(self._local.overlay.links))
+        waits_for_all = has_plan and self._all_have_plans()
+        self._gathering.enough_rate = shared_rate if waits_for_all else math.inf
         turn = self._decision.next_turn
         if not is_planned and turn == Turn():
             self.turn = None
@@ -185,7 +188,6 @@ class PlannedExchange(RoundExchange):
         self._decision = decision
         self._encode_s = encoded.seconds
         self._base = None
-        self._expect(len(message))
         return message
 
     async def average(self, trained: Trained, mix: Mixer) -> Averaged:
@@ -242,12 +244,6 @@ class PlannedExchange(RoundExchange):
         with trio.move_on_after(LINKS_S):
             while is_wanted and not all(map(local.view.state, others)):
                 await local.changed()
-
-    def _expect(self, size_bytes: int) -> None:
-        """Wait for messages of about this size as long as they take at MIN_RATE."""
-        links = len(self._local.overlay.links)
-        patience_s = size_bytes * links / MIN_RATE if self._all_have_plans() else 0.0
-        self._gathering.min_patience_s = patience_s
 
     def _partners(self) -> list[str]:
         """List the linked members that train with this peer, unless their lines are too slow."""
@@ -317,11 +313,20 @@ class PlannedExchange(RoundExchange):
         me = self._local.overlay.my_id
         rounds_left = max(0, self._last_round - self._number)
         self._members = tuple(conditions or ())
-        if conditions is None or len(self._local.overlay.graph.learners()) > MAX_OWNERS:
+        self._is_behind = any(self._number_at(peer) > self._number for peer in self._partners())
+        is_large = len(self._local.overlay.graph.learners()) > MAX_OWNERS
+        if conditions is None or self._is_behind or is_large:
             turn = next_turn(self._job, Plan(), overlap=self._own.overlap, rounds_left=rounds_left)
             return Decision(next_turn=turn)
         conditions = {me: self._own, **conditions}
-        return decide(self._job, self._workload, conditions, me=me, rounds_left=rounds_left)
+        return decide(
+            self._job,
+            self._workload,
+            conditions,
+            me=me,
+            rounds_left=rounds_left,
+            last=self._decision,
+        )
 
     def _described(self) -> ExchangePlan | None:
         """Return what this exchange does, unless that is the same as without a plan."""
@@ -352,7 +357,9 @@ class PlannedExchange(RoundExchange):
 
     def _is_of_another_epoch(self, peer: str, number: int) -> bool:
         note = self._local.view.announced(peer, number)
-        if note is not None and note.form != self._form:
+        if note is None:
+            return self.turn is not None and self._number_at(peer) > number
+        if note.form != self._form:
             return True
         message = self._inbox.got(peer, number)
         if message is None or self._form not in (GOSSIP, WHOLE):
@@ -363,9 +370,9 @@ class PlannedExchange(RoundExchange):
         row, partners, receivers = super()._find_partners(number)
         if self.turn is None:
             return row, partners, receivers
-        if self._form == GOSSIP:
-            partners = tuple(peer for peer in partners if self._number_at(peer) <= number)
-        else:
+        if self._is_behind:
+            partners = ()
+        elif self._form != GOSSIP:
             slow = filter(self._gathering.is_slow, partners)
             partners = tuple(sorted({*self._members, *slow} & self._local.overlay.links.keys()))
             row = dict.fromkeys(partners)

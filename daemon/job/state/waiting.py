@@ -50,6 +50,7 @@ class Transfer:
     progress_s: float = 0.0  # when the last chunk arrived
     fraction: float = 0.0  # of the message that has arrived
     ended_s: float | None = None
+    size_bytes: int = 0  # once it is offered
 
     def __post_init__(self) -> None:
         self.progress_s = self.began_s
