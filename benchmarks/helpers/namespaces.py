@@ -50,6 +50,10 @@ class SplitNetwork:
         """Put it back."""
         ip("-n", self._switch, "link", "set", "trunk-left", "up")
 
+    def port_of(self, host: Host) -> tuple[str, str]:
+        """The namespace and the device at which a host's cable ends."""
+        return self._switch, f"port{[*self.left, *self.right].index(host) + 1}"
+
 
 @contextmanager
 def split_network(left: int, right: int) -> Iterator[SplitNetwork]:

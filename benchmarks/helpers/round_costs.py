@@ -69,6 +69,12 @@ class Owner:
             self.peak_mb = memory
             self.peak_at = time.monotonic()
 
+    def subtract_script(self, status: str) -> None:
+        """Take the script's own memory from the peak. `status` is its /proc/PID/status before
+        `attach`."""
+        self.peak_mb["script"] -= _field_mb(status, "RssAnon")
+        self.peak_mb["files"] -= _field_mb(status, "RssFile")
+
     def round_s(self, times: list[list[float]], rounds: int) -> dict[str, float]:
         """Return a round's CPU time by process, and its standstill. `times` are the script's. The
         first round fills new memory, and the last one has the merge, so neither counts."""
@@ -117,8 +123,7 @@ def measure(source: Path, *, algorithm: str, weights: int, neighbours: int, roun
         disk_mb = _disk_mb(run_folder)
     pairs = list(zip(owners, results, strict=True))
     for owner, result in pairs:
-        owner.peak_mb["script"] -= _field_mb(result["status"], "RssAnon")
-        owner.peak_mb["files"] -= _field_mb(result["status"], "RssFile")
+        owner.subtract_script(result["status"])
     largest, its_result = max(pairs, key=lambda pair: sum(pair[0].peak_mb.values()))
     seconds = [owner.round_s(result["times"], rounds) for owner, result in pairs]
     return Costs(
