@@ -1,0 +1,172 @@
+"""Measure how much of its time the default job trains on ordinary lines, and what quality it keeps.
+
+    python -m benchmarks.real_lines --data DIR [--cases NAME …] [--tasks NAME …] [--ways NAME …]
+        [--steps N] [--results FILE] [--keep FOLDER]
+
+DIR has MNIST/raw and banking-questions. Needs root, `ip` and `tc`. Each owner has a network
+namespace, a real daemon and a script. The job says only `min_peers`. The tasks are the non-IID ones
+of `benchmarks.near_pooled`, with models of about 100,000 weights. Sleep stands in for the GPU: it
+pads each step to 100 ms. One float32 model takes 32 steps to upload and 8 to download, so a line
+has 1 Mbit/s up. With four owners, control messages take about 6 kbit/s without their headers. That
+is 0.6 % of a line, and 3 % of a slow one. The table has this figure for each run.
+
+    case                                             in steps   behind the same job on loopback
+    four       four owners                               80 %   2 points, or 3 % of the loss
+    eight      eight owners                              65 %   3 points, or 4 %
+    one-slow   four, one line five times slower          60 %   4 points
+    all-slow   four, all lines five times slower         40 %   4 points
+    unscaled   two, 10 million weights, 100 Mbit/s up    75 %   memory: 11 models and 350 MB
+
+Time counts from the first step of any owner to the final model. The scripts measure it themselves,
+and gossipd's work in the optimizer's hooks is not part of a step. Shares and scores are those of
+the worst owner. Memory is the peak over an owner's processes, without what the script needed before
+`attach`.
+
+The case `four` also runs in two other ways:
+
+    0.5.0    from the git history. It takes 16 times as long as its steps; see --release-steps
+    flower   FedAvg, once for each round length, without TLS. The server's line is unlimited, and
+             the time ends when the server has the final model
+
+Flower's best round length is the quickest of those within 0.5 points, or 0.5 % of the loss, of its
+best final score. Each owner of gossipd must reach that run's score in a third of that run's time.
+
+Each finished run is appended to the results FILE, and is not run again. Several commands can run at
+the same time, also with one FILE. Exit code 1 if a bound is missed, if a run on loopback had a
+plan, or if the machine was so busy that steps took a tenth longer than they should.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+from dataclasses import replace
+from importlib.util import find_spec
+from itertools import product
+from pathlib import Path
+
+from benchmarks.helpers.processes import machine
+from benchmarks.real_lines.lines import MIN_MBIT, upload_mbit
+from benchmarks.real_lines.report import print_report
+from benchmarks.real_lines.runs import (
+    CASES,
+    FLOWER,
+    GOSSIPD,
+    LARGE,
+    RELEASE,
+    UNSCALED,
+    WAYS,
+    Run,
+    read_results,
+    record,
+)
+from benchmarks.real_lines.tasks import MODELS
+from benchmarks.real_lines.trial import measure
+from cli.local.daemons import interrupt_on_sigterm
+
+ROUND_STEPS = 10  # of the default job
+
+
+def parse(argv: list[str] | None) -> argparse.Namespace:
+    """Read the command line."""
+    parser = argparse.ArgumentParser(
+        prog="benchmarks.real_lines",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    scaled = [case for case in CASES if case != UNSCALED]
+    add("--data", type=Path, required=True, metavar="DIR")
+    add("--cases", nargs="+", choices=CASES, default=list(CASES))
+    add("--tasks", nargs="+", choices=MODELS, default=["words", "cnn"])
+    add("--ways", nargs="+", choices=WAYS, default=WAYS)
+    add("--beside", nargs="+", choices=scaled, default=["four"], help="cases of the other ways")
+    add("--no-loopback", action="store_true", help="leave out the reference, and its bounds")
+    add("--steps", type=int, default=1000)
+    add("--unscaled-steps", type=int, default=400, metavar="STEPS")
+    add("--release-steps", type=int, metavar="STEPS", help=f"fewer steps for {RELEASE}")
+    add("--flower-rounds", nargs="+", type=int, default=[10, 20, 50, 100], metavar="STEPS")
+    add("--step-ms", type=float, default=100.0)
+    add("--seed", type=int, default=1)
+    add("--results", type=Path, metavar="FILE", help="default: a temporary one")
+    add("--again", action="store_true", help="repeat gossipd's runs on lines, although in FILE")
+    add("--report", action="store_true", help="run nothing, only print the tables")
+    add("--keep", type=Path, metavar="FOLDER", help="keep each run's logs and metrics there")
+    given = parser.parse_args(argv)
+    if given.release_steps is None:
+        given.release_steps = given.steps
+    for steps in (given.steps, given.unscaled_steps, given.release_steps):
+        if steps <= 0 or steps % ROUND_STEPS:
+            parser.error(f"steps must be a positive multiple of {ROUND_STEPS}, not {steps}")
+    if given.step_ms <= 0 or min(given.flower_rounds) <= 0:
+        parser.error("--step-ms and --flower-rounds must be positive")
+    for task in given.tasks:
+        mbit = max(upload_mbit(Run(GOSSIPD, "four", task, given.steps, given.step_ms, given.seed)))
+        if mbit < MIN_MBIT:
+            parser.error(f"the lines of {task} would have {mbit:.2f} Mbit/s; lower --step-ms")
+    needs_flower = not given.report and any(run.way == FLOWER for run in plan(given))
+    if needs_flower and find_spec("flwr") is None:
+        parser.error("Flower is not installed: `pip install flwr`, or leave it out of --ways")
+    return given
+
+
+def plan(given: argparse.Namespace) -> list[Run]:
+    """The runs that the command asks for, each once."""
+    runs = []
+    for task, case in product(given.tasks, given.cases):
+        if case == UNSCALED:
+            continue
+        run = Run(GOSSIPD, case, task, given.steps, given.step_ms, given.seed)
+        if not given.no_loopback:
+            runs.append(run.reference)
+        runs.append(run)
+        if case in given.beside:
+            runs.append(replace(run, way=RELEASE, steps=given.release_steps))
+            runs += [replace(run, way=FLOWER, round_steps=steps) for steps in given.flower_rounds]
+    if UNSCALED in given.cases:
+        runs.append(Run(GOSSIPD, UNSCALED, LARGE, given.unscaled_steps, given.step_ms, given.seed))
+    return [run for run in dict.fromkeys(runs) if run.way in given.ways]
+
+
+def is_due(run: Run, file: Path, *, again: bool) -> bool:
+    """Check whether a run must be done. A run on loopback that had a plan is no reference."""
+    figures = read_results(file).get(run)
+    if figures is None:
+        return True
+    return figures.has_plan if run.is_reference else again and run.way == GOSSIPD
+
+
+def main(argv: list[str] | None = None) -> int:
+    """Run the benchmark. Returns the exit code."""
+    given = parse(argv)
+    interrupt_on_sigterm()
+    print(machine(), file=sys.stderr)
+    runs = plan(given)
+    if given.keep:
+        given.keep.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="gossipd-") as name:
+        file = given.results or Path(name) / "results.jsonl"
+        for run in runs:
+            if not given.report and is_due(run, file, again=given.again):
+                _measure_and_record(run, given.data.resolve(), file, given.keep)
+        results = read_results(file)
+    return 0 if print_report({run: results[run] for run in runs if run in results}) else 1
+
+
+def _measure_and_record(run: Run, data: Path, file: Path, keep: Path | None) -> None:
+    title = f"{run.task}, {run.label}"
+    if keep:
+        folder = Path(tempfile.mkdtemp(prefix=f"{run.task}-{run.case}-", dir=keep)).resolve()
+        print(f"{title}: in {folder}", file=sys.stderr, flush=True)
+        figures = measure(run, data, folder)
+    else:
+        with tempfile.TemporaryDirectory(prefix="gossipd-") as name:
+            figures = measure(run, data, Path(name))
+    record(file, run, figures)
+    summary = f"{figures.total_s:.0f} s, {figures.share:.1%} in steps, score {figures.score}"
+    print(f"{title}: {summary}", file=sys.stderr, flush=True)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,171 @@
+"""Print the figures of the runs, and compare them with their bounds."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, replace
+
+from benchmarks.real_lines.lines import upload_mbit
+from benchmarks.real_lines.runs import CASES, FLOWER, GOSSIPD, LARGE, Figures, Results, Run
+from benchmarks.real_lines.tasks import TASKS, model_bytes
+
+MAX_TIME_RATIO = 1 / 3
+MAX_MEMORY_MODELS = 11
+MAX_FURTHER_MB = 350
+# Longer steps would make the lines quicker in comparison, and the share in steps too good.
+MAX_STEP_FACTOR = 1.1
+# Final scores of Flower that are so close, in points or in per cent of the loss, count as equal.
+EQUAL_SCORES = 0.5
+COLUMNS = (
+    "run", "steps", "up, Mbit/s", "time, s", "step, ms", "in steps", "score", "behind loopback",
+    "messages, MB", "on the line, MB", "control, kbit/s", "missing messages",
+)  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class Check:
+    """A figure of a run beside its bound."""
+
+    run: Run
+    text: str
+    holds: bool
+
+
+def behind(task: str, score: float | None, reference: float | None) -> float:
+    """How much worse a score is: in points, or in per cent of the loss. It is infinite if either
+    model has diverged."""
+    if score is None or reference is None:
+        return math.inf
+    if TASKS[task].scores_loss:
+        return 100 * (score / reference - 1)
+    return reference - score
+
+
+def time_to_reach(task: str, figures: Figures, target: float | None) -> float:
+    """The seconds until each owner has had a model with the `target` score; infinite if never."""
+    return max(
+        min((at for at, score in curve if behind(task, score, target) <= 0), default=math.inf)
+        for curve in figures.curves
+    )
+
+
+def flower_beside(run: Run, results: Results) -> Results:
+    """Flower's runs under the same conditions, without those that have diverged."""
+    return {
+        other: figures
+        for other, figures in results.items()
+        if other == replace(run, way=FLOWER, round_steps=other.round_steps)
+        and figures.score is not None
+    }
+
+
+def best_of(flower: Results) -> Run:
+    """The quickest of the runs with the best final score."""
+    best = [
+        run
+        for run, figures in flower.items()
+        if all(
+            behind(run.task, figures.score, other.score) <= EQUAL_SCORES
+            for other in flower.values()
+        )
+    ]
+    return min(best, key=lambda run: flower[run].total_s)
+
+
+def check(run: Run, results: Results) -> list[Check]:
+    """Compare a run with all bounds for which the results suffice."""
+    figures = results[run]
+    if run.is_reference:
+        return [Check(run, "it must run without a plan", not figures.has_plan)]
+    checks = []
+    if figures.step_ms > MAX_STEP_FACTOR * run.step_ms:
+        text = f"a step took {figures.step_ms:.0f} ms, not {run.step_ms:g}: the machine is too busy"
+        checks.append(Check(run, text, holds=False))
+    if run.way != GOSSIPD:
+        return checks
+
+    case = CASES[run.case]
+    text = f"{figures.share:.1%} in steps, at least {case.min_share:.0%}"
+    checks.append(Check(run, text, figures.share >= case.min_share))
+    bound = case.max_loss_percent if TASKS[run.task].scores_loss else case.max_points
+    if bound is not None and run.reference in results:
+        gap = behind(run.task, figures.score, results[run.reference].score)
+        text = f"{gap:.2f} {_unit(run.task)} behind loopback, at most {bound:g}"
+        checks.append(Check(run, text, gap <= bound))
+    if figures.memory_mb:
+        memory_mb = sum(figures.memory_mb.values())
+        bound_mb = MAX_MEMORY_MODELS * model_bytes(run.task) / 1e6 + MAX_FURTHER_MB
+        parts = ", ".join(f"{name} {size:.0f}" for name, size in figures.memory_mb.items())
+        text = f"{memory_mb:.0f} MB beyond the script's own ({parts}), at most {bound_mb:.0f}"
+        checks.append(Check(run, text, memory_mb <= bound_mb))
+    if flower := flower_beside(run, results):
+        best = best_of(flower)
+        ratio, text = _race(figures, best, flower[best])
+        text += f", at most {MAX_TIME_RATIO:.2f}"
+        checks.append(Check(run, text, ratio <= MAX_TIME_RATIO))
+    return checks
+
+
+def print_report(results: Results) -> bool:
+    """Print a table for each task, and the bounds. Returns whether they all hold."""
+    for task in dict.fromkeys(run.task for run in results):
+        runs = [run for run in results if run.task == task]
+        print(f"## {task}: {model_bytes(task) // 4:,} weights\n")
+        print(f"| {' | '.join(COLUMNS)} |\n|---|{'--:|' * (len(COLUMNS) - 1)}")
+        for run in runs:
+            print(f"| {' | '.join(_row(run, results))} |")
+        print("\nMegabytes are those of the owner that uploads most.")
+        print("Plans, as exchanges × mean bits a weight/rounds/steps of overlap:")
+        for run in runs:
+            for owner, counts in enumerate(results[run].plans):
+                if counts:
+                    plans = ", ".join(f"{count} × {plan}" for plan, count in counts.items())
+                    print(f"- {run.label}, owner {owner}: {plans}")
+        for run in runs:
+            for other, figures in flower_beside(run, results).items():
+                if run.way == GOSSIPD:
+                    print(f"{run.label}: {_race(results[run], other, figures)[1]}")
+        print()
+    checks = [each for run in results for each in check(run, results)]
+    for each in checks:
+        print(f"{'ok' if each.holds else 'MISSED':7}{each.run.task}, {each.run.label}: {each.text}")
+    return all(each.holds for each in checks)
+
+
+def _race(figures: Figures, flower_run: Run, flower: Figures) -> tuple[float, str]:
+    """Return gossipd's time to Flower's final score as a ratio of Flower's time, and a sentence."""
+    reached_s = time_to_reach(flower_run.task, figures, flower.score)
+    ratio = reached_s / flower.total_s
+    target = f"the {flower.score:.4g} of Flower with {flower_run.round_steps} steps a round"
+    if math.isinf(reached_s):
+        return ratio, f"never reaches {target}"
+    return ratio, f"reaches {target} after {reached_s:.0f} s, in {ratio:.2f} of its time"
+
+
+def _row(run: Run, results: Results) -> list[str]:
+    figures = results[run]
+    is_short = any(other.task == run.task and other.steps > run.steps for other in results)
+    rates = [] if run.is_reference else dict.fromkeys(upload_mbit(run))
+    score = "diverged" if figures.score is None else f"{figures.score:.4g}"
+    gap = ""
+    if not run.is_reference and run.reference in results:
+        difference = behind(run.task, figures.score, results[run.reference].score)
+        gap = f"{difference:.2f} {_unit(run.task)}"
+    return [
+        f"{run.label} (a shorter run, only for its share)" if is_short else run.label,
+        str(run.steps) if figures.steps == run.steps else f"{figures.steps} of {run.steps}",
+        ", ".join(f"{mbit:.3g}" for mbit in rates),
+        f"{figures.total_s:.1f}",
+        f"{figures.step_ms:.0f}",
+        "" if run.is_reference else f"{figures.share:.1%}",
+        "" if is_short or run.task == LARGE else score,
+        gap,
+        f"{max(figures.messages_mb):.2f}" if figures.messages_mb else "",
+        f"{max(figures.line_mb):.2f}" if figures.line_mb else "",
+        "" if run.way == FLOWER else f"{figures.control_kbit:.1f}",
+        "" if run.way == FLOWER else str(figures.missing),
+    ]
+
+
+def _unit(task: str) -> str:
+    return "%" if TASKS[task].scores_loss else "points"

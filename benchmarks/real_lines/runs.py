@@ -1,0 +1,118 @@
+"""The cases with their bounds, what a run measures, and the file of finished runs.
+
+The file has one JSON object a line, and lines are only appended. So several processes can share
+it. If a run is there twice, the later line counts.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+
+GOSSIPD = "gossipd"
+RELEASE = "0.5.0"
+FLOWER = "flower"
+WAYS = (GOSSIPD, RELEASE, FLOWER)
+UNSCALED = "unscaled"
+LARGE = "large"  # the task of the unscaled case
+
+
+@dataclass(frozen=True, slots=True)
+class Case:
+    """`slowness` has a factor for each owner's line. The bounds are the share of time in steps, and
+    how far the final model may be behind that of loopback: in points of accuracy, or in per cent of
+    the loss."""
+
+    slowness: tuple[int, ...]
+    min_share: float
+    max_points: float | None = None
+    max_loss_percent: float | None = None
+
+
+CASES = {
+    "four": Case((1, 1, 1, 1), 0.80, 2.0, 3.0),
+    "eight": Case((1,) * 8, 0.65, 3.0, 4.0),
+    "one-slow": Case((1, 1, 1, 5), 0.60, 4.0),
+    "all-slow": Case((5, 5, 5, 5), 0.40, 4.0),
+    UNSCALED: Case((1, 1), 0.75),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """One training. Without `step_ms`, it runs on loopback and does not sleep. Only Flower has
+    `round_steps`."""
+
+    way: str
+    case: str
+    task: str
+    steps: int
+    step_ms: float
+    seed: int
+    round_steps: int = 0
+
+    @property
+    def owners(self) -> int:
+        """How many train."""
+        return len(CASES[self.case].slowness)
+
+    @property
+    def is_reference(self) -> bool:
+        """Whether it runs on loopback."""
+        return not self.step_ms
+
+    @property
+    def reference(self) -> Run:
+        """The run on loopback with which this one is compared. Cases with equally many owners share
+        it."""
+        case = next(name for name, case in CASES.items() if len(case.slowness) == self.owners)
+        return Run(GOSSIPD, case, self.task, self.steps, 0.0, self.seed)
+
+    @property
+    def label(self) -> str:
+        """Its name in the output, without the task."""
+        if self.is_reference:
+            return f"{self.case}, loopback"
+        if self.way == FLOWER:
+            return f"{self.case}, Flower, {self.round_steps} steps a round"
+        return f"{self.case}, {self.way}"
+
+
+@dataclass(frozen=True, slots=True)
+class Figures:
+    """What a run has measured. Times count from the first step of any owner."""
+
+    total_s: float  # until the last owner has the final model
+    share: float  # of the time in steps, at the worst owner
+    step_ms: float  # the longest mean of an owner: above the padding if the machine is too busy
+    steps: int  # the fewest that an owner has taken
+    score: float | None  # of the worst final model; None if it has diverged, or is not scored
+    # Seconds and score of each snapshot, for each owner or for Flower's server.
+    curves: list[list[tuple[float, float | None]]]
+    line_mb: list[float]  # each owner's upload as its shaper counts it, with all headers
+    messages_mb: list[float] = field(default_factory=list)  # as each daemon reports them
+    control_kbit: float = 0.0  # a second, since the start of the daemon that sends most
+    plans: list[dict[str, int]] = field(default_factory=list)  # each owner's exchanges by plan
+    missing: int = 0  # messages without which an owner has ended a round
+    memory_mb: dict[str, float] = field(default_factory=dict)  # by process, at the worst owner
+
+    @property
+    def has_plan(self) -> bool:
+        """Whether any exchange was compressed or overlapped."""
+        return any(self.plans)
+
+
+Results = dict[Run, Figures]
+
+
+def read_results(file: Path) -> Results:
+    """Read the finished runs."""
+    lines = file.read_text().splitlines() if file.exists() else []
+    return {Run(**entry["run"]): Figures(**entry["figures"]) for entry in map(json.loads, lines)}
+
+
+def record(file: Path, run: Run, figures: Figures) -> None:
+    """Add a finished run."""
+    with file.open("a") as lines:
+        lines.write(json.dumps({"run": asdict(run), "figures": asdict(figures)}) + "\n")

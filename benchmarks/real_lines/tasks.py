@@ -1,0 +1,72 @@
+"""The tasks of `benchmarks.near_pooled`, each with a model of at least 100,000 weights.
+
+A line is scaled with its model. With fewer weights, it would be slower than 1 Mbit/s, and headers
+and control messages would decide the result. The learning rates stay those of the narrow models.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from torch import Tensor, nn
+
+from benchmarks.near_pooled import tasks as narrow
+from benchmarks.near_pooled.records import BANK_OWNERS
+from benchmarks.near_pooled.tasks import Script
+from benchmarks.real_lines.runs import LARGE, Run
+
+
+def wide_cnn(norm: Callable[[int], nn.Module] = nn.Identity) -> nn.Module:
+    """The network for digits, with 256 hidden units in place of 32."""
+    *convolutions, _, activation, _ = narrow.cnn(norm).children()
+    return nn.Sequential(*convolutions, nn.Linear(400, 256), activation, nn.Linear(256, 10))
+
+
+def wide_gru() -> nn.Module:
+    """The GRU for digits, with a state of 170 values in place of 32."""
+    model = narrow.Recurrent()
+    model.gru = nn.GRU(28, 170, batch_first=True)
+    model.head = nn.Linear(170, 10)
+    return model
+
+
+MODELS: dict[str, Callable[[], nn.Module]] = {
+    "words": narrow.bag_of_words,
+    "cnn": wide_cnn,
+    "batch-norm": partial(wide_cnn, nn.BatchNorm2d),
+    "transformer": partial(narrow.Transformer, 72),
+    "gru": wide_gru,
+    "regression": partial(narrow.mlp, 320),
+    "sgd": wide_cnn,
+}
+TASKS = {name: replace(narrow.TASKS[name], model=model) for name, model in MODELS.items()}
+# Ten million weights. The batch is small, so that a core can take a step in 100 ms.
+TASKS[LARGE] = replace(TASKS["regression"], model=partial(narrow.mlp, 3162), rate=1e-5, batch=2)
+
+
+def script_of(run: Run, data: Path, owner: int) -> Script:
+    """Build an owner's script."""
+    task = TASKS[run.task]
+    records = task.load(data, max(run.owners, BANK_OWNERS), run.seed)
+    return Script(task, records, owner, steps=run.steps, seed=run.seed)
+
+
+def weights_of(model: nn.Module) -> list[Tensor]:
+    """The parameters and floating-point buffers, which share their memory with the model."""
+    return [tensor for tensor in model.state_dict().values() if tensor.is_floating_point()]
+
+
+def load_weights(model: nn.Module, weights: list[Tensor]) -> None:
+    """Copy tensors in the order of `weights_of` into a model."""
+    for tensor, values in zip(weights_of(model), weights, strict=True):
+        tensor.copy_(values)
+
+
+@functools.cache
+def model_bytes(task: str) -> int:
+    """The size of a task's model in float32."""
+    return 4 * sum(tensor.numel() for tensor in weights_of(TASKS[task].model()))

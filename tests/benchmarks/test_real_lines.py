@@ -1,0 +1,107 @@
+"""The arithmetic of `benchmarks.real_lines`: its lines, its clock and its bounds."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+import torch
+
+from benchmarks.near_pooled.tasks import Script
+from benchmarks.real_lines import timing
+from benchmarks.real_lines.__main__ import is_due, parse, plan
+from benchmarks.real_lines.lines import upload_mbit
+from benchmarks.real_lines.report import best_of, check, print_report
+from benchmarks.real_lines.runs import FLOWER, GOSSIPD, Figures, Run, record
+from benchmarks.real_lines.tasks import MODELS, TASKS, model_bytes
+from gossipd.script.step_hooks import hook_steps
+
+RUN = Run(GOSSIPD, "four", "words", 1000, 100.0, 1)
+CURVE = [(50.0, 70.0), (120.0, 78.0)]
+GOOD = Figures(120.0, 0.83, 100.2, 1000, 78.0, [CURVE] * 4, [9.0] * 4)
+
+
+def flower(round_steps):
+    return replace(RUN, way=FLOWER, round_steps=round_steps)
+
+
+RESULTS = {
+    RUN: GOOD,
+    RUN.reference: replace(GOOD, score=79.0),
+    flower(10): replace(GOOD, total_s=500.0, score=70.0),
+    flower(20): replace(GOOD, total_s=300.0, score=69.7),
+    flower(50): replace(GOOD, total_s=180.0, score=65.0),
+}
+
+
+@pytest.mark.parametrize("task", MODELS)
+def test_a_model_takes_32_steps_to_upload_on_a_line_of_about_1_mbit(task):
+    *_, normal, slow = upload_mbit(replace(RUN, case="one-slow", task=task))
+    assert 8 * model_bytes(task) / (normal * 1e6) == pytest.approx(3.2)
+    assert 1 < normal < 1.2
+    assert slow == pytest.approx(normal / 5)
+
+
+def test_cases_with_four_owners_share_their_reference():
+    given = parse(["--data", ".", "--tasks", "words", "--ways", GOSSIPD])
+    assert [run.owners for run in plan(given) if run.is_reference] == [4, 8]
+
+
+def test_flowers_best_run_is_the_quickest_with_about_its_best_score():
+    assert best_of({run: RESULTS[run] for run in RESULTS if run.way == FLOWER}) == flower(20)
+
+
+@pytest.mark.parametrize(
+    ("change", "missed"),
+    [
+        ({"share": 0.79}, "in steps"),
+        ({"score": 76.9}, "behind loopback"),
+        ({"score": None}, "behind loopback"),
+        ({"step_ms": 120.0}, "too busy"),
+        ({"curves": [CURVE, CURVE[1:]]}, "in 0.40 of its time"),
+        ({"curves": [[(120.0, 60.0)]]}, "never reaches"),
+        ({"memory_mb": {"learner": 400.0}}, "MB beyond"),
+    ],
+)
+def test_each_bound_can_be_missed_alone(change, missed):
+    assert print_report(RESULTS)
+    results = RESULTS | {RUN: replace(GOOD, **change)}
+    (text,) = [each.text for each in check(RUN, results) if not each.holds]
+    assert missed in text
+    assert not print_report(results)
+
+
+def test_a_finished_run_is_not_repeated_unless_it_is_a_reference_with_a_plan(tmp_path):
+    file = tmp_path / "results.jsonl"
+    for run in (RUN, RUN.reference):
+        record(file, run, replace(GOOD, plans=[{"3.0/1/9": 99}]))
+    assert not is_due(RUN, file, again=False)
+    assert is_due(RUN, file, again=True)
+    assert is_due(RUN.reference, file, again=False)
+
+
+def test_time_in_gossipds_hooks_is_neither_a_step_nor_hidden_by_the_sleep(monkeypatch, tmp_path):
+    class Clock:
+        now = 0.0
+
+        def sleep(self, seconds):
+            self.now += seconds
+
+        def hook(self, *_):
+            self.sleep(0.03)
+
+        def later_hook(self, *_):
+            self.sleep(0.5)
+
+    clock = Clock()
+    fake_time = SimpleNamespace(monotonic=lambda: clock.now, sleep=clock.sleep)
+    monkeypatch.setattr(timing, "time", fake_time)
+    task = TASKS["regression"]
+    with torch.random.fork_rng(devices=[]):
+        script = Script(task, task.load(tmp_path, 4, 1), 0, steps=3, seed=1)
+    trace = timing.Trace()
+    steps = timing.PaddedSteps(script, trace, step_s=0.1)
+    hook_steps(script.optimizer, clock.hook, clock.later_hook)
+    for _ in range(3):
+        steps.step()
+    assert trace.steps_s == pytest.approx(0.3)
+    assert clock.now == pytest.approx(3 * 0.63)
