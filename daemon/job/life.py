@@ -62,8 +62,13 @@ class State(enum.StrEnum):
 
     @cached_property
     def is_ready(self) -> bool:
-        """Whether the peer counts towards `min_peers`."""
+        """Whether the peer has loaded the run, and nothing but a transfer holds it back."""
         return self.takes_part or self.is_finished
+
+    @cached_property
+    def can_mix(self) -> bool:
+        """Whether the peer is ready, and has the model. It then counts towards `min_peers`."""
+        return self.is_active or self.is_finished
 
     @cached_property
     def has_joined(self) -> bool:

@@ -7,7 +7,7 @@ donor that sends nothing is skipped.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 import trio
@@ -61,10 +61,12 @@ class ModelDownloads:
         max_byzantine: int = 0,
         refuse: Refuse = lambda peer, cause, detail: None,
         fragment: int = 0,
+        on_progress: Callable[[int], None] = lambda received_bytes: None,
     ) -> None:
         """Models of more than `rounds` completed rounds are refused. Up to `max_byzantine` donors
         may be Byzantine, and may delay on purpose. `fragment`: the part of the models, 0 for
-        all."""
+        all. `on_progress` gets the bytes that have arrived from the quickest donor."""
+        self._on_progress = on_progress
         self._overlay = overlay
         self._run = run
         self._refuse = refuse
@@ -96,6 +98,8 @@ class ModelDownloads:
             now = trio.current_time()
             transfer.on_progress(received, size, now)
             silence.deadline = now + SILENT_DONOR_S
+            fraction = max(other.fraction for other in self._transfers.values())
+            self._on_progress(round(fraction * self._size_bytes))
 
         with trio.move_on_after(SILENT_DONOR_S) as silence:
             try:

@@ -123,7 +123,10 @@ class Readiness:
         local = self._local
         # Right after a new version of the job has arrived, `progress` is still that of the old run.
         is_ready_for_run = local.progress.run == run and local.progress.is_ready
-        if not is_ready_for_run or not local.progress.state.is_ready or self._board.unapproved:
+        # Without a roster, the flag stands for `min_peers`.
+        state = local.progress.state
+        is_ready = state.is_ready if job.study.sites else state.can_mix
+        if not is_ready_for_run or not is_ready or self._board.unapproved:
             return ReadyFlags()
         if job.privacy.secure_aggregation and local.approvals.named is not None:
             unapproved = local.sites.members_of_all(job.study.expected) - local.approvals.named

@@ -117,7 +117,8 @@ class WatchedLearner:
             gaps_s.append(call.longest_gap_s)
 
     async def watch(self) -> None:
-        """Check the progress, and report this peer's state during long rounds, until cancelled."""
+        """Check the progress, and report this peer's state during long rounds and long fetches of
+        a model, until cancelled."""
         local = self._local
         report_at = trio.current_time() + REPORT_S
         while True:
@@ -127,7 +128,7 @@ class WatchedLearner:
             self._judge()
             if trio.current_time() >= report_at:
                 report_at = trio.current_time() + REPORT_S
-                if local.progress.state == "training":
+                if local.progress.state in ("training", "bootstrapping"):
                     local.send_state()
 
     def _limit_s(self, gaps_s: Sequence[float]) -> float:

@@ -12,6 +12,7 @@ import math
 from collections.abc import Callable, Iterable
 from typing import Any
 
+import msgspec
 import trio
 
 from daemon.events import EventLog
@@ -224,10 +225,25 @@ class LocalPeer:
         return self._count(lambda peer: peer not in links or self.view.is_ready(peer))
 
     def ready_trainers(self) -> int:
-        """Count the `trainers` that are known to be ready for this run. They count for
-        `min_peers`."""
+        """Count the `trainers` that are known to be ready for this run, and have its model. They
+        count for `min_peers`."""
         unlinked = self.members.ready - self.overlay.links.keys() - self.members.interrupted.keys()
-        return self._count(lambda peer: self.reports_ready(peer) or peer in unlinked)
+        linked = {
+            peer
+            for peer, state in self.view.states().items()
+            if state.run == self.progress.run and state.life.can_mix
+        }
+        return self._count(lambda peer: peer in linked or peer in unlinked)
+
+    def fetching(self) -> dict[str, int]:
+        """Return the neighbours that fetch this run's model, with the bytes that they have."""
+        return {
+            peer: state.fetched_bytes
+            for peer, state in self.view.states().items()
+            if state.run == self.progress.run
+            and state.life is State.BOOTSTRAPPING
+            and peer in self.overlay.links
+        }
 
     def reports_ready(self, peer: str) -> bool:
         """Whether a neighbour has said that it is ready for this run."""
@@ -313,6 +329,8 @@ class LocalPeer:
         version = self.overlay.version_of(peer)
         if isinstance(note, TrainState):
             note = note.for_version(version)
+            if note.first_sha256 and self.ignores(peer):  # it cannot fetch these weights either
+                note = msgspec.structs.replace(note, first_sha256="")
         body = NOTES.encode(note, version)
         self._record(peer, note, len(body))
         self.overlay.send_note(peer, body)
@@ -429,6 +447,7 @@ class LocalPeer:
         group_size = progress.position.group_size
         if progress.position.has_dropped_out:  # or the others would return to its round
             group_size = min(group_size, 1.0)
+        trained = progress.position.round + progress.position.earlier
         return TrainState(
             progress.run,
             STALLED if stall is not None and stall.is_skipped else str(progress.status.state),
@@ -436,7 +455,7 @@ class LocalPeer:
             progress.model.layout,
             progress.model.layout_text,
             0 if progress.is_private else about(progress.data.samples),
-            progress.position.round + progress.position.earlier,
+            trained,
             group_size,
             progress.data.inputs_digest,
             progress.data.preparation,
@@ -446,6 +465,8 @@ class LocalPeer:
             progress.data.changes_in_version_3,
             progress.data.meaning,
             progress.position.is_spent,
+            progress.start.fetched_bytes if progress.state is State.BOOTSTRAPPING else 0,
+            "" if trained else progress.start.first_sha256,
         )
 
     # The store.

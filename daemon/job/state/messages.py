@@ -40,6 +40,7 @@ LINES_SINCE = 19
 IDLE_SINCE = 20
 OFFERS_SINCE = 20
 RECEIPTS_SINCE = 22
+FETCHES_SINCE = 22
 STATES = tuple(state.value for state in State)
 # Only neighbours see this state: the sender makes no progress, and rounds go on without it.
 STALLED = "stalled"
@@ -111,7 +112,11 @@ class TrainState(Packed, frozen=True, tag="train"):
     (`learner.protocol.tensors`), or is ''. `preparation` is the version of the sender's data
     preprocessing, 0 while it is not known. `depends_on_preparation` says whether another version
     would give other inputs; None if the sender does not send it. `changes_in_version_3` says that
-    versions 2 and 3 give other pixels."""
+    versions 2 and 3 give other pixels.
+
+    The start: a sender that is `bootstrapping` has `fetched_bytes` of the model so far. Before the
+    first round is complete, `first_sha256` is the hash of the weights that the sender gives to
+    neighbours, or '' (`first_weights`)."""
 
     run: str
     state: str
@@ -129,11 +134,13 @@ class TrainState(Packed, frozen=True, tag="train"):
     changes_in_version_3: Annotated[bool, since(PREPARATION_SINCE)] = False
     meaning: Annotated[str, since(FREEZING_SINCE)] = ""
     is_spent: Annotated[bool, since(JOINT_SINCE)] = False
+    fetched_bytes: Annotated[int, since(FETCHES_SINCE)] = 0
+    first_sha256: Annotated[str, since(FETCHES_SINCE)] = ""
 
     def __post_init__(self) -> None:
         if self.state not in _STATE_BY_NAME:
             raise ValueError("unknown training state")
-        counts = (self.round, self.samples, self.trained, self.preparation)
+        counts = (self.round, self.samples, self.trained, self.preparation, self.fetched_bytes)
         if not all(0 <= count < 2**53 for count in counts):
             raise ValueError("number out of range")
         if not 0 <= self.company < 2**32:  # also refuses NaN
@@ -142,7 +149,7 @@ class TrainState(Packed, frozen=True, tag="train"):
             raise ValueError("number out of range")
         if max(map(len, (self.run, self.layout, self.layout_text, self.facts, self.frozen))) > 128:
             raise ValueError("text too long")
-        if len(self.meaning) > MAX_MEANING:
+        if len(self.meaning) > MAX_MEANING or len(self.first_sha256) > 64:
             raise ValueError("text too long")
 
     @property

@@ -66,7 +66,8 @@ class Sums:
 
 @dataclass(slots=True)
 class Start:
-    """What the first round waits for. Written by `readiness`, `features` and `first_weights`."""
+    """What the first round waits for. Written by `readiness`, `features`, `bootstrap` and
+    `first_weights`."""
 
     features: Features | None = None  # while the learner computes them
     awaited: tuple[str, ...] = ()  # the names of members that still compute theirs
@@ -74,6 +75,8 @@ class Start:
     others: tuple[Site, ...] = ()  # its members outside that roster
     has_begun: bool = False  # whether the study waits for them no more
     first_weights: str = ""  # whose weights a training script has started from
+    first_sha256: str = ""  # their hash, if neighbours may get it
+    fetched_bytes: int = 0  # of the model that this peer fetches, or has fetched last
 
 
 @dataclass(slots=True)

@@ -223,6 +223,7 @@ class Bootstrapper:
     async def _replace_model(self, donors: Sequence[str]) -> int | None:
         """Replace this peer's model by the donors' average, fragment by fragment, and jump to their
         round. Returns that round, or None if too few models arrived."""
+        self._local.progress.start.fetched_bytes = 0
         for fragment in self._parts:
             replaced = await self._replace(donors, fragment)
             if replaced is None:
@@ -251,6 +252,12 @@ class Bootstrapper:
         Returns the donors whose models arrived, the command and its reply, or None as
         `start_from`."""
         configured = self._configured
+        start = self._local.progress.start
+        earlier_bytes = start.fetched_bytes  # of other fragments
+
+        def on_progress(received_bytes: int) -> None:
+            start.fetched_bytes = earlier_bytes + received_bytes
+
         models = await ModelDownloads(
             self._local.overlay,
             donors,
@@ -262,6 +269,7 @@ class Bootstrapper:
             max_byzantine=self._max_byzantine,
             refuse=self._local.trust.refuse,
             fragment=fragment,
+            on_progress=on_progress,
         ).run()
         if len(models) <= 2 * self._max_byzantine:
             return None

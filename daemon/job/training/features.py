@@ -12,8 +12,8 @@ Rules kept here:
 - the first round of scripts waits, up to `training.start_wait_s`, for members whose scripts are
   expected (`daemon.job.scripts.expected`). One that does not come is waited for once in an
   experiment;
-- it also waits, up to FIRST_WEIGHTS_S, for neighbours that are fetching the first weights. They
-  count for `min_peers`, and would miss rounds that take no time;
+- it also waits for neighbours that are fetching the first weights, as long as these arrive at
+  MIN_RATE. A slower neighbour is named, and joins later. `min_peers` holds all the same;
 - the features of a job that this peer has are kept, however long it has been finished.
 """
 
@@ -26,9 +26,11 @@ from collections.abc import Callable, Iterator
 import trio
 
 from daemon.config.settings import Config
+from daemon.job.exchange.planned import MIN_RATE
 from daemon.job.life import STARTING, Activity, State
 from daemon.job.processes.reach import features_folder
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import FETCHES_SINCE
 from daemon.job.state.progress import Features
 from daemon.job.state.roster import in_words, missing
 from learner.job.bases import feature_folders
@@ -36,7 +38,10 @@ from learner.job.settings import Job
 from learner.protocol.messages import Working
 
 STRAGGLER_S = 600.0
-FIRST_WEIGHTS_S = 10.0  # a guess: a model that needs longer has long rounds, too
+# The wait for a neighbour that reports no bytes of the first weights. The donor has to copy them,
+# and a report comes every `waiting.REPORT_S`.
+FIRST_WEIGHTS_S = 20.0
+TOO_SLOW = "the first weights reach {} at less than {:g} Mbit/s; it joins when it has them"
 TIDY_S = 600.0  # also the time in which all jobs of a starting daemon claim their features
 MAX_NAMED = 3  # members in a sentence
 
@@ -90,7 +95,9 @@ class FirstRound:
         self._max_byzantine = job.robust.liars if job.robust.active else 0
         self._began = trio.current_time()
         self._preparing_until = math.inf
-        self._fetching_until = math.inf if job.trains_script else -math.inf
+        self._trains_script = job.trains_script
+        self._fetching_since: dict[str, float] = {}  # by neighbour
+        self._too_slow: set[str] = set()
         self._experiment = job.experiment.number
         self._scripts_s = job.training.start_wait_s
         self.until = math.inf
@@ -105,7 +112,7 @@ class FirstRound:
 
     def waits(self) -> str:
         """Say for which members the first round waits; '' if it does not wait."""
-        return self._waits_for_records() or self._waits_for_scripts() or self._waits_for_weights()
+        return self._waits_for_records() or self._waits_for_weights() or self._waits_for_scripts()
 
     def _waits_for_scripts(self) -> str:
         """Return a reason while an expected member is not ready, for a limited time."""
@@ -133,20 +140,35 @@ class FirstRound:
         )
 
     def _waits_for_weights(self) -> str:
-        """Return a reason while a neighbour fetches the first weights, for a limited time."""
+        """Return a reason while a neighbour fetches the first weights quickly enough."""
         local = self._local
         now = trio.current_time()
-        if local.progress.position.round:
+        if local.progress.position.round or not self._trains_script or self._have_others_begun():
             return ""
-        is_neighbour_fetching = any(
-            (state.run, state.state) == (self._run, "bootstrapping") and peer in local.overlay.links
-            for peer, state in local.view.states().items()
-        )
-        if not is_neighbour_fetching:
+        deadlines = {}
+        for peer, fetched_bytes in local.fetching().items():
+            deadline = self._fetching_since.setdefault(peer, now) + FIRST_WEIGHTS_S
+            reports_bytes = local.overlay.version_of(peer) >= FETCHES_SINCE
+            is_measured = reports_bytes and not self._max_byzantine
+            if is_measured:  # all neighbours of the donor may share its line
+                size_bytes = min(fetched_bytes, local.progress.model.size_bytes)
+                deadline += size_bytes * len(local.overlay.links) / MIN_RATE
+            if now < deadline:
+                deadlines[peer] = deadline
+            elif is_measured and fetched_bytes < local.progress.model.size_bytes:
+                self._name_too_slow(peer)
+        if not deadlines:
             return ""
-        self._fetching_until = min(self._fetching_until, now + FIRST_WEIGHTS_S)
-        self.until = self._fetching_until
-        return "a neighbour is fetching the first weights" if now < self.until else ""
+        self.until = min(deadlines.values())
+        verb = "is" if len(deadlines) == 1 else "are"
+        return f"{local.names_of(deadlines)} {verb} fetching the first weights"
+
+    def _name_too_slow(self, peer: str) -> None:
+        if peer not in self._too_slow:
+            self._too_slow.add(peer)
+            reason = TOO_SLOW.format(self._local.name_of(peer), 8e-6 * MIN_RATE)
+            data = {"kind": "first weights", "round": 0, "reason": reason}
+            self._local.report("train.warning", data)
 
     def _waits_for_records(self) -> str:
         """Return a reason while members still compute their features, and no round has begun."""

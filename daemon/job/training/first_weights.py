@@ -12,6 +12,9 @@ averaged well. So all take those of one peer. Rules kept here:
   from the same ones by themselves;
 - where no other model than the joint one leaves a peer, a script's own weights count only when
   enough scripts are there to train, and no neighbour has begun;
+- a peer that has the donor's weights already, from the same seed or pretrained model, fetches
+  nothing. Only a peer that gives these weights tells their hash, so the own ones stay unknown. With
+  privacy or secure aggregation no hash is told, and all fetch: else the donor would learn of them;
 - a script whose weights are replaced is told whose it got, and the status says so.
 """
 
@@ -28,7 +31,7 @@ from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import TrainState
 from learner.job.settings import Job
-from learner.protocol.messages import ScriptTold, TellScript
+from learner.protocol.messages import HashModel, ModelHashed, ScriptTold, TellScript
 from overlay.wire.records import State as MemberState
 
 FOUNDER_SINCE = 18  # the protocol version
@@ -60,6 +63,13 @@ class FirstWeights:
         self._me = local.overlay.my_id
         stored = json.loads(local.store.get(STORED, "{}")) if job.trains_script else {}
         local.progress.start.first_weights = stored["text"] if stored.get("run") == run else ""
+        self.withdraw_hash()
+
+    def withdraw_hash(self) -> None:
+        """This peer's model may no longer be the first weights."""
+        if self._local.progress.start.first_sha256:
+            self._local.progress.start.first_sha256 = ""
+            self._local.send_state()
 
     def goes_first(self, peer: str) -> bool:
         """Whether a neighbour's model counts rather than this peer's, if both begin together."""
@@ -74,11 +84,18 @@ class FirstWeights:
         local = self._local
         began = trio.current_time()
         local.send_state()  # it has a layout now, by which the others know that a script is here
-        while not (self._job.robust.active and self._job.robust.liars):
+        takes_weights = not (self._job.robust.active and self._job.robust.liars)
+        own_sha256 = await self._hash() if takes_weights else ""
+        while takes_weights:
             begun = local.view.donors(local.train_state(), 0, trained=False)
             donors = sorted(begun, key=lambda peer: peer != self._founder)
             for donor in donors if is_joint else donors[:1]:
+                if own_sha256 and own_sha256 == self._hash_at(donor):
+                    local.progress.start.first_sha256 = own_sha256
+                    self._show(f"those of this peer's script, the same as {local.name_of(donor)}'s")
+                    return
                 if await start_from([donor]) is not None:
+                    local.progress.start.first_sha256 = await self._hash()
                     await self.on_replaced(f"those of {self._describe_donor(donor)}")
                     return
             awaited = self._awaited(trio.current_time() - began)
@@ -90,7 +107,21 @@ class FirstWeights:
             activity = Activity(State.STARTING, awaited) if is_starting else None
             with local.doing(activity), trio.move_on_after(RETRY_S):
                 await local.changed()
+        local.progress.start.first_sha256 = own_sha256
         self._show("those of this peer's script")
+
+    async def _hash(self) -> str:
+        """Return the hash of the learner's shared weights; '' in a job that compares none."""
+        if self._job.privacy.active or self._job.privacy.secure_aggregation:
+            return ""
+        hashed, _ = await self._learner.call(HashModel(), ModelHashed)
+        return hashed.shared_sha256
+
+    def _hash_at(self, donor: str) -> str:
+        """Return the hash of a donor's first weights; '' once it has completed a round."""
+        view = self._local.view
+        state = view.state(donor)
+        return "" if state is None or view.round_of(donor) else state.first_sha256
 
     async def on_joined(self, donors: Sequence[str], round: int) -> None:
         """This peer starts from the average of the donors' trained models."""

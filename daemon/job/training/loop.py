@@ -6,7 +6,7 @@ members share one *joint* model.
 
 Rules kept here:
 - a joining peer is `bootstrapping` until it has the average: it neither sends messages nor is it
-  mixed;
+  mixed, and it does not count for `min_peers`;
 - a study's first round waits for its sites;
 - below `min_peers`, training waits and continues automatically when enough peers are present;
 - before and after its end, a peer takes any later joint model, so that all end with the same.
@@ -214,6 +214,7 @@ class Loop:
 
     async def on_imported(self) -> None:
         """The owner has replaced the model. If it was final, the others have to know."""
+        self._first.withdraw_hash()
         if self._final_models.compare() is not None:
             await self._one_model.post()
 
@@ -273,7 +274,10 @@ class Loop:
         if self._needs_group and (why := self._needs_group.why_wait()):
             return _Wait(why)
         if ready < self._job.peers_needed:
-            return _Wait(f"{ready} of at least {self._job.peers_needed} peers are here")
+            reason = f"{ready} of at least {self._job.peers_needed} peers are here"
+            if fetching := local.fetching():
+                reason += f"; the model is on its way to {local.names_of(fetching)}"
+            return _Wait(reason)
         if self._expects_links(present):
             return _Wait("the links to the other peers are not up yet", until=self._links_until)
         return None

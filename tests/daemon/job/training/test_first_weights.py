@@ -7,8 +7,10 @@ import pytest
 import trio
 
 from daemon.job.posting.posted_job import PostedJob
-from daemon.job.training import first_weights
-from tests.daemon.test_scripts import script_job, script_of
+from daemon.job.state.messages import NOTES
+from daemon.job.training import features, first_weights
+from learner.job.reading import job_from_table
+from tests.daemon.test_scripts import SHORT, script_job, script_of
 
 STEPS = 6  # of the job; each subtracts 1
 
@@ -129,6 +131,77 @@ async def test_the_first_round_waits_for_a_neighbour_that_fetches_the_weights(pe
         for peer, script in zip((other, founder), scripts, strict=True):
             assert await final_value(peer, script) == 100 - STEPS
             assert peer.saw("train.round")[0]["mixed"] == 1
+
+
+def slow_down(peer, seconds):
+    """Let a model take so long to reach a peer."""
+    fetch = peer.overlay.fetch
+
+    async def slowly(donor, run, stream, version, **options):
+        offer, data = await fetch(donor, run, stream, version, **options)
+        for piece in range(20 if stream == "model" else 0):
+            options["progress"](piece * len(data) // 20, len(data))
+            await trio.sleep(seconds / 20)
+        return offer, data
+
+    peer.overlay.fetch = slowly
+
+
+@pytest.mark.usefixtures("seldom_heartbeats")
+@pytest.mark.parametrize(
+    ("min_rate", "is_too_slow"), [(0.1, False), (100.0, True)], ids=["progress", "min_peers"]
+)
+async def test_a_long_fetch_of_the_first_weights_is_waited_for(
+    peers, network, monkeypatch, min_rate, is_too_slow
+):
+    """The model has 16 bytes. Below the lowest rate, only `min_peers` holds the first round."""
+    monkeypatch.setattr(features, "MIN_RATE", min_rate)
+    async with peers() as start:
+        founder, other = await network(start, late_s=0.0)
+        slow_down(other, 60)
+        scripts = script_of(other, 0), script_of(founder, 100)
+        await founder.job.spreader.submit(script_job(min_peers=2))
+        await other.until_state("bootstrapping")
+        await trio.sleep(50)
+        name = other.config.node.name
+        assert str(founder.progress.reason) == (
+            f"1 of at least 2 peers are here; the model is on its way to {name}"
+            if is_too_slow
+            else f"{name} is fetching the first weights"
+        )
+        named = [f"reach {name} at less" in data["reason"] for data in founder.saw("train.warning")]
+        assert sum(named) == is_too_slow
+        for peer, script in zip((other, founder), scripts, strict=True):
+            assert await final_value(peer, script) == 100 - STEPS
+            assert peer.saw("train.round")[0]["mixed"] == 1
+
+
+async def test_a_peer_that_has_the_first_weights_does_not_fetch_them(peers, network, capsys):
+    async with peers() as start:
+        founder, other = await network(start, late_s=5.0)
+        scripts = script_of(other, 100), script_of(founder, 100)
+        await founder.job.spreader.submit(script_job(min_peers=2))
+        await waits(other)
+        assert not other.local.train_state().first_sha256  # its own weights stay unknown
+        await other.until(lambda: other.progress.state.is_active)
+        state = founder.local.train_state()
+        assert state.first_sha256
+        assert not NOTES.decode(NOTES.encode(state, 21)).first_sha256
+        for peer, script in zip((other, founder), scripts, strict=True):
+            assert await final_value(peer, script) == 100 - STEPS
+        assert not other.saw("train.bootstrapped")
+        assert other.progress.start.first_weights.endswith(f"as {founder.config.node.name}'s")
+        assert "are replaced" not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("privacy", [{"secure_aggregation": True}, {"epsilon": 3.0}])
+async def test_a_job_with_privacy_hashes_no_first_weights(peers, privacy):
+    table = {"model": {"name": "script"}, "training": SHORT, "privacy": privacy}
+    async with peers() as start:
+        local = (await start("a")).local
+        job = job_from_table(table, source="test")
+        first = first_weights.FirstWeights(local, None, run="1-a", job=job, founder=None)
+        assert await first._hash() == ""
 
 
 async def test_an_older_founder_is_not_awaited(peers, network, monkeypatch):
