@@ -7,6 +7,8 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
+from gossipd.quantities import data_size
+
 DASH = "–"
 # A number, alone or with a unit after a space.
 NUMBER = re.compile(r"[-+]?\d+(\.\d+)?(e[-+]?\d+)?(\s|$)")
@@ -47,13 +49,7 @@ def number(value: float | None, digits: int = 4) -> str | None:
 
 def size(count: float | None) -> str | None:
     """Bytes with a suitable unit."""
-    if count is None:
-        return None
-    for unit in ("B", "kB", "MB", "GB"):
-        if count < 1000 or unit == "GB":
-            return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
-        count /= 1000
-    return None
+    return None if count is None else data_size(count)
 
 
 def clock(at: float) -> str:

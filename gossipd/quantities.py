@@ -1,11 +1,36 @@
-"""Counts, sizes and durations as an owner reads them."""
+"""Counts, sizes, durations and plans as an owner reads them."""
 
 from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from gossipd.api.metrics import ExchangePlan
 
 
 def counted(count: int, noun: str) -> str:
     """Write a count with its noun: '1 round', '3 rounds'."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+
+
+def data_size(count: float) -> str:
+    """Write a number of bytes with a suitable unit: '512 B', '1.5 GB'."""
+    if count < 1000:
+        return f"{count:.0f} B"
+    for unit, unit_bytes in (("kB", 1e3), ("MB", 1e6)):
+        if count < 1000 * unit_bytes:
+            return f"{count / unit_bytes:.1f} {unit}"
+    return f"{count / 1e9:.1f} GB"
+
+
+def plan_in_words(plan: ExchangePlan) -> str:
+    """Write a plan: '2.5 bits a weight every 2 rounds, overlap of 9 steps'."""
+    text = f"{plan['bits']:.2g} bits a weight" if plan["bits"] else "whole models"
+    if plan["rounds"] > 1:
+        text += f" every {plan['rounds']} rounds"
+    if plan["overlap"]:
+        text += f", overlap of {counted(plan['overlap'], 'step')}"
+    return text
 
 
 def duration(seconds: float) -> str:

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 from cli.control.command import SHORT, Commands, plain, shows, takes_run
 from cli.control.runs import roster
-from cli.tables import DASH, number, pairs, percent, table
+from cli.tables import DASH, number, pairs, percent, size, table
 from gossipd.api.releases import has_key, with_defaults
+from gossipd.quantities import counted, plan_in_words
 from gossipd.tasks.metrics import METRICS, shown, title_of
 from learner.metadata.model_figures import OTHER, TOO_GOOD
 
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
         Influence,
         ResumedTraining,
         SiteShare,
+        TimeUse,
         TrainProgress,
         TrainStatus,
         TrustCounts,
@@ -139,8 +141,31 @@ def progress(train: TrainProgress) -> list[tuple[str, Any]]:
         ("consensus", number(train["consensus_distance"], 3)),
         ("spectral gap", number(train["spectral_gap"], 3)),
         ("staleness", _staleness(train["staleness"])),
-        ("round time", f"{train['round_s']:.3f} s" if train["round_s"] else None),
+        ("round time", _round_time(train)),
+        *_time(train.get("time")),
         ("waiting", _waiting(train.get("waiting"))),
+    ]
+
+
+def _round_time(train: TrainProgress) -> str | None:
+    if not train["round_s"]:
+        return None
+    time = train.get("time")
+    rounds = time["plan"]["rounds"] if time and time["plan"] and not train["merged"] else 1
+    return f"{train['round_s'] / rounds:.3f} s"
+
+
+def _time(time: TimeUse | None) -> list[tuple[str, str | None]]:
+    """The share of the time in steps, the bytes, the plan, and what limits the run."""
+    if not time or time["steps_share"] is None:
+        return []
+    rounds = counted(time["rounds"], "round")
+    return [
+        ("in steps", f"{100 * time['steps_share']:.0f} % of the time, in the last {rounds}"),
+        ("traffic", f"{size(time['bytes_sent'])} sent, {size(time['bytes_received'])} received"),
+        ("plan", plan_in_words(time["plan"]) if time["plan"] else None),
+        ("limited by", f"{time['limit']}; {time['advice']}" if time["limit"] else None),
+        ("left out", time["too_slow"] or None),
     ]
 
 

@@ -13,11 +13,12 @@ from collections.abc import Iterator
 from cli.launcher.daemon_warnings import LogReader, warning_of
 from cli.launcher.display import Display, Progress
 from cli.launcher.partners import Partners
-from cli.tables import number
+from cli.tables import number, size
 from gossipd.api.events import WARNINGS, Event
-from gossipd.api.training import TrainStatus
+from gossipd.api.training import TimeUse, TrainStatus
 from gossipd.client import UNREACHABLE, ControlError, Target
 from gossipd.daemon import Daemon
+from gossipd.quantities import plan_in_words
 
 BAR_POLL_S = 0.5
 LINES_POLL_S = 2.0
@@ -68,6 +69,7 @@ class Watcher:
         self._partners = Partners()
         self._departed: set[str] = set()
         self._names: dict[str, str] = {}
+        self._advised: set[str] = set()  # in this run
 
     def skip_events(self) -> None:
         """Leave out the events up to now. Raises ControlError."""
@@ -86,6 +88,7 @@ class Watcher:
                 self._on_event(event)
             status = self._daemon.call("train.status")
             self._show_departures(status)
+            self._show_limits(status)
             is_slow = time.monotonic() - self._round_began_at > BRIEF_WAIT_S
             self._display.show(progress_of(status, self._name_of_run(status), is_slow=is_slow))
         except ControlError as error:
@@ -112,6 +115,7 @@ class Watcher:
             self._departed.discard(data["peer"])
         elif kind == "train.state" and data["state"] in RUN_BOUNDARIES:
             self._partners = Partners()
+            self._advised.clear()
         elif kind == "train.round" and data.get("merged") is None:
             self._round_began_at = time.monotonic()
             if data["round"] <= self._partners.round:
@@ -129,6 +133,21 @@ class Watcher:
         is_waiting = status["state"] == "waiting"
         for peer, last_round in self._partners.remove(absent, is_waiting=is_waiting).items():
             self._display.say(f"{self._name_of(peer)} takes no part after round {last_round}")
+
+    def _show_limits(self, status: TrainStatus) -> None:
+        """Say once what slows the run down. Its last lines come from the script."""
+        time_use = status.get("time")  # older daemons lack the key
+        if not time_use or status["state"] != "training" or status["merged"] is not None:
+            return
+        too_slow = time_use["too_slow"]
+        if too_slow and too_slow not in self._advised:
+            self._advised.add(too_slow)
+            self._display.warn(too_slow)
+        limit = time_use["limit"]
+        if limit and limit not in self._advised:
+            self._advised.add(limit)
+            share = f"steps take {100 * (time_use['steps_share'] or 0):.0f} % of the time"
+            self._display.say(f"{share}, limited by {limit}; {time_use['advice']}")
 
     def _name_of(self, peer: str) -> str:
         if peer not in self._names:
@@ -160,7 +179,25 @@ def progress_of(status: TrainStatus, run: str, *, is_slow: bool) -> Progress:
         figures.append(f"loss {number(status['loss'])}")
     if not wait and (partners := status.get("mixed")) is not None:
         figures.append("1 partner" if partners == 1 else f"{partners} partners")
+    if is_training and (time_use := status.get("time")):
+        figures += _time_figures(time_use, is_brief=bool(wait))
     return Progress(run, status["round"] / status["rounds"], ", ".join(figures), wait)
+
+
+def _time_figures(time_use: TimeUse, *, is_brief: bool) -> list[str]:
+    """The most important comes first, because a terminal's row may be too short for all."""
+    if time_use["steps_share"] is None:
+        return []
+    figures = [f"{100 * time_use['steps_share']:.0f} % in steps"]
+    if is_brief:
+        return figures
+    if time_use["limit"]:
+        figures.append(f"limited by {time_use['limit']}")
+    if time_use["bytes_sent"]:
+        figures.append(f"{size(time_use['bytes_sent'])} sent")
+    if time_use["plan"]:
+        figures.append(plan_in_words(time_use["plan"]))
+    return figures
 
 
 def _wait_of(status: TrainStatus) -> str:

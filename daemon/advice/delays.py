@@ -1,4 +1,5 @@
-"""Tell the owner who holds training up: a peer without progress, a long wait, or slower peers."""
+"""Tell the owner who holds training up: a peer without progress, a long wait, or slower peers
+and lines."""
 
 from __future__ import annotations
 
@@ -6,11 +7,12 @@ import trio
 
 from daemon.advice.finding import Finding
 from daemon.job.local_job import LocalJob
-from gossipd.api.training import Waiting
+from daemon.job.monitors.time_report import TimeReport, shorter_waits
+from daemon.job.state.time_use import Limit
+from daemon.job.training.defaults import has_plan
+from gossipd.api.training import TimeUse, Waiting
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from gossipd.quantities import duration
-from learner.job.combinations import allows_clock
-from learner.job.settings import Job
 
 # A wait is long after LONG_ROUNDS times a usual round, but not before MIN_LONG_S.
 LONG_ROUNDS = 2
@@ -89,22 +91,40 @@ def slower_peers(job: LocalJob) -> Finding | None:
         return None
     slowest = job.local.name_of(next(iter(waits.shares_by_peer())))
     text = f"waits {100 * (waits.share or 0):.0f} % of its time, mostly for {slowest}"
-    change = _shorter_waits(job.posted.job)
+    change = shorter_waits(job.posted.job)
     who = progress.author or "you"
     remedy = Remedy(f"to wait less, {who} can submit the job with {change}", page="")
     message = Message(f"this peer {text}", remedy, page=f"this site {text}")
     return Finding("waiting", "note", message)
 
 
-def _shorter_waits(job: Job) -> str:
-    """Name the change of a job with which fast peers wait less for slow ones."""
-    if job.training.round_s:  # a single step takes longer there
-        return "a longer training.round_s"
-    if allows_clock(job):
-        return "training.round_s"
-    if job.privacy.secure_aggregation:
-        return "a smaller model"
-    return 'training.mode = "async"'
+def slow_transfers(job: LocalJob) -> Finding | None:
+    """Return whose line is too slow to be mixed or takes most of the time, and what helps."""
+    progress = job.local.progress
+    is_training = progress.state == "training" and progress.results.merged is None
+    if not is_training or (time := time_to_json(job)) is None:
+        return None
+    if time["too_slow"]:
+        page = "rounds go on without a site whose connection is too slow"
+        return Finding("lines", "note", Message(time["too_slow"], page=page))
+    if progress.time_use.limit(is_over=False) is not Limit.TRANSFERS:
+        return None
+    share = f"steps take {100 * (time['steps_share'] or 0):.0f} % of the time"
+    message = Message(
+        f"{share}, limited by {time['limit']}",
+        Remedy(time["advice"], page=""),
+        page=f"{share}, because transfers are slow",
+    )
+    return Finding("lines", "note", message)
+
+
+def time_to_json(job: LocalJob) -> TimeUse | None:
+    """Return the key `time` of the training's status."""
+    if (posted := job.posted) is None:
+        return None
+    report = TimeReport(job.local, posted.job, has_plan=has_plan(job.notices, posted))
+    is_over = job.local.progress.state.is_finished
+    return report.to_json(is_over=is_over, told_slow=job.left_out.on_slow_lines())
 
 
 def waiting_to_json(job: LocalJob) -> Waiting:

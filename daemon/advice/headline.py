@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.advice.delays import hold_up, slower_peers
+from daemon.advice.delays import hold_up, slow_transfers, slower_peers
 from daemon.advice.doctor import examine
 from daemon.advice.finding import Headline, as_sentence, as_sentences
 from daemon.advice.job_checks import (
@@ -247,7 +247,7 @@ def _while_training(job: LocalJob) -> Headline:
         return Headline(
             "quiet", as_sentences(progress.shortfall.prefixed("Training goes on, but "))
         )
-    if slower := slower_peers(job):
+    if slower := slower_peers(job) or slow_transfers(job):
         return Headline("quiet", as_sentences(slower.message))
     if progress.standing == "not yet":
         return Headline("quiet", Message("Training goes on.", NOT_YET))

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from daemon.advice import secure_sums
 from daemon.advice.budgets import unlimited
-from daemon.advice.delays import hold_up, slower_peers
+from daemon.advice.delays import hold_up, slow_transfers, slower_peers
 from daemon.advice.finding import Finding, State
 from daemon.advice.older_members import perhaps_too_old, too_old
 from daemon.advice.roster import not_awaited
@@ -38,7 +38,8 @@ READ_AGAIN = Remedy(
 def examine_job(node: Node, job: LocalJob) -> Iterator[Finding]:
     """Check this peer's own training."""
     yield training(job)
-    yield from filter(None, (hold_up(job), slower_peers(job), _other_models(job)))
+    delays = hold_up(job), slower_peers(job), slow_transfers(job)
+    yield from filter(None, (*delays, _other_models(job)))
     yield from _sums(job)
     if (budget := unlimited(job)) is not None:
         yield Finding("privacy", "note", budget)

@@ -3,7 +3,7 @@
 from typing import Annotated, TypedDict
 
 from gossipd.api.jobs import JobBrief
-from gossipd.api.metrics import BestFigures, ModelFigures, RoundFigures, StoredRound
+from gossipd.api.metrics import BestFigures, ExchangePlan, ModelFigures, RoundFigures, StoredRound
 
 
 class FeatureProgress(TypedDict):
@@ -48,6 +48,22 @@ class Waiting(TypedDict):
     now: Annotated[list[str], "the names of those for whom it waits now"]
     stalled: Annotated[list[str], "the names of members that make no progress"]
     advice: Annotated[str, "what would help, or ''"]
+
+
+class TimeUse(TypedDict):
+    """Where the time of the rounds goes, since this daemon has started."""
+
+    steps_share: Annotated[
+        float | None,
+        "of the time of the last 20 exchanges, after the end of all; 0 to 1, null at first",
+    ]
+    rounds: Annotated[int, "how many rounds that share is about"]
+    bytes_sent: Annotated[int, "of this run's messages and models, in its rounds and its merge"]
+    bytes_received: Annotated[int, "the same from others"]
+    plan: Annotated[ExchangePlan | None, "the newest; null if exchanges are as without a plan"]
+    limit: Annotated[str, "the line, owner or work that keeps the share below a half, or ''"]
+    advice: Annotated[str, "what helps against that limit, or ''"]
+    too_slow: Annotated[str, "whose connection is too slow to be mixed, and what helps; or ''"]
 
 
 class FinalModels(TypedDict):
@@ -115,6 +131,7 @@ class TrainProgress(OwnProgress):
     """The training at this peer, with its waits and the comparison of the final models."""
 
     waiting: Annotated[Waiting, "how much it waits for others"]
+    time: Annotated[TimeUse | None, "its share in steps, bytes and plan; null without a job"]
     final_models: Annotated[FinalModels | None, "null before the end"]
 
 

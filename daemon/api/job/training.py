@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any, cast
 
-from daemon.advice.delays import hold_up, waiting_to_json
+from daemon.advice.delays import hold_up, time_to_json, waiting_to_json
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
@@ -72,6 +72,7 @@ def progress_of(job: LocalJob) -> TrainProgress:
     answer: TrainProgress = {
         **local.progress.to_json(),
         "waiting": waiting_to_json(job),
+        "time": time_to_json(job),
         "final_models": None,
     }
     if delay := hold_up(job):

@@ -55,7 +55,12 @@ class OneModel:
         hashed, _ = await self._learner.call(HashModel(), ModelHashed)
         tally = self._local.contribution.tally
         rounds = 0 if tally is None or tally.is_replaced else tally.rounds + self.repeats
-        self._models.post_model(hashed, rounds)
+        unmixed_rounds = 0
+        if tally is not None and rounds:
+            unmixed_rounds = tally.unmixed_rounds + self.repeats
+            if not self._local.progress.position.earlier:  # the rounds' numbers have gone on
+                unmixed_rounds += tally.earlier_unmixed_rounds
+        self._models.post_model(hashed, rounds, unmixed_rounds=unmixed_rounds)
         return hashed
 
     @property

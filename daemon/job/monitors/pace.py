@@ -146,6 +146,12 @@ class Pace:
         exchange_s = result.exchange_s
         if not slow or 2 * slow <= neighbours:
             return NO_MESSAGE
+        if result.plan is not None:  # its messages have no fixed size, and it is of no further help
+            return Message(
+                f"the connection to {slow} of {neighbours} neighbours is too slow for a round, even"
+                " for compressed messages",
+                "rounds go on without them, until the line is faster",
+            )
         duration = f" takes {exchange_s:.0f} s" if exchange_s else " takes longer than a round"
         effect = (
             "it exchanges with one neighbour at a time, over several rounds"

@@ -38,9 +38,18 @@ def add_round(progress: Progress, result: RoundResult) -> None:
         _add_evaluation(results, result.evaluation, is_mixed=False)
     progress.round_at = time.time()
     round_s = result.round_s or 0.0
+    partners_s = 0.0
     if result.merged is None:
-        progress.waits.end_round(round_s, result.wait_s or 0.0, is_whole=not result.missing)
-    results.pace_s += (round_s - results.pace_s) * (SMOOTHING if results.pace_s else 1.0)
+        wait_s = result.wait_s or 0.0
+        has_overlap = result.plan is not None and result.plan["overlap"] > 0
+        overlap_s = wait_s - result.lost_wait_s if has_overlap else 0.0
+        partners_s = progress.waits.end_round(
+            round_s, wait_s, is_whole=not result.missing, overlap_s=overlap_s
+        )
+    is_idle = progress.ending.has_script_ended and not result.steps_s
+    progress.time_use.add(result, partners_s=partners_s, is_idle=is_idle)
+    pace_s = round_s / (result.span if result.merged is None else 1)
+    results.pace_s += (pace_s - results.pace_s) * (SMOOTHING if results.pace_s else 1.0)
 
 
 async def evaluate_last(

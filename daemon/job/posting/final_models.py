@@ -22,7 +22,7 @@ from daemon.job.posting.notices import Notices
 from daemon.job.record.statements import Statement
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.notice_values import MERGING, FinalHashes
-from daemon.job.state.topics import FINAL, STATEMENT
+from daemon.job.state.topics import FINAL, STATEMENT, UNMIXED
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.merging import why_models_differ
 from learner.job.settings import Job
@@ -67,8 +67,10 @@ class FinalModels:
         """Tell the others that this peer has done its rounds."""
         self._post(MERGING)
 
-    def post_model(self, hashed: ModelHashed, rounds: int) -> None:
-        """Tell the others with which model this peer ends. `rounds` as in `FinalHashes`."""
+    def post_model(self, hashed: ModelHashed, rounds: int, *, unmixed_rounds: int) -> None:
+        """Tell the others with which model this peer ends. `rounds` as in `FinalHashes`; no partner
+        has used its update in `unmixed_rounds`."""
+        self._notices.publish(UNMIXED, unmixed_rounds, run=self._local.progress.run, at_once=True)
         self._post(FinalHashes(hashed.shared_sha256, hashed.sha256, rounds))
 
     def withdraw(self) -> None:
@@ -198,7 +200,9 @@ class FinalModels:
         return Message("; ".join(clauses))
 
     def participation(self) -> str:
-        """Say who has taken part in how many of the run's rounds; '' if no other member could."""
+        """Say in how many of the run's rounds a partner has used each member's update; '' if no
+        other member could take part. Of a member that has not ended, or has an older release, only
+        the rounds with steps are known."""
         local = self._local
         rounds = local.progress.position.round
         statements = self._statements()
@@ -211,10 +215,17 @@ class FinalModels:
         unconfirmed -= self.posted().keys()
         if len(counts) < 2:
             return ""
+        unmixed = self._notices.read(UNMIXED, local.progress.run)
         entries = []
         for peer, count in counts.items():
-            bound = "at least " if peer in unconfirmed else ""
-            entries.append(f"{local.name_of(peer)} in {bound}{count or 'none'}")
+            name = local.name_of(peer)
+            if count and (peer in unconfirmed or peer not in unmixed):
+                bound = "at least " if peer in unconfirmed else ""
+                entries.append(f"{name} trained {bound}{count}")
+                continue
+            alone = min(count, unmixed.get(peer, 0))
+            entry = f"{name} in {count - alone or 'none'}"
+            entries.append(f"{entry} (and trained {alone} alone)" if alone else entry)
         entries.sort()
         more = f", and {len(entries) - MAX_LISTED} more" if len(entries) > MAX_LISTED else ""
         return f"who took part in the {rounds} rounds: {', '.join(entries[:MAX_LISTED])}{more}"

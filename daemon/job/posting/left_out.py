@@ -46,6 +46,11 @@ class LeftOut:
         # `author` is '' if this peer's owner submitted the job.
         return {} if self._local.progress.author else self._reasons_by_member(SLOW)
 
+    def on_slow_lines(self) -> set[str]:
+        """Return those of the `slow` members whose connections are too slow for a round."""
+        codes = self._notices.read(SLOW, self._local.progress.run)
+        return {peer for peer in self.slow() if reasons.SLOW_LINE in codes.get(peer, "").split("|")}
+
     def _reasons_by_member(self, topic: Topic[str]) -> dict[str, str]:
         """Return the live members' reasons on a topic as sentences, by id."""
         posted = self._board.posted

@@ -334,6 +334,7 @@ class Rounds:
             plan=gathered.plan,
             early_s=gathered.early_s,
             exchange_s=gathered.exchange_s,
+            slow_peers=gathered.slow,
             has_others=local.others() > 0,
             evaluation=after,
         ).with_halves(job.training.best_by)

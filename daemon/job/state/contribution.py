@@ -4,6 +4,8 @@
 
 Rules kept here:
 - a round counts once, also if it is repeated alone or after a crash;
+- a round is *unmixed* until it has exchanged messages with a partner. An exchange goes both ways,
+  so this peer takes a partner's message as the sign that its own was used;
 - steps and inherited parts that no other member has got are forgotten when another model replaces
   this peer's;
 - the numbers of records are those of the last round with steps, so data that change after the end
@@ -45,6 +47,9 @@ class Tally(msgspec.Struct, kw_only=True):
     format: int = FORMAT
     rounds: int = 0
     last_round: int = 0  # the last round with steps
+    unmixed_rounds: int = 0  # among `rounds`
+    open_rounds: int = 0  # the newest of these, which the next exchange still mixes
+    earlier_unmixed_rounds: int = 0  # in the runs that this one continues
     seconds: float = 0.0
     began_at: float = 0.0
     ended_at: float = 0.0
@@ -150,6 +155,9 @@ class Contribution:
             kept.pop()
         self.tally.continues = continues
         self.tally.inherited = tuple(kept)
+        if earlier is not None:
+            unmixed_rounds = earlier.unmixed_rounds + earlier.earlier_unmixed_rounds
+            self.tally.earlier_unmixed_rounds = unmixed_rounds
         new_gaps = []
         if earlier is None:
             new_gaps.append(OLDER)
@@ -183,7 +191,9 @@ class Contribution:
         tally.ended_at = time.time()
         tally.began_at = tally.began_at or tally.ended_at
         if number > tally.last_round:
-            tally.rounds += min(span, number - tally.last_round)
+            tally.open_rounds = min(span, number - tally.last_round)
+            tally.rounds += tally.open_rounds
+            tally.unmixed_rounds += tally.open_rounds
             tally.last_round = number
 
     def on_round(self, seconds: float, *, has_mixed: bool) -> None:
@@ -191,6 +201,8 @@ class Contribution:
         if (tally := self.tally) is None:
             return
         if has_mixed:
+            tally.unmixed_rounds -= tally.open_rounds
+            tally.open_rounds = 0
             self._on_received(tally)
         if tally.rounds and not tally.model_sha256:
             tally.seconds = tally.seconds + seconds

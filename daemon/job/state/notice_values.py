@@ -66,6 +66,15 @@ def _decode_record_count(text: str) -> int:
 RECORD_COUNT: Codec[int] = Codec(str, _decode_record_count)
 
 
+def _decode_round_count(text: str) -> int:
+    if not re.fullmatch(r"[0-9]{1,10}", text):
+        raise ValueError("no possible number of rounds")
+    return int(text)
+
+
+ROUND_COUNT: Codec[int] = Codec(str, _decode_round_count)
+
+
 def _decode_pace(text: str) -> Pace:
     if (pace := Pace.read(text)) is None:
         raise ValueError("no possible pace")

@@ -12,6 +12,7 @@ from daemon.job.life import State, Status
 from daemon.job.state.metric_drops import MetricDrop
 from daemon.job.state.roster import Site
 from daemon.job.state.round_result import IN_STATUS
+from daemon.job.state.time_use import TimeUse
 from daemon.job.state.waits import Waits
 from gossipd.api.metrics import BestFigures, ModelFigures, RoundFigures
 from gossipd.api.training import FeatureProgress, MergeState, OwnProgress
@@ -222,6 +223,7 @@ class Progress:
     results: Results = field(default_factory=Results)
     health: Health = field(default_factory=Health)
     waits: Waits = field(default_factory=Waits)
+    time_use: TimeUse = field(default_factory=TimeUse)
     ending: Ending = field(default_factory=Ending)
     checkpoint: Checkpoint = field(default_factory=Checkpoint)
     sums: Sums | None = None  # None unless the run has masked sums
@@ -274,6 +276,7 @@ class Progress:
         self.results = Results()
         self.health = Health()
         self.waits = Waits()
+        self.time_use = TimeUse()
         self.ending = Ending()
         self.checkpoint = Checkpoint()
         self.sums = None

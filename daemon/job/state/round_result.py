@@ -63,6 +63,7 @@ class RoundResult:
     # Only for the monitors; these are not stored.
     early_s: float = 0.0  # how much earlier half of the partners finished their local training
     exchange_s: float = 0.0  # the duration of an exchange that the round did not wait for
+    slow_peers: tuple[str, ...] = ()  # the ids of those that `slow` counts
     has_others: bool = False  # whether the network has other peers that train
     is_restored: bool = False  # read from the store after a restart
     evaluation: Evaluated | None = None  # the evaluation after the mixing
@@ -71,6 +72,22 @@ class RoundResult:
     def scores(self) -> Scores | None:
         """What follows from the model's outputs, if they were looked at in this round."""
         return None if self.evaluation is None else self.evaluation.scores
+
+    @property
+    def span(self) -> int:
+        """How many rounds this result covers."""
+        return 1 if self.plan is None else self.plan["rounds"]
+
+    @property
+    def busy_s(self) -> float:
+        """The time in training steps."""
+        return self.steps_s or self.local_s or 0.0
+
+    @property
+    def lost_wait_s(self) -> float:
+        """The part of `wait_s` in which no steps were taken."""
+        wait_s = self.wait_s or 0.0
+        return min(wait_s, max(0.0, (self.round_s or 0.0) - self.busy_s))
 
     @classmethod
     def from_json(cls, row: Mapping[str, Any]) -> RoundResult:
@@ -114,7 +131,15 @@ class RoundResult:
         return RoundResult(self.round, **kept, **own, evaluation=self.evaluation)
 
 
-_NOT_STORED = ("round", "early_s", "exchange_s", "has_others", "is_restored", "evaluation")
+_NOT_STORED = (
+    "round",
+    "early_s",
+    "exchange_s",
+    "slow_peers",
+    "has_others",
+    "is_restored",
+    "evaluation",
+)
 STORED = tuple(field.name for field in fields(RoundResult) if field.name not in _NOT_STORED)
 # Rows have these only if they were measured.
 SPARSE = (

@@ -73,6 +73,8 @@ STATEMENT = _declare(
 # That a member has done its rounds, and the hashes of its final model. The record of what was sent
 # has the statement, which tells the hash and the rounds too.
 FINAL = _declare("final", values.HASHES_OR_WORD, is_stored=True)
+# In how many of its rounds no partner has used a member's update. It is posted with FINAL.
+UNMIXED = _declare("unmixed", values.ROUND_COUNT, is_stored=True)
 # How many steps a member takes in a round by the clock.
 PACE = _declare("pace", values.STEPS_PER_ROUND)
 # Why a peer does not train, and why it is slow (`learner.job.reasons`).

@@ -57,11 +57,17 @@ class Waits:
         """Forget the waits that belong to no complete round."""
         self._by_peer.clear()
 
-    def end_round(self, round_s: float, wait_s: float, *, is_whole: bool) -> None:
+    def end_round(
+        self, round_s: float, wait_s: float, *, is_whole: bool, overlap_s: float = 0.0
+    ) -> float:
         """Record a round of `round_s`, of which it has waited `wait_s`. It `is_whole` if no
-        partner was missing."""
+        partner was missing. Steps were taken during `overlap_s` of the wait, which do not count.
+        Returns the time lost to other peers' training."""
+        lost_share = 1 - overlap_s / wait_s if wait_s else 1.0
+        by_peer = {peer: lost_share * seconds for peer, seconds in self._by_peer.items()}
         if round_s > 0:
-            self._rounds.append(_Round(round_s, wait_s, dict(self._by_peer), is_whole))
+            self._rounds.append(_Round(round_s, lost_share * wait_s, by_peer, is_whole))
+        return sum(by_peer.values())
 
     @property
     def usual_round_s(self) -> float:

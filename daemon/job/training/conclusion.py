@@ -18,6 +18,7 @@ from daemon.job.merging.one_model import OneModel
 from daemon.job.monitors.best_model import BestModel
 from daemon.job.monitors.monitors import Monitors
 from daemon.job.monitors.status_metrics import evaluate_last
+from daemon.job.monitors.time_report import TimeReport
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.record.statements import OLDER
 from daemon.job.round.checkpoints import Checkpoints
@@ -60,6 +61,7 @@ class Conclusion:
         self._learner = setup.learner
         self._run = setup.run
         self._job = setup.job
+        self._has_plan = setup.has_plan
         self._exchange = exchange
         self._counter = counter
         self._ending = ending
@@ -101,8 +103,9 @@ class Conclusion:
                 done = f"{done}; {differences}"
             if progress.health.drops:
                 done = f"{done}; {collapse_warning(progress.health.drops).text}"
-            if participation := self._final_models.participation():
-                await self._learner.call(TellScript("say", participation), ScriptTold)
+            report = TimeReport(self._local, job, has_plan=self._has_plan())
+            for line in filter(None, [*report.last_lines(), self._final_models.participation()]):
+                await self._learner.call(TellScript("say", line), ScriptTold)
             await self._learner.call(TellScript("finish", done), ScriptTold)
         self._report_end(reason)
 

@@ -145,9 +145,11 @@ class FirstRound:
         now = trio.current_time()
         if local.progress.position.round or not self._trains_script or self._have_others_begun():
             return ""
+        fetching = local.fetching()
+        self._fetching_since = {peer: self._fetching_since.get(peer, now) for peer in fetching}
         deadlines = {}
-        for peer, fetched_bytes in local.fetching().items():
-            deadline = self._fetching_since.setdefault(peer, now) + FIRST_WEIGHTS_S
+        for peer, fetched_bytes in fetching.items():
+            deadline = self._fetching_since[peer] + FIRST_WEIGHTS_S
             reports_bytes = local.overlay.version_of(peer) >= FETCHES_SINCE
             is_measured = reports_bytes and not self._max_byzantine
             if is_measured:  # all neighbours of the donor may share its line

@@ -194,7 +194,9 @@ async def test_a_peer_that_has_the_first_weights_does_not_fetch_them(peers, netw
         assert "are replaced" not in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("privacy", [{"secure_aggregation": True}, {"epsilon": 3.0}])
+@pytest.mark.parametrize(
+    "privacy", [{"secure_aggregation": True}, {"mechanism": "records", "epsilon": 3.0}]
+)
 async def test_a_job_with_privacy_hashes_no_first_weights(peers, privacy):
     table = {"model": {"name": "script"}, "training": SHORT, "privacy": privacy}
     async with peers() as start:

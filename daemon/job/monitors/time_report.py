@@ -1,0 +1,160 @@
+"""Puts in words where a run's time goes (`daemon.job.state.time_use`), what limits it, and what
+helps. The status, the progress of `gossipd run` and a script's last lines all take them from here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import assert_never
+
+from daemon.job.exchange.planned import MIN_RATE
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.time_use import MIN_LOST_S, Limit
+from gossipd.api.training import TimeUse
+from gossipd.quantities import data_size, plan_in_words
+from learner.job.combinations import allows_clock
+from learner.job.planning import MIN_MESSAGE_BYTES
+from learner.job.sections.plan import PLANS_SINCE, why_no_plan
+from learner.job.settings import Job
+
+SEE_MANUAL = "see gossipd manual bandwidth"
+SLOWER = 2  # a connection is named if all others are so many times as quick
+
+
+def shorter_waits(job: Job) -> str:
+    """Name the change of a job with which fast peers wait less for slow ones."""
+    if job.training.round_s:  # a single step takes longer there
+        return "a longer training.round_s"
+    if allows_clock(job):
+        return "training.round_s"
+    if job.privacy.secure_aggregation:
+        return "a smaller model"
+    return 'training.mode = "async"'
+
+
+class TimeReport:
+    """Describes the current run of a job, which may have a plan."""
+
+    def __init__(self, local: LocalPeer, job: Job, *, has_plan: bool) -> None:
+        self._local = local
+        self._job = job
+        self._has_plan = has_plan
+        self._use = local.progress.time_use
+
+    def to_json(self, *, is_over: bool, told_slow: Collection[str] = ()) -> TimeUse:
+        """Return the key `time` of the status. `told_slow` are the members that have said that
+        their connections are too slow for a round."""
+        use = self._use
+        limit, remedy = self._limit_and_remedy(use.limit(is_over=is_over))
+        slow_peers = {*use.slow_peers, *told_slow} - {self._local.overlay.my_id}
+        return {
+            "steps_share": use.judged(is_over=is_over).share,
+            "rounds": use.judged(is_over=is_over).rounds,
+            "bytes_sent": use.whole.bytes_sent,
+            "bytes_received": use.whole.bytes_received,
+            "plan": use.usual_plan if is_over else use.plan,
+            "limit": limit,
+            "advice": remedy,
+            "too_slow": self._too_slow(slow_peers) if slow_peers else "",
+        }
+
+    def last_lines(self) -> list[str]:
+        """Return the lines for the end of a run; none for a short one without a plan."""
+        time = self.to_json(is_over=True)
+        share = time["steps_share"]
+        lines = []
+        if share is not None and (time["plan"] or self._use.whole.total_s >= MIN_LOST_S):
+            line = (
+                f"steps took {100 * share:.0f} % of the time; sent {data_size(time['bytes_sent'])},"
+                f" received {data_size(time['bytes_received'])}"
+            )
+            lines.append(f"{line}; plan: {plan_in_words(time['plan'])}" if time["plan"] else line)
+        if time["limit"]:
+            lines.append(f"the run was limited by {time['limit']}; {time['advice']}")
+        if time["too_slow"]:
+            lines.append(time["too_slow"])
+        return lines
+
+    def _limit_and_remedy(self, limit: Limit | None) -> tuple[str, str]:
+        local = self._local
+        match limit:
+            case None:
+                return "", ""
+            case Limit.TRANSFERS:
+                return self._slowest_line(), self._fewer_bytes()
+            case Limit.PARTNERS:
+                slowest = next(iter(local.progress.waits.shares_by_peer()), None)
+                # In lockstep, a partner that gets its messages late also ends its steps late.
+                if slowest is not None and slowest == self._slowest_sender():
+                    return self._slowest_line(), self._fewer_bytes()
+                who = "other peers" if slowest is None else local.name_of(slowest)
+                return f"the steps of {who}", self._submit_with(shorter_waits(self._job))
+            case Limit.OWN_WORK:
+                change = f"a higher training.evaluate_every, or {self._longer_rounds()}"
+                return "mixing and evaluating at this peer", self._submit_with(change)
+            case _:
+                assert_never(limit)
+
+    def _slowest_sender(self) -> str | None:
+        """Return the member whose messages travel far more slowly than all others', if any."""
+        if plan := self._use.usual_plan:
+            return plan["slowest"]
+        links = self._local.overlay.links
+        rates = {peer: rate for peer, link in links.items() if (rate := link.speeds.received)}
+        ranked = sorted(rates, key=rates.__getitem__)
+        is_clear = len(ranked) > 1 and SLOWER * rates[ranked[0]] < rates[ranked[1]]
+        return ranked[0] if is_clear else None
+
+    def _slowest_line(self) -> str:
+        local = self._local
+        slowest = self._slowest_sender()
+        if slowest == local.overlay.my_id:
+            return "this peer's line"
+        if slowest is not None:
+            return f"the line of {local.name_of(slowest)}"
+        if partners := local.progress.results.metrics.get("weights"):
+            return f"the transfers between this peer and {local.names_of(partners)}"
+        return "the transfers of models"
+
+    def _fewer_bytes(self) -> str:
+        """Say what shortens the transfers, or makes them rarer."""
+        job = self._job
+        local = self._local
+        overlay = local.overlay
+        older = [peer for peer in overlay.links if overlay.version_of(peer) < PLANS_SINCE]
+        if obstacle := why_no_plan(job):
+            remedy = f"{self._submit_with(self._longer_rounds())} ({obstacle} allows no plan)"
+        elif older:
+            remedy = f"compression needs a newer gossipd at {local.names_of(older)}"
+            if not self._has_plan:
+                remedy += ", and plan.auto = true in the job"
+        elif job.plan.is_fixed:
+            remedy = self._submit_with("plan.auto = true in place of its fixed plan")
+        elif self._has_plan and self._use.usual_plan:
+            remedy = (
+                "the plan saves what it can without harm to the model. A faster line helps, or"
+                " fewer trained weights (LoRA), or a larger batch"
+            )
+        elif self._has_plan:  # a job that names its steps has no plan by default
+            remedy = self._submit_with(f"{self._longer_rounds()} and plan.auto = true")
+        elif local.progress.model.size_bytes < MIN_MESSAGE_BYTES:  # round trips take the time
+            remedy = self._submit_with(self._longer_rounds())
+        else:
+            remedy = self._submit_with("plan.auto = true")
+        return f"{remedy}; {SEE_MANUAL}"
+
+    def _too_slow(self, peers: Collection[str]) -> str:
+        text = f"the connection to {self._local.names_of(peers)} is too slow for a round"
+        if self._has_plan and self._use.usual_plan:
+            rate = f"{8e-6 * MIN_RATE:g} Mbit/s"
+            return f"{text} (below {rate}), so rounds go on without it; it needs a faster line"
+        return f"{text}, so rounds go on without it; {self._fewer_bytes()}"
+
+    def _longer_rounds(self) -> str:
+        training = self._job.training
+        if training.round_s:
+            return "a longer training.round_s"
+        return f"more training.{'local_epochs' if training.local_epochs else 'local_steps'}"
+
+    def _submit_with(self, change: str) -> str:
+        return f"{self._local.progress.author or 'you'} can submit the job with {change}"

@@ -1,0 +1,122 @@
+"""Adds up where the time of a run's rounds goes, and finds what limits it. Without I/O.
+
+A round's time is that of its *steps*, of waits for other peers' training, of waits for transfers,
+and of this peer's other work, such as mixing and evaluating. Rules kept here:
+- a wait counts only as far as no steps overlap with it;
+- a limit is named only if steps take less than LOW_SHARE of the time, and there is time to gain. A
+  small model on one machine spends most of its few milliseconds a round outside of steps;
+- a few slow rounds name no limit while the run goes on, because a plan needs some to adapt.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections import deque
+from dataclasses import dataclass
+
+from daemon.job.state.round_result import RoundResult
+from gossipd.api.metrics import ExchangePlan
+
+LOW_SHARE = 0.5
+# Guesses at what is worth an owner's attention: the time lost in a run, and in one exchange.
+MIN_LOST_S = 10.0
+MIN_LOST_EACH_S = 0.1
+KEPT = 20  # exchanges
+MIN_SLOW = 3  # successive exchanges
+
+
+class Limit(enum.Enum):
+    """What takes most of the time outside of steps."""
+
+    TRANSFERS = enum.auto()
+    PARTNERS = enum.auto()  # their training
+    OWN_WORK = enum.auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Times:
+    """The sums over some `exchanges`, which together cover so many `rounds`."""
+
+    exchanges: int = 0
+    rounds: int = 0
+    total_s: float = 0.0
+    steps_s: float = 0.0
+    partners_s: float = 0.0
+    transfers_s: float = 0.0
+    bytes_sent: int = 0
+    bytes_received: int = 0
+
+    def __add__(self, other: Times) -> Times:
+        return Times(
+            self.exchanges + other.exchanges,
+            self.rounds + other.rounds,
+            self.total_s + other.total_s,
+            self.steps_s + other.steps_s,
+            self.partners_s + other.partners_s,
+            self.transfers_s + other.transfers_s,
+            self.bytes_sent + other.bytes_sent,
+            self.bytes_received + other.bytes_received,
+        )
+
+    @property
+    def share(self) -> float | None:
+        """The share of the time in steps; None without a round."""
+        return min(1.0, self.steps_s / self.total_s) if self.total_s else None
+
+    @property
+    def lost_s(self) -> float:
+        """The time outside of steps."""
+        return max(0.0, self.total_s - self.steps_s)
+
+    @property
+    def limit(self) -> Limit | None:
+        """What limits these rounds; None if steps take enough of their time."""
+        is_low = self.steps_s < LOW_SHARE * self.total_s
+        if not is_low or self.lost_s < MIN_LOST_EACH_S * self.exchanges:
+            return None
+        parts_s = {
+            Limit.TRANSFERS: self.transfers_s,
+            Limit.PARTNERS: self.partners_s,
+            Limit.OWN_WORK: self.lost_s - self.transfers_s - self.partners_s,
+        }
+        return max(parts_s, key=parts_s.__getitem__)
+
+
+class TimeUse:
+    """The times of one run at this peer, since its daemon has started."""
+
+    def __init__(self) -> None:
+        self.whole = Times()
+        self.plan: ExchangePlan | None = None  # of the last exchange
+        self.usual_plan: ExchangePlan | None = None  # the last one, except that of the run's end
+        self.slow_peers: tuple[str, ...] = ()  # whose connections were too slow for the last round
+        self._recent: deque[Times] = deque(maxlen=KEPT)
+
+    def add(self, result: RoundResult, *, partners_s: float, is_idle: bool) -> None:
+        """Record a round, which has waited `partners_s` for other peers' training. If this peer
+        `is_idle`, because its script has ended, it loses no time."""
+        times = Times(bytes_sent=result.bytes_sent or 0, bytes_received=result.bytes_received or 0)
+        if result.merged is None:
+            self.usual_plan = self.plan or result.plan
+            self.plan = result.plan
+            self.slow_peers = result.slow_peers
+        if result.merged is None and not is_idle:
+            waited_s = result.lost_wait_s
+            partners_s = min(waited_s, partners_s)
+            total_s = result.round_s or 0.0
+            times += Times(
+                1, result.span, total_s, result.busy_s, partners_s, waited_s - partners_s
+            )
+            self._recent.append(times)
+        self.whole += times
+
+    def judged(self, *, is_over: bool) -> Times:
+        """Return the times that an owner asks about: the last rounds', or at the end the run's."""
+        return self.whole if is_over else sum(self._recent, Times())
+
+    def limit(self, *, is_over: bool) -> Limit | None:
+        """Return what limits the `judged` rounds, if that is worth an owner's attention."""
+        slow_count = sum(times.limit is not None for times in list(self._recent)[-MIN_SLOW:])
+        if self.whole.lost_s < MIN_LOST_S or not (is_over or slow_count == MIN_SLOW):
+            return None
+        return self.judged(is_over=is_over).limit
