@@ -148,7 +148,7 @@ class TimeReport:
         if self._has_plan and self._use.usual_plan:
             rate = f"{8e-6 * MIN_RATE:g} Mbit/s"
             return f"{text} (below {rate}), so rounds go on without it; it needs a faster line"
-        return f"{text}, so rounds go on without it; {self._fewer_bytes()}"
+        return f"{text}, so most rounds go on without it; {self._fewer_bytes()}"
 
     def _longer_rounds(self) -> str:
         training = self._job.training
