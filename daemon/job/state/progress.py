@@ -12,6 +12,7 @@ from daemon.job.life import State, Status
 from daemon.job.state.metric_drops import MetricDrop
 from daemon.job.state.roster import Site
 from daemon.job.state.round_result import IN_STATUS
+from daemon.job.state.time_use import TimeUse
 from daemon.job.state.waits import Waits
 from gossipd.api.metrics import BestFigures, ModelFigures, RoundFigures
 from gossipd.api.training import FeatureProgress, MergeState, OwnProgress
@@ -66,7 +67,8 @@ class Sums:
 
 @dataclass(slots=True)
 class Start:
-    """What the first round waits for. Written by `readiness`, `features` and `first_weights`."""
+    """What the first round waits for. Written by `readiness`, `features`, `bootstrap` and
+    `first_weights`."""
 
     features: Features | None = None  # while the learner computes them
     awaited: tuple[str, ...] = ()  # the names of members that still compute theirs
@@ -74,6 +76,8 @@ class Start:
     others: tuple[Site, ...] = ()  # its members outside that roster
     has_begun: bool = False  # whether the study waits for them no more
     first_weights: str = ""  # whose weights a training script has started from
+    first_sha256: str = ""  # their hash, if neighbours may get it
+    fetched_bytes: int = 0  # of the model that this peer fetches, or has fetched last
 
 
 @dataclass(slots=True)
@@ -219,6 +223,7 @@ class Progress:
     results: Results = field(default_factory=Results)
     health: Health = field(default_factory=Health)
     waits: Waits = field(default_factory=Waits)
+    time_use: TimeUse = field(default_factory=TimeUse)
     ending: Ending = field(default_factory=Ending)
     checkpoint: Checkpoint = field(default_factory=Checkpoint)
     sums: Sums | None = None  # None unless the run has masked sums
@@ -271,6 +276,7 @@ class Progress:
         self.results = Results()
         self.health = Health()
         self.waits = Waits()
+        self.time_use = TimeUse()
         self.ending = Ending()
         self.checkpoint = Checkpoint()
         self.sums = None
