@@ -77,6 +77,8 @@ def _type(kind: inspect.Type, structs: dict[str, str]) -> str:
             return f"[{_type(kind.item_type, structs)}, …]"
         case inspect.TupleType():
             return f"[{', '.join(_type(item, structs) for item in kind.item_types)}]"
+        case inspect.DictType():
+            return f"{{{_type(kind.key_type, structs)}: {_type(kind.value_type, structs)}, …}}"
         case inspect.EnumType() | inspect.LiteralType():
             return "str"
         case inspect.StructType(tag=None):

@@ -229,6 +229,7 @@ FORMS = [
 HELPERS = ("helpers.", "goodput.programs", "rounds.flower_app", "rounds.line")
 # These have their long tests in other files.
 ELSEWHERE = {
+    "real_lines": "tests/benchmarks/test_real_lines.py",
     "real_tables": "tests/benchmarks/test_real_tables.py",
     "training_scripts": "tests/examples/test_ten_scripts.py",
 }

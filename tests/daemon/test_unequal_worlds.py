@@ -201,11 +201,8 @@ class UnequalWorld(World):
 
     def _check_behind(self, owner, *named):
         assert not owner.is_in_turn
-        # A known limit: a peer that links up in the middle of a round has missed its announcements.
-        # It waits for those partners, and says so, until they announce the next one.
-        missed = 1 if owner.peer.progress.round_at is None else 0
         for other in named:
-            assert other.peer.progress.position.round <= owner.peer.progress.position.round + missed
+            assert other.peer.progress.position.round <= owner.peer.progress.position.round
 
     def _check_unfinished(self, owner, *named):
         assert not owner.is_in_turn
