@@ -8,9 +8,10 @@ longer than all others together. The parts:
 
     gap      simulated owners, with an exchange every 10 steps
     stress   the same with 30, 50 and 200 steps a round, ten times the rate, both, or a quarter of
-             the owners gone after a fifth of the steps
+             the owners gone after a fifth of the steps; and scaffold with the compression and
+             overlap of two plans, beside dpsgd without them
     harm     the fragile scripts at four simulated owners, with 1.5 times the steps: in rounds of 10
-             and 30, and of 30 with ten times the rate
+             and 30, of 30 with ten times the rate, and with the two plans
     daemons  each script once through four real daemons; a fragile one in rounds of 10 and 30, with
              and without a reported loss
     costs    bytes, time of a step and memory of dpsgd and scaffold, which run at the same time with
@@ -58,7 +59,7 @@ from benchmarks.near_pooled.tasks import TASKS
 from cli.local.daemons import interrupt_on_sigterm
 
 PARTS = ("gap", "stress", "harm", "daemons", "costs")
-HARM_STRESSES = ("", "30-steps", "30-steps-10x-rate")
+HARM_STRESSES = ("", "30-steps", "30-steps-10x-rate", "plan", "thin-plan")
 OWNERS = (4, 8, 16)
 COST_STEPS = {"cnn": 400, "lora": 100, LARGE: 40}  # at most
 

@@ -52,6 +52,9 @@ STRESSES = {
     "10x-rate": Stress(rate_factor=10.0),
     "30-steps-10x-rate": Stress(local_steps=30, rate_factor=10.0),
     "quarter-gone": Stress(leaving_share=0.25),
+    # What gossipd plans for four and for eight owners in `benchmarks.real_lines`.
+    "plan": Stress(bits=3.0, overlap=9),
+    "thin-plan": Stress(local_steps=20, bits=2.4, overlap=19),
 }
 
 

@@ -25,7 +25,7 @@ from learner.job.reading import job_from_table
 from learner.job.settings import Job
 from learner.lab import rounds
 from learner.lab.conditions import Conditions
-from learner.lab.joint import JointPeers
+from learner.lab.planned import PlannedPeers
 from learner.lab.weights import Weights
 from learner.model.fragments import Ranges, put
 from learner.model.vector import Layout
@@ -168,8 +168,14 @@ def _peers(
     no_records = Dataset(empty, empty, empty, empty, classes=0)
     if stress.bits:
         bits = [stress.bits] * (len(trainers) - 1) + [stress.bits / stress.slowness]
-        return JointPeers(
-            job, no_records, parts, conditions=conditions, trainers=trainers, bits=bits
+        return PlannedPeers(
+            job,
+            no_records,
+            parts,
+            weights=weights,
+            conditions=conditions,
+            trainers=trainers,
+            bits=bits,
         )
     return rounds.Lockstep(
         job, no_records, parts, weights=weights, conditions=conditions, trainers=trainers

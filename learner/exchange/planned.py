@@ -4,7 +4,7 @@ A planned round keeps its message until the members have agreed on its form:
 
     RunLocal(is_planned), Encode, Mix
 
-A round without a joint model is that of `GossipExchange`.
+A round without a joint model or copies of the neighbours is that of `GossipExchange`.
 """
 
 from __future__ import annotations
@@ -12,14 +12,18 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import cached_property
 
+from torch import Tensor
+
 from learner.aggregation.pieces import Vector, first_row
+from learner.algorithms.joint import START
 from learner.errors import LearnerError
 from learner.exchange.interface import NO_PAYLOAD, Completed
 from learner.exchange.joint_model import JointModel
+from learner.exchange.neighbour_copies import NeighbourCopies, Sent
 from learner.exchange.peer import GossipExchange
 from learner.exchange.wire_format import split
 from learner.protocol.channel import Received
-from learner.protocol.rounds import Encode, Mix, RunLocal
+from learner.protocol.rounds import OWN_COPY, Encode, Mix, RunLocal
 
 
 class PlannedExchange(GossipExchange):
@@ -28,13 +32,22 @@ class PlannedExchange(GossipExchange):
     _span = 1
     _message: Vector | None = None  # from the round's steps until `encode`
     _payload = NO_PAYLOAD  # from then until the mixing
-    _are_changes = False  # in it
+    _sent_base = ""  # of the changes in it
     _is_model_new = True  # it may be the same at all members, as the first weights are
     _may_be_joint = False  # else its digest would be computed in vain
 
     @cached_property
     def _joint(self) -> JointModel:
         return JointModel(self._algorithm)
+
+    @cached_property
+    def _copies(self) -> NeighbourCopies:
+        return NeighbourCopies(self._joint)
+
+    @property
+    def copy_names(self) -> dict[str, str]:
+        """See `Mixed`."""
+        return self._copies.names
 
     @property
     def base(self) -> str:
@@ -48,6 +61,13 @@ class PlannedExchange(GossipExchange):
             self._joint.keep_start()
             self._may_be_joint = True
         self._is_model_new = False
+
+    @property
+    def weights_before_turn(self) -> Tensor | None:
+        """The weights of the last exchange while a turn is not mixed, float32 [1, k]. A joiner that
+        got this peer's own would count that turn's steps a second time."""
+        is_unmixed = self._message is not None or bool(self._payload)
+        return self._algorithm.memory.get(START) if is_unmixed else None
 
     def forget(self) -> None:
         super().forget()
@@ -69,43 +89,62 @@ class PlannedExchange(GossipExchange):
         return NO_PAYLOAD
 
     def encode(self, command: Encode) -> tuple[str, memoryview]:
-        """Return the digest of the base if the payload has changes, and the payload."""
+        """Return the name of the base if the payload has changes, and the payload."""
         message = self._message
         if message is None:
             raise LearnerError("job", f"round {command.round} has no message to encode")
         self._message = None
-        base = self.base if command.bits else ""
-        self._are_changes = bool(base)
-        if base:
-            changes = self._joint.encode(first_row(message), command.bits, is_last=command.is_last)
-            self._payload = memoryview(changes)
-        else:
+        row = first_row(message)
+        changes = None
+        if command.bits and command.copy:
+            changes = self._copies.encode(
+                row, command.bits, base=command.copy, joint_base=self.base
+            )
+        elif command.bits and self.base:
+            changes = self._joint.encode(row, command.bits, is_last=command.is_last)
+        if changes is None:
+            self._sent_base = ""
             self._payload = self.send(message, command.round, ())
-        return base, self._payload
+        else:
+            self._sent_base = command.copy or self.base
+            self._payload = memoryview(changes)
+        return self._sent_base, self._payload
 
     def apply(self, command: Mix, payload: Received) -> Completed:
-        own = command.own_place
-        if own is None:
+        if command.own_place is None and command.bases is None:
             completed = super().apply(command, payload)
-            if self._may_be_joint:
+            if self._may_be_joint or self.copy_names:
                 self._joint.drop_start()
+                self._copies.clear()
             self._may_be_joint = False
             return completed
         if not self._payload:
             raise LearnerError("job", f"round {command.round} cannot be mixed: it has no message")
         payloads = split(payload, command.sizes)
-        payloads.insert(own, self._payload)
-        weights = [*command.weights[:own], command.own_weight, *command.weights[own:]]
-        senders = [*command.senders[:own], None, *command.senders[own:]]
-        completed = self._joint.apply(
-            payloads,
-            weights,
-            round=command.round,
-            own=own,
-            are_changes=self._are_changes,
-            judged=senders.index(command.judged) if command.judged in senders else None,
-        )
-        self._may_be_joint = True
+        own = command.own_place or 0
+        judged = None
+        if command.judged in command.senders:
+            judged = command.senders.index(command.judged)
+            judged += judged >= own
+        if command.bases is None:
+            self._copies.clear()
+            completed = self._joint.apply(
+                [*payloads[:own], self._payload, *payloads[own:]],
+                [*command.weights[:own], command.own_weight, *command.weights[own:]],
+                round=command.round,
+                own=own,
+                are_changes=bool(self._sent_base),
+                judged=judged,
+            )
+        else:
+            sent = [
+                Sent(OWN_COPY, self._payload, self._sent_base, command.own_weight),
+                *map(Sent, command.senders, payloads, command.bases, command.weights),
+            ]
+            completed = self._copies.apply(
+                sent, round=command.round, joint_base=self.base, judged=judged
+            )
+        self._may_be_joint = command.bases is None
         self.forget()
         self._algorithm.trainer.check()
         assert completed.weights is not None

@@ -27,6 +27,7 @@ NEGLIGIBLE_S = 0.5
 # Smaller messages are never compressed: round trips take longer than their bytes.
 MIN_MESSAGE_BYTES = 32_768
 STEPS_SHARE = 0.88
+NO_STEPS_S = 1e-6  # a round with less time in steps has none
 # Bits a weight in one message. With the first, compression costs less quality than overlap. With
 # fewer than the second, a longer wait for a fuller message is better.
 ENOUGH_BITS = 3.0
@@ -42,13 +43,15 @@ MIN_EXCHANGES = 25
 @dataclass(frozen=True, slots=True)
 class Workload:
     """What a run exchanges: its `weights`, which take `whole_bytes` in a whole message, and the
-    length of its `rounds`. If it `can_overlap`, a plan may have spans and overlap."""
+    length of its `rounds`. If it `can_overlap`, a plan may have overlap, and if it also `can_span`,
+    several rounds between two exchanges."""
 
     weights: int
     whole_bytes: int
     round_steps: int
     rounds: int
     can_overlap: bool
+    can_span: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,13 +80,15 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
     work_s = max(owner.work_s for owner in owners)
     transfer_s = workload.whole_bytes / min(owner.rate for owner in owners)
     is_quick = transfer_s + work_s <= max(NEGLIGIBLE_S, round_s * (1 / GOOD_SHARE - 1))
-    if is_quick or not round_s or workload.whole_bytes < MIN_MESSAGE_BYTES:
+    if is_quick or round_s < NO_STEPS_S or workload.whole_bytes < MIN_MESSAGE_BYTES:
         return Plan()
 
     step_s = round_s / workload.round_steps
     # Bits a weight and second.
     speeds = [8 * owner.rate / workload.weights for owner in owners]
     max_rounds = min(MAX_STEPS // workload.round_steps, workload.rounds // MIN_EXCHANGES)
+    if not (workload.can_overlap and workload.can_span):
+        max_rounds = 1
     rounds = 0
     while True:
         rounds += 1
@@ -92,7 +97,7 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
         free_s = rounds * round_s * (1 / STEPS_SHARE - 1) - work_s  # for transfers without overlap
         longest_s = free_s + max_overlap * step_s
         is_too_thin = fmean(min(MAX_BITS, speed * longest_s) for speed in speeds) < THIN_BITS
-        if not (is_too_thin and workload.can_overlap and rounds < max_rounds):
+        if not (is_too_thin and rounds < max_rounds):
             break
 
     bits: tuple[float, ...] = ()

@@ -24,8 +24,8 @@ from learner.job.wires import chosen, with_wire
 from learner.lab.clock import Asynchronous
 from learner.lab.conditions import Conditions
 from learner.lab.federated import Federated, Federation
-from learner.lab.joint import JointPeers, has_joint_model
 from learner.lab.liars import Liars
+from learner.lab.planned import PlannedPeers
 from learner.lab.rounds import Lockstep, distance
 from learner.lab.sums import MaskedSums, check_simulated
 from learner.lab.weights import Mixing, NoMixing, Weights
@@ -178,7 +178,7 @@ def run(
         _train(peers, outcome, snapshots, on_round)
         sent = peers.round * peers.vectors_sent
         outcome.models_sent = math.ceil(sent / job.gossip.fragments) if kind == "gossip" else sent
-        if isinstance(peers, MaskedSums | JointPeers):
+        if isinstance(peers, MaskedSums | PlannedPeers):
             outcome.bytes_sent = max(peers.bytes_sent)
         if not outcome.error:
             _finish(peers, outcome)
@@ -294,12 +294,6 @@ def build(
     if job.privacy.secure_aggregation and kind == "gossip":
         check_simulated(conditions, liars)
         return MaskedSums(job, dataset, parts, conditions=conditions, device=used)
-    if kind == "gossip" and has_joint_model(job, len(parts)):
-        if liars.active or conditions.slow:
-            raise LearnerError(
-                "job", "plan.bits is not simulated with liars or slow lines; leave one of them out"
-            )
-        return JointPeers(job, dataset, parts, conditions=conditions, device=used)
     alone = kind in ("local", "centralized")
     liars = Liars() if alone else liars
     weights: Mixing = NoMixing(len(parts))
@@ -307,6 +301,14 @@ def build(
         added = liars.each if liars.active else 0
         weights = Weights(job, len(parts), seed=str(job.seed), extra_neighbours=added)
     _check_liars(job, liars)
+    if kind == "gossip" and job.plan.bits and len(parts) > 1:
+        if liars.active or conditions.slow:
+            raise LearnerError(
+                "job", "plan.bits is not simulated with liars or slow lines; leave one of them out"
+            )
+        return PlannedPeers(
+            job, dataset, parts, weights=weights, conditions=conditions, device=used
+        )
     if conditions.slow and job.exchanges_over_rounds and liars.active and not liars.flip_labels:
         raise LearnerError(
             "job", "liars on slow lines are not simulated; leave out conditions.slow or [liars], or"

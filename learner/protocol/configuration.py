@@ -96,3 +96,4 @@ class Configured:
     frozen: str = ""  # the digest of the frozen weights (`gossipd.script.frozen`)
     meaning: str = ""  # of a script's facts, one by one (`tensors`)
     changes_in_version_3: bool = False  # of the preparation: version 2 gives other pixels
+    resumed_span: int = 1  # the rounds of the next turn, if the checkpoint has its steps

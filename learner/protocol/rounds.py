@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from gossipd.messages import NO_MESSAGE
 from gossipd.messages import Message as OwnerMessage
 
+OWN_COPY = ""  # stands for this peer among the senders whose copies it keeps
+
 
 @dataclass(frozen=True, slots=True)
 class RunLocal:
@@ -45,7 +47,7 @@ class LocalDone:
     the owner has to know of `training.guard`. Steps that it has held back are not in `steps`.
     `can_evaluate` is false for a script without `evaluate`. A script tells its seconds in all
     steps (`steps_s`) and in a usual one (`step_s`), and whether it `follows_plan`s with a span or
-    an overlap. `base`: as in Mixed."""
+    an overlap. `base` and `copy_names`: as in Mixed."""
 
     round: int
     loss: float | None
@@ -62,16 +64,19 @@ class LocalDone:
     step_s: float = 0.0
     follows_plan: bool = False
     base: str = ""
+    copy_names: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
 class Encode:
     """Make the message of a planned round: changes of the joint model with about so many `bits` a
-    weight, or for 0 the whole message. `is_last`: of the run. Answered by Encoded."""
+    weight, or for 0 the whole message. `is_last`: of the run. With `copy`, the changes are of this
+    peer's copy of that name (`learner.exchange.neighbour_copies`). Answered by Encoded."""
 
     round: int
     bits: float = 0.0
     is_last: bool = False
+    copy: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +118,9 @@ class Mix:
     round's work again. `judged`: the sender whose message a following Judge is about.
 
     With an `own_place`, the mean is the next joint model (`learner.exchange.joint_model`). All
-    messages then have the form of this peer's, which comes at that index among the senders.
+    messages then have the form of this peer's, which comes at that index among the senders. With
+    `bases`, the learner keeps copies of its neighbours' weights: each message has changes of the
+    copy of that name, or is whole for ''.
     """
 
     round: int
@@ -126,6 +133,7 @@ class Mix:
     counts: bool = True
     judged: str = ""
     own_place: int | None = None
+    bases: tuple[str, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +144,8 @@ class Mixed:
     the mean training loss of steps after mixing, None without any. `weights`: the final weight of
     each vector in the inbox (0: rejected by the rule), None for rules that work coordinate by
     coordinate. `rejected`: the indices of vectors with NaN or infinity. `base`: the digest of what
-    the next changes would refer to, '' without a joint model."""
+    the next changes would refer to, '' without a joint model. `copy_names`: those of the
+    neighbours' copies that the learner keeps, by sender."""
 
     round: int
     loss: float | None
@@ -146,6 +155,7 @@ class Mixed:
     weights: tuple[float, ...] | None
     rejected: tuple[int, ...]
     base: str = ""
+    copy_names: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

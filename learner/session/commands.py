@@ -190,6 +190,7 @@ class Session:
             data_changed=self._run_data.changed,
             frozen=frozen.digest(marks),
             meaning=tensors.meaning(self._facts, marks) if self._script else "",
+            resumed_span=self._script.resumed_span if self._script else 1,
         )
         facts = {"classes": self._data.class_names, **self._facts}
         if self._data.depends_on_preparation:  # so that older peers can name the mismatch
@@ -243,6 +244,7 @@ class Session:
             step_s=progress.step_s,
             follows_plan=self._script is not None and self._script.follows_plans,
             base=self._base,
+            copy_names=self._copy_names,
         )
         if clock is not None:
             reply = dataclasses.replace(reply, effective_steps=clock.counted, scale=clock.scale)
@@ -260,6 +262,10 @@ class Session:
     @property
     def _base(self) -> str:
         return "" if self._planned is None else self._planned.base
+
+    @property
+    def _copy_names(self) -> dict[str, str]:
+        return {} if self._planned is None else self._planned.copy_names
 
     def run_ahead(self, command: messages.RunAhead, payload: Received) -> Answer:
         trainer = self._trainer
@@ -289,7 +295,15 @@ class Session:
         base = self._base
         seconds = self._pauses.worked_s
         reply = messages.Mixed(
-            command.round, loss, change, seconds, done.distance, done.weights, done.rejected, base
+            command.round,
+            loss,
+            change,
+            seconds,
+            done.distance,
+            done.weights,
+            done.rejected,
+            base,
+            self._copy_names,
         )
         return reply, done.payload
 
@@ -321,7 +335,8 @@ class Session:
 
     def snapshot(self, command: messages.Snapshot, payload: Received) -> Answer:
         self._run_data.write()  # other processes evaluate this model on the same split
-        return self._joining.snapshot(command)
+        weights = None if self._planned is None else self._planned.weights_before_turn
+        return self._joining.snapshot(command, weights)
 
     def evaluate(self, command: messages.Evaluate, payload: Received) -> Answer:
         started, model = time.perf_counter(), self._model

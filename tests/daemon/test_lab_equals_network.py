@@ -7,8 +7,10 @@ import torch
 
 from learner.data.dataset import load
 from learner.job.reading import job_from_table
+from learner.job.sections.plan import PlanSettings
 from learner.job.settings import ALGORITHMS, Job, Partition, Privacy, Robust
 from learner.lab import Conditions, Weights, run
+from learner.lab.planned import PlannedPeers
 from learner.lab.rounds import Lockstep
 from learner.lab.run import peer_samples
 from learner.training.assembly import one_peer
@@ -65,7 +67,7 @@ def initial_model(job):
 def in_the_lab(job, names, network, *, merges=False):
     dataset = load(job.data, "", "", job.seed)
     weights = Weights(job, 4, names=names, seed=network)
-    lab = Lockstep(
+    lab = (PlannedPeers if job.plan.bits else Lockstep)(
         job, dataset, peer_samples(job, dataset), weights=weights, conditions=Conditions()
     )
     for _ in range(ROUNDS):
@@ -94,6 +96,17 @@ async def test_a_job_gives_the_same_models_live_and_in_the_laboratory(
     expected = in_the_lab(job, names, network)
     difference = float((models - expected).norm() / expected.norm())
     assert difference < 1e-5
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("topology", ["complete", "ring"])
+async def test_a_fixed_plan_gives_the_same_models(peers, topology):
+    job = dataclasses.replace(job_of("scaffold", topology=topology), plan=PlanSettings(bits=3.0))
+    models, names, network = await live(peers, job)
+    expected = in_the_lab(job, names, network)
+    # Another order of a sum can round a value to another level.
+    change = (expected - initial_model(job)).norm()
+    assert float((models - expected).norm() / change) < 0.02
 
 
 @pytest.mark.long

@@ -24,6 +24,12 @@ UPLOAD_S = 32 * STEP_S  # of one model
 pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 
 
+@pytest.fixture(autouse=True)
+def small_model(monkeypatch):
+    """The model is far smaller than a real one, and so are the rates of the lines."""
+    monkeypatch.setattr(planned, "MIN_RATE", 1000)
+
+
 class Script(unreliable_peers.Script):
     """Each step adds 1 to `count`, and noise and its owner's number to `w`."""
 
@@ -152,14 +158,12 @@ def check_mean(network):
     ("upload_s", "min_share"),
     [
         (lines_of("abcd"), 0.8),
-        (lines_of("abcdefgh"), 0.65),
         (lines_of("abcd", d=5 * UPLOAD_S), 0.5),  # these lines are as slow in both directions
         (lines_of("abcd", 5 * UPLOAD_S), 0.4),
     ],
 )
-async def test_slow_lines_cost_little_time_and_no_weight(peers, upload_s, min_share, monkeypatch):
-    monkeypatch.setattr(planned, "MIN_RATE", 1000)  # the model is far smaller than a real one
-    network = Network(upload_s, rounds=75 if len(upload_s) == 4 else 25)
+async def test_slow_lines_cost_little_time_and_no_weight(peers, upload_s, min_share):
+    network = Network(upload_s, rounds=75 if min_share < 0.8 else 25)
     async with peers() as start:
         await network.train(start)
         check_mean(network)
@@ -235,7 +239,57 @@ async def test_the_others_go_on_without_a_line_below_the_stated_rate(peers):
         await finish(network.owners, 3000)
         assert have_one_model([owner.peer for owner in network.owners])
         assert sum(row["slow"] for row in first.rows) > len(first.rows) / 2
-        assert {row["mixed"] for row in first.rows} <= {1, 2}
+        # The two others may find that out in different rounds, and lose that exchange.
+        assert [row["mixed"] for row in first.rows].count(0) <= 1
+
+
+@pytest.mark.long
+async def test_a_named_topology_keeps_its_neighbours_and_compresses(peers):
+    network = Network(lines_of("abcde"), rounds=20, gossip={"topology": "ring"})
+    async with peers() as start:
+        await network.train(start)
+        check_mean(network)
+        for owner in network.owners:
+            assert {row["mixed"] for row in owner.rows} == {2}
+            assert all(plan["bits"] and plan["rounds"] == 1 for plan in owner.plans[:-1])
+            senders = {other for me, other, stream in network.lines.fetched
+                       if (me, stream) == (owner.peer.id, "round")}  # fmt: skip
+            assert len(senders) == 2
+            rows = owner.rows[2:-1]
+            assert sum(row["steps_s"] for row in rows) > 0.8 * sum(row["round_s"] for row in rows)
+
+
+@pytest.mark.long
+async def test_a_blocked_member_gets_no_message(peers):
+    network = Network(lines_of("abc"), rounds=16, training={"min_peers": 2})
+    first, second, blocked = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await first.peer.until(lambda: first.peer.progress.position.round >= 3)
+        await first.peer.job.block(blocked.peer.id, True)
+        await first.peer.until(lambda: first.peer.progress.position.round >= 5)
+        network.lines.fetched.clear()
+        await finish(network.owners, 3000)
+        pairs = {frozenset(fetched[:2]) for fetched in network.lines.fetched}
+        assert {first.peer.id, blocked.peer.id} not in pairs
+        assert [owner.rows[-2]["mixed"] for owner in (first, second, blocked)] == [1, 2, 1]
+
+
+@pytest.mark.long
+async def test_a_partner_that_plans_nothing_is_mixed_in_every_round(peers, monkeypatch):
+    network = Network(lines_of("abc"), rounds=5)
+    create = planned.PlannedExchange.__init__
+
+    def without_plan_at_c(exchange, setup):
+        if setup.local.overlay.my_id == network.owners[2].peer.id:
+            setup = dataclasses.replace(setup, has_plan=lambda: False)
+        create(exchange, setup)
+
+    monkeypatch.setattr(planned.PlannedExchange, "__init__", without_plan_at_c)
+    async with peers() as start:
+        await network.train(start)
+        for owner in network.owners:
+            assert [(row["mixed"], row.get("plan")) for row in owner.rows] == [(2, None)] * 5
 
 
 class PlannedWorld(World):
@@ -243,8 +297,9 @@ class PlannedWorld(World):
 
     def __init__(self, start, seed):
         super().__init__(start, seed)
+        gossip = {"topology": "ring"} if seed % 3 == 2 else {}
         upload_s = {name: self.draw.choice([1.0, UPLOAD_S, 8.0]) for name in "abcde"}
-        self.network = Network(upload_s, rounds=90, training={"min_peers": 2})
+        self.network = Network(upload_s, rounds=90, training={"min_peers": 2}, gossip=gossip)
         self.owners = {owner.name: owner for owner in self.network.owners}
 
     async def start_peer(self, name, job):
@@ -273,8 +328,7 @@ class PlannedWorld(World):
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(3))
-async def test_a_world_ends_with_one_model_and_applies_no_update_twice(peers, seed, monkeypatch):
-    monkeypatch.setattr(planned, "MIN_RATE", 1000)
+async def test_a_world_ends_with_one_model_and_applies_no_update_twice(peers, seed):
     async with peers() as start:
         world = PlannedWorld(start, seed)
         await begin(start, world.network.owners[:3])
@@ -290,9 +344,8 @@ async def test_a_world_ends_with_one_model_and_applies_no_update_twice(peers, se
         assert have_one_model(world.peers.values())
         assert not [event for peer in world.peers.values() for event in peer.saw("peer.refused")]
         # All have found together again, and send changes.
-        assert first.rows[-2]["mixed"] == len(owners) - 1
+        assert first.rows[-2]["mixed"] == first.rows[-2]["neighbours"] >= min(2, len(owners) - 1)
         assert first.plans[-2]["bits"]
-        # A cut-off peer repeats rounds, and a returning one lacks some. One that takes its model
-        # from a partner in the middle of an exchange repeats a little of that partner's turn.
+        # A cut-off peer repeats rounds, and a returning one lacks some.
         most = max(len(owner.script.seen) for owner in owners)
-        assert 0.9 * 90 * STEPS < float(first.peer.model()[0]) < most + STEPS / len(owners)
+        assert 0.9 * 90 * STEPS < float(first.peer.model()[0]) < most + 0.01

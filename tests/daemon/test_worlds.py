@@ -25,6 +25,7 @@ JOBS = {
     },
     "push-sum": {"algorithm": "sgp"},
     "delay": {"training": {"delay": 1, "merge": "end"}},
+    "plan": {"algorithm": "scaffold", "plan": {"bits": 4.0}},
     "by the clock": {"training": {"round_s": 0.5, "merge": "end"}},
 }
 SECURE = {"privacy": {"secure_aggregation": True}, "training": {"min_peers": 3, "rounds": 30}}

@@ -127,6 +127,7 @@ class Gathered:
     idle_s: float = 0.0  # in the state `waiting`, without a group; no time of the round
     plan: ExchangePlan | None = None  # if it differs from a round without one
     own_place: int | None = None  # as in `Mix`, if the mean becomes the joint model
+    bases: tuple[str, ...] | None = None  # as in `Mix`, if the neighbours' copies are mixed
 
     @property
     def models(self) -> int:

@@ -48,7 +48,7 @@ class LineRates:
 
     def add(self, peer: str, size_bytes: int, duration_s: float) -> None:
         """Record a transfer. A peer's first one counts for all that are kept."""
-        rate = size_bytes / max(duration_s, SHORTEST_S)
+        rate = max(1.0, size_bytes / max(duration_s, SHORTEST_S))  # a message may be empty
         self._rates.setdefault(peer, deque([rate] * KEPT, maxlen=KEPT)).append(rate)
 
     def forget(self, peer: str) -> None:

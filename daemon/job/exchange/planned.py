@@ -1,14 +1,15 @@
 """The exchange of a sync job with a plan: compressed changes, which overlap with the next steps.
 
-Theory of operation. Up to MAX_OWNERS members are all linked. Before each exchange, each tells the
+Theory of operation. Members with a joint model are all linked. Before each exchange, each tells the
 others its `Conditions`: its measured times, and the digest of its joint model. From these notes
 all find the same form of the messages, and the same next turn (`group_plan`). The messages then
 travel as in any sync round. A turn may span several rounds; its exchange has the last one's number.
+In a large network, or one with a named topology, the same happens among neighbours in the graph.
 
 Rules kept here:
 - the plan costs no wait of its own, except for the partners' notes. Each is sent when a turn
   begins, or after the steps if these have to tell something new;
-- only messages of the same form are mixed. What a lost exchange leaves unsent is sent later;
+- only messages whose form fits are mixed. What a lost exchange leaves unsent is sent later;
 - a member whose partner heads for a later exchange, as after a join, exchanges nothing. It takes
   the shortest turns until it has reached that number, and the partner waits for it;
 - a round waits for every line of at least MIN_RATE, so a line's speed changes no owner's weight;
@@ -19,7 +20,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from statistics import median_low
 from typing import ClassVar
@@ -29,11 +30,15 @@ import trio
 from daemon.job.exchange.gathering import CHECK_S
 from daemon.job.exchange.group_plan import (
     GOSSIP,
+    OF_COPY,
     WHOLE,
     Decision,
     Turn,
+    copy_name,
     decide,
+    decide_among_neighbours,
     group_digest,
+    max_span,
     next_turn,
 )
 from daemon.job.exchange.inbox import Gathered, Unfit, check_fit
@@ -45,10 +50,11 @@ from daemon.job.state.messages import Conditions, Note
 from daemon.job.state.trust import SIZE
 from gossipd.api.metrics import ExchangePlan
 from learner.job.planning import MIN_MESSAGE_BYTES, Plan, Workload
-from learner.job.sections.plan import MAX_OWNERS, PLANS_SINCE
+from learner.job.sections.plan import PLANS_SINCE, has_joint_model
 from learner.job.sizes import weighs_records
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import Encode, Encoded, LocalDone
+from learner.protocol.rounds import OWN_COPY
 from overlay.identity.ids import short
 from overlay.topology.mixing_graph import Row
 from overlay.transfer.data_link import Blob
@@ -82,13 +88,15 @@ class PlannedExchange(RoundExchange):
         )
         self._rates = LineRates(setup.local.overlay, run=setup.run, message_bytes=size)
         self._number = 0  # of the exchange that the turn leads to
-        self._decision = Decision()
+        self._is_with_all = True  # else only with the neighbours in the graph
+        self._decision = Decision(next_turn=Turn(setup.configured.resumed_span))
         self._members: Collection[str] = ()  # the others that have taken part in the decision
         self._is_behind = False  # a partner heads for a later exchange
         self._theirs: dict[str, Conditions] = {}  # the newest of each neighbour
         self._own: Conditions | None = None  # as it was sent last
         # What the next conditions say. The base is None while only the learner knows it.
         self._base: str | None = None
+        self._copy_names: Mapping[str, str] = {}
         self._follows_plan = False
         self._steps_s: deque[float] = deque(maxlen=KEPT)
         self._work_s: deque[float] = deque(maxlen=KEPT)
@@ -97,7 +105,7 @@ class PlannedExchange(RoundExchange):
 
     @property
     def lead(self) -> int:
-        spans = [note.span for note in self._theirs.values()]
+        spans = [min(note.span, max_span(self._job)) for note in self._theirs.values()]
         return max(super().lead, self._decision.next_turn.span, self._span, *spans)
 
     @property
@@ -141,11 +149,12 @@ class PlannedExchange(RoundExchange):
 
     async def before_training(self, number: int) -> bool:
         """Begin the turn whose first round is `number`."""
-        has_plan = self._has_plan() and len(self._local.overlay.graph.learners()) <= MAX_OWNERS
+        has_plan = self._has_plan()
+        self._is_with_all = has_joint_model(self._job, len(self._local.overlay.graph.learners()))
         # A tiny message is never compressed, but its owner's line is waited for all the same.
         size = self._workload.whole_bytes
         is_planned = has_plan and (size >= MIN_MESSAGE_BYTES or self._job.plan.is_fixed)
-        await self._link_with_all(is_planned)
+        await self._link_with_all(is_planned and self._is_with_all)
         shared_rate = MIN_RATE / max(1, len(self._local.overlay.links))
         waits_for_all = has_plan and self._all_have_plans()
         self._gathering.enough_rate = shared_rate if waits_for_all else math.inf
@@ -176,15 +185,19 @@ class PlannedExchange(RoundExchange):
         elif done.ended:
             self._steps_s.clear()
         if self._base is None:
+            self._copy_names = done.copy_names
             self._tell_conditions(done.base)
         decision = self._decide(await self._hear_conditions())
         self._barrier_s = trio.current_time() - began
 
         is_last = self._number == self._job.training.rounds
-        command = Encode(self._number, decision.bits, is_last)
+        copy = "" if decision.is_joint else decision.form.removeprefix(OF_COPY)
+        command = Encode(self._number, decision.bits, is_last, copy)
         encoded, message = await self._learner.call(command, Encoded)
-        if decision.form != GOSSIP:
+        if decision.is_joint:
             decision = replace(decision, form=encoded.base or WHOLE)
+        elif not encoded.base:
+            decision = replace(decision, form=GOSSIP)
         self._decision = decision
         self._encode_s = encoded.seconds
         self._base = None
@@ -202,14 +215,12 @@ class PlannedExchange(RoundExchange):
             gathered = replace(
                 gathered, waited_s=gathered.waited_s + self._barrier_s, plan=self._described()
             )
-            if self._decision.form != GOSSIP:
-                me = self._local.overlay.my_id
-                gathered = replace(gathered, own_place=sum(peer < me for peer in gathered.received))
-            return await mix(gathered, counts=counts)
+            return await mix(self._with_forms(gathered), counts=counts)
 
         averaged = await super().average(trained, mix_in_form)
         self._work_s.append(self._encode_s + averaged.mixed.seconds)
         self._base = averaged.mixed.base
+        self._copy_names = averaged.mixed.copy_names
         return averaged
 
     def on_model_replaced(self) -> None:
@@ -248,7 +259,10 @@ class PlannedExchange(RoundExchange):
     def _partners(self) -> list[str]:
         """List the linked members that train with this peer, unless their lines are too slow."""
         local = self._local
-        partners = local.view.partners(local.train_state(), local.overlay.links, lead=self.lead)
+        linked = set(local.overlay.links)
+        if not self._is_with_all:
+            linked &= local.overlay.graph.mixing(local.overlay.my_id, 0).keys()
+        partners = local.view.partners(local.train_state(), linked, lead=self.lead)
         return [peer for peer in partners if not self._gathering.is_slow(peer)]
 
     def _all_have_plans(self) -> bool:
@@ -257,18 +271,22 @@ class PlannedExchange(RoundExchange):
 
     def _tell_conditions(self, base: str) -> None:
         assert self.turn is not None
+        me = self._local.overlay.my_id
         partners = self._partners()
+        copies = {me if peer == OWN_COPY else peer: name for peer, name in self._copy_names.items()}
         self._own = Conditions(
             self._run,
             self._number,
             self.turn.span,
             self.turn.overlap,
             base,
-            group_digest([self._local.overlay.my_id, *partners]),
+            group_digest([me, *partners]),
             median_low(self._steps_s or [0.0]),
             median_low(self._work_s or [0.0]),
             {short(peer): rate for peer, rate in self._rates.of(partners).items()},
             self._follows_plan,
+            {short(peer): name for peer, name in copies.items()},
+            self._decision.wants_copies,
         )
         self._send_conditions(self._local.overlay.links)
 
@@ -313,12 +331,16 @@ class PlannedExchange(RoundExchange):
         me = self._local.overlay.my_id
         rounds_left = max(0, self._last_round - self._number)
         self._members = tuple(conditions or ())
-        self._is_behind = any(self._number_at(peer) > self._number for peer in self._partners())
-        is_large = len(self._local.overlay.graph.learners()) > MAX_OWNERS
-        if conditions is None or self._is_behind or is_large:
+        is_any_ahead = any(self._number_at(peer) > self._number for peer in self._partners())
+        self._is_behind = is_any_ahead and self._is_with_all
+        if conditions is None or self._is_behind:
             turn = next_turn(self._job, Plan(), overlap=self._own.overlap, rounds_left=rounds_left)
             return Decision(next_turn=turn)
         conditions = {me: self._own, **conditions}
+        if not self._is_with_all:
+            return decide_among_neighbours(
+                self._job, self._workload, conditions, me=me, rounds_left=rounds_left
+            )
         return decide(
             self._job,
             self._workload,
@@ -327,6 +349,16 @@ class PlannedExchange(RoundExchange):
             rounds_left=rounds_left,
             last=self._decision,
         )
+
+    def _with_forms(self, gathered: Gathered) -> Gathered:
+        """Add what the learner has to know of the messages' forms."""
+        if self._decision.is_joint:
+            me = self._local.overlay.my_id
+            return replace(gathered, own_place=sum(peer < me for peer in gathered.received))
+        notes = [self._local.view.announced(peer, self._number) for peer in gathered.received]
+        bases = tuple(note.form.removeprefix(OF_COPY) if note else "" for note in notes)
+        keeps_copies = self._decision.keeps_copies or any(bases)
+        return replace(gathered, bases=bases if keeps_copies else None)
 
     def _described(self) -> ExchangePlan | None:
         """Return what this exchange does, unless that is the same as without a plan."""
@@ -359,12 +391,19 @@ class PlannedExchange(RoundExchange):
         note = self._local.view.announced(peer, number)
         if note is None:
             return self.turn is not None and self._number_at(peer) > number
-        if note.form != self._form:
+        if note.form not in self._fitting_forms(peer):
             return True
         message = self._inbox.got(peer, number)
-        if message is None or self._form not in (GOSSIP, WHOLE):
+        if message is None or note.form not in (GOSSIP, WHOLE):
             return False
         return len(message.vectors) != self._workload.whole_bytes
+
+    def _fitting_forms(self, peer: str) -> Collection[str]:
+        """Return the forms in which this peer can mix a partner's message."""
+        if self._decision.is_joint:
+            return (self._form,)
+        name = "" if self.turn is None or self._own is None else copy_name(self._own, peer)
+        return (GOSSIP, OF_COPY + name) if name else (GOSSIP,)
 
     def _find_partners(self, number: int) -> tuple[Row, tuple[str, ...], tuple[str, ...]]:
         row, partners, receivers = super()._find_partners(number)
@@ -372,14 +411,14 @@ class PlannedExchange(RoundExchange):
             return row, partners, receivers
         if self._is_behind:
             partners = ()
-        elif self._form != GOSSIP:
+        elif self._decision.is_joint:
             slow = filter(self._gathering.is_slow, partners)
             partners = tuple(sorted({*self._members, *slow} & self._local.overlay.links.keys()))
             row = dict.fromkeys(partners)
         return row, partners, partners
 
     def _expected_senders(self, number: int) -> Collection[str]:
-        return super()._expected_senders(number) if self._form == GOSSIP else self._members
+        return self._members if self._decision.is_joint else super()._expected_senders(number)
 
     def _ask_early(self, number: int, partners: Sequence[str]) -> None:
         """A link serves two requests of a stream at a time only for successive rounds."""
@@ -389,7 +428,7 @@ class PlannedExchange(RoundExchange):
     def _weigh(self, trained: Trained, gathered: Gathered) -> Gathered:
         """In a joint round, all members give each message the same weight. Members without steps
         have none."""
-        if self._form == GOSSIP:
+        if not self._decision.is_joint:
             return super()._weigh(trained, gathered)
         local = self._local
         me = local.overlay.my_id

@@ -263,6 +263,7 @@ class Rounds:
             counts=counts,
             judged=self._evaluator.whom_to_judge(gathered.received),
             own_place=gathered.own_place,
+            bases=gathered.bases,
         )
         payload += gathered.steps  # no training steps: vectors that are added without a weight
         mixed, vectors = await self._work.call(command, Mixed, payload)

@@ -288,7 +288,9 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     digest of its joint model, or ''. `group` is a digest of it and its partners. `steps_s`: the
     time of a round's steps, 0 without any. `work_s`: of encoding and mixing. `rates`: the bytes a
     second at which each partner's messages arrive, by the beginning of its id. `follows_plan`:
-    whether its turns can have a span and an overlap."""
+    whether its turns can have a span and an overlap. Among neighbours without a joint model,
+    `copies` has the names of those that it keeps, its own too, and `wants_copies` is true if it
+    would send changes."""
 
     run: str
     round: int
@@ -300,6 +302,8 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     work_s: float
     rates: dict[str, float]
     follows_plan: bool
+    copies: dict[str, Annotated[str, msgspec.Meta(max_length=64)]]
+    wants_copies: bool
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.round)

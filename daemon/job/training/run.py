@@ -15,7 +15,6 @@ Neighbours can fetch a model or a message only through `Run.provide`, behind the
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -109,7 +108,11 @@ class Run:
         # Requests from outside the run are not watched: a long export is no lack of progress.
         self._watched = WatchedLearner(local, learner, job)
         learner = self._watched
-        is_planned = partial(has_plan, notices, start.posted)
+
+        def is_planned() -> bool:
+            """A peer that forges its messages has a whole one for each neighbour."""
+            return not start.lies and has_plan(notices, start.posted)
+
         setup = Setup(local, learner, nursery, run, job, public, self._take_model, is_planned)
         self.exchange = exchange_of(job)(setup)
         self._counter = RoundCounter(

@@ -14,9 +14,18 @@ if TYPE_CHECKING:
 PLANS_SINCE = 22  # the protocol version
 MAX_BITS = 8.0
 MAX_FIXED_ROUNDS = 100
-# The graphs on which all owners can exchange with each other. The default one grows to that.
-JOINT_TOPOLOGIES = ("expander", "complete")
-MAX_OWNERS = 16
+MAX_OWNERS = 16  # of a joint model
+# Graphs whose edges are the same in each round, and carry messages both ways.
+STEADY_TOPOLOGIES = (
+    "expander",
+    "complete",
+    "ring",
+    "star",
+    "torus",
+    "random-regular",
+    "erdos-renyi",
+    "static",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,8 +42,7 @@ class PlanSettings:
     )
     bits: float = setting(
         0.0,
-        "a fixed plan: send changes of the joint model, with about so many bits a weight; 0: whole"
-        " models",
+        "a fixed plan: send compressed changes, with about so many bits a weight; 0: whole models",
         minimum=0,
         maximum=MAX_BITS,
         since=PLANS_SINCE,
@@ -76,7 +84,8 @@ def why_no_plan(job: Job) -> str:
         "the async mode": job.training.mode != "sync",
         "gossip.wire": job.gossip.wire != "fp32",
         "gossip.fragments": job.gossip.fragments > 1,
-        f"the topology {job.gossip.topology}": job.gossip.topology not in JOINT_TOPOLOGIES,
+        f"the topology {job.gossip.topology}": job.gossip.topology not in STEADY_TOPOLOGIES,
+        "a one-way edge": any("->" in edge for edge in job.gossip.edges),
         "a robust rule": job.robust.active,
         "differential privacy": job.privacy.active,
         "secure aggregation": job.privacy.secure_aggregation,
@@ -88,6 +97,16 @@ def may_have_plan(job: Job) -> bool:
     """Whether a job names a plan, or gossipd may have given it one (`learner.job.defaults`)."""
     is_possible = job.plan.is_named or (job.trains_script and not job.training.delay)
     return is_possible and not why_no_plan(job)
+
+
+def has_joint_model(job: Job, owners: int) -> bool:
+    """Whether so many owners all exchange with each other under a plan, and so keep one model.
+    Otherwise each sends its changes only to its neighbours in the job's graph."""
+    gossip = job.gossip
+    default = type(gossip)()
+    keys = ("topology", "degree", "mixing")
+    is_default = all(getattr(gossip, key) == getattr(default, key) for key in keys)
+    return owners <= MAX_OWNERS and (is_default or gossip.topology == "complete")
 
 
 def can_overlap(job: Job) -> bool:
@@ -108,6 +127,9 @@ def check_plan(job: Job, source: str) -> list[Problem]:
     if (plan.rounds > 1 or plan.overlap) and not can_overlap(job):
         message = "rounds and overlap are for scripts without training.round_s or training.delay"
         return [Problem(source, "plan", message, "leave them out")]
+    if plan.rounds > 1 and not has_joint_model(job, owners=2):
+        message = "needs the default topology, or complete"
+        return [Problem(source, "plan.rounds", message, "raise training.local_steps instead")]
     steps = plan.rounds * job.training.local_steps
     if plan.overlap >= steps:
         message = "must be less than the steps between two exchanges"

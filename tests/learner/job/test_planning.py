@@ -95,7 +95,7 @@ def test_a_job_leaves_its_plan_open_unless_it_names_its_exchange(table, leaves_p
 @pytest.mark.parametrize(
     ("table", "problem"),
     [
-        ({"plan": {"auto": True}, "gossip": {"topology": "ring"}}, "the topology ring"),
+        ({"plan": {"auto": True}, "gossip": {"topology": "base-k"}}, "the topology base-k"),
         ({"plan": {"bits": 2}, "privacy": {"secure_aggregation": True}}, "secure aggregation"),
         ({"plan": {"auto": True, "bits": 2}}, "does not go with a fixed plan"),
         ({"plan": {"rounds": 2, "overlap": 20}}, "at most 19"),

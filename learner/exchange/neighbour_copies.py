@@ -1,0 +1,154 @@
+"""Compressed gossip for a job with a plan whose peers mix only with their neighbours.
+
+Theory of operation. A peer and all its neighbours keep a *copy* of its weights. Its message has
+compressed changes of that copy, or is whole and replaces it. Then the peer adds the mean of the
+copies to its model, less its own copy (CHOCO-SGD, Koloskova et al., 2019). So what compression has
+left out is sent later, and the mean of all models stays. The rest of the round is that of a joint
+model (`learner.algorithms.joint`), with the mean of the copies in its place.
+
+Rules kept here:
+- a copy's *name* is a checksum of the messages that have made it. A peer sends changes only of a
+  copy whose name all its partners have told, and otherwise its whole message;
+- the base of a joint model, such as the first weights, can stand for any copy of that name;
+- only the copies of the last round's senders are kept. Any other one has missed a message.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import torch
+from torch import Tensor
+
+from learner.aggregation.mean import consensus_distance
+from learner.aggregation.pieces import Computed, Vector, pieces
+from learner.exchange.interface import Completed, Share
+from learner.exchange.joint_model import JointModel
+from learner.exchange.planned_messages import Mean, Message, weighted_mean
+from learner.protocol.channel import Buffer
+from learner.protocol.rounds import OWN_COPY
+
+
+@dataclass(frozen=True, slots=True)
+class Sent:
+    """A `sender`'s message, and its `weight`. It has changes of the copy named `base`, or is whole
+    for ''."""
+
+    sender: str
+    payload: Buffer
+    base: str
+    weight: float
+
+
+@dataclass(frozen=True, slots=True)
+class _Copy:
+    weights: Tensor  # float32 [k]
+    name: str
+
+
+class NeighbourCopies:
+    """One peer's copies. In its methods, `joint_base` is the digest of the joint model's base, or
+    '' if there is no such model."""
+
+    def __init__(self, joint: JointModel) -> None:
+        self._joint = joint
+        self._code = joint.code
+        self._count = joint.round.weight_count
+        self._copies: dict[str, _Copy] = {}
+
+    @property
+    def names(self) -> dict[str, str]:
+        """The name of each sender's copy. This peer is OWN_COPY."""
+        return {sender: copy.name for sender, copy in self._copies.items()}
+
+    def clear(self) -> None:
+        """Free the copies."""
+        self._copies = {}
+
+    def encode(self, message: Vector, bits: float, *, base: str, joint_base: str) -> bytes | None:
+        """Encode a message as changes of this peer's copy; None if that is not named `base`."""
+        copy = self._find(OWN_COPY, base, joint_base)
+        if copy is None:
+            return None
+        self._copies[OWN_COPY] = copy
+        return self._code.encode(message, copy.weights.__getitem__, bits, is_last=False)
+
+    @torch.inference_mode()
+    def apply(
+        self, sent: Sequence[Sent], *, round: int, joint_base: str, judged: int | None = None
+    ) -> Completed:
+        """Take in a round's messages, of which the first is this peer's. `judged` is an index.
+        Changes of a copy that is not here get no weight."""
+        messages = [self._code.read(one.payload, are_changes=bool(one.base)) for one in sent]
+        copies = {}
+        for one, message in zip(sent, messages, strict=True):
+            if message is not None and (copy := self._updated(one, message, joint_base)):
+                copies[one.sender] = copy
+        self._copies = copies
+
+        weights = [one.weight if one.sender in copies else 0.0 for one in sent]
+        models = [copies[one.sender].weights if one.sender in copies else None for one in sent]
+        mean = _MeanOfCopies(messages, weights, models)
+        distance = consensus_distance([copy.weights for copy in copies.values()], self._count)
+        self._joint.take_in(mean, round)
+        share = None
+        if judged is not None and (model := models[judged]) is not None:
+            message = messages[judged]
+            assert message is not None
+            buffers = message.exact[: self._joint.round.algorithm.fragments.exact]
+            share = Share(torch.cat([model, buffers]), mean.shares[judged])
+        return Completed(distance, mean.shares, mean.rejected, share)
+
+    def _find(self, sender: str, name: str, joint_base: str) -> _Copy | None:
+        copy = self._copies.get(sender)
+        if copy is not None and copy.name == name:
+            return copy
+        if name and name == joint_base:
+            return _Copy(self._whole(Computed(self._joint.round.base)), name)
+        return None
+
+    def _updated(self, sent: Sent, message: Message, joint_base: str) -> _Copy | None:
+        """Return the sender's copy after its message, which may have overwritten the old one."""
+        name = f"{zlib.crc32(sent.payload, zlib.crc32(sent.base.encode())):08x}"
+        if not sent.base:
+            self._copies.pop(sent.sender, None)  # to free its memory first
+            return _Copy(self._whole(message.weights), name)
+        if (copy := self._find(sent.sender, sent.base, joint_base)) is None:
+            return None
+        for part in pieces(0, self._count):
+            copy.weights[part] += message.change(part, copy.weights[part])
+        return _Copy(copy.weights, name)
+
+    @torch.inference_mode()
+    def _whole(self, vector: Vector) -> Tensor:
+        weights = torch.empty(self._count)
+        for part in pieces(0, self._count):
+            weights[part] = vector[part]
+        return weights
+
+
+class _MeanOfCopies(Mean):
+    """The `GroupMean` of a peer and its neighbours. `models` has the copy of each message's sender,
+    this peer's first."""
+
+    is_of_changes = True
+
+    def __init__(
+        self,
+        messages: Sequence[Message | None],
+        weights: Sequence[float],
+        models: Sequence[Tensor | None],
+    ) -> None:
+        super().__init__(messages, weights, own=0)
+        self._models = [
+            (share, model)
+            for share, model in zip(self.shares, models, strict=True)
+            if share and model is not None
+        ]
+
+    def weights(self, part: slice, base: Tensor, own: Tensor) -> tuple[Tensor, Tensor]:
+        models = [(share, model[part]) for share, model in self._models]
+        unsent = own - models[0][1] if self.is_own_counted else torch.zeros_like(own)
+        return weighted_mean(models), unsent

@@ -1,0 +1,206 @@
+"""The messages of a job with a plan: compressed *changes* of weights that the receivers have, or
+whole messages. `joint_model` and `neighbour_copies` say what those weights are.
+
+Rules kept here:
+- averaged buffers and scalars are exact;
+- a weight that has become zero is marked, so that it becomes exactly zero at the receivers;
+- a message that no honest peer sends is left out of the mean;
+- sums are the same on every processor.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from itertools import accumulate
+
+import msgspec
+import numpy
+import torch
+from torch import Tensor
+
+from learner.aggregation.pieces import Computed, Vector, shifted
+from learner.algorithms.joint import JointRound, JointScaffoldRound
+from learner.exchange.codecs import is_finite
+from learner.exchange.sparse_code import Coded, Decoded, Floats, Integers, SparseCode
+from learner.exchange.wire_format import WireFormat
+from learner.job.fields import MEAN_GRADIENT
+from learner.protocol.channel import Buffer
+
+TRACKER_SHARE = 1 / 3  # of a message's bits
+
+
+class Changes(msgspec.Struct, array_like=True, frozen=True):
+    """A compressed message, in msgpack. `exact` has the averaged buffers and the scalars, float32.
+    Only a run's last changes have `bounds`: each tensor's smallest value, and then each one's
+    largest, float32."""
+
+    exact: bytes
+    weights: Coded
+    tracker: Coded | None
+    bounds: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    """A member's message as it was sent. Its `weights` are `Decoded` if they are changes."""
+
+    weights: Vector
+    exact: Tensor
+    tracker: Vector | None
+    bounds: Floats | None = None
+
+    @property
+    def has_marks(self) -> bool:
+        """Whether it has changes, and says that some weights have become zero."""
+        return isinstance(self.weights, Decoded) and self.weights.has_marks
+
+    def change(self, part: slice, base: Tensor) -> Tensor:
+        """Return what its changes add to this piece of their base, float32 [k]."""
+        assert isinstance(self.weights, Decoded)
+        if not self.has_marks:
+            return self.weights[part]
+        return torch.where(self.weights.marks(part), -base, self.weights[part])
+
+
+class MessageCode:
+    """Writes and reads the messages of one peer's `dpsgd` or `scaffold`."""
+
+    def __init__(self, round: JointRound) -> None:
+        algorithm = round.algorithm
+        part = algorithm.part(1)
+        count = round.weight_count
+        self.sparse = SparseCode(_tensor_sizes(round))
+        self._round = round
+        self._wire = WireFormat("fp32", part, seed=algorithm.settings.seed)
+        self._has_trackers = MEAN_GRADIENT in algorithm.settings.message_fields
+        self._exact = slice(count, part.values - count if self._has_trackers else part.values)
+
+    @torch.inference_mode()
+    def encode(
+        self, message: Vector, base: Callable[[slice], Tensor], bits: float, *, is_last: bool
+    ) -> bytes:
+        """Encode how a message differs from a base, with about so many bits a weight in all."""
+
+        def new_zeros(part: slice, change: Floats) -> Integers:
+            places = numpy.flatnonzero(message[part].numpy() == 0)
+            changed: Integers = places[change[places] != 0]
+            return changed
+
+        exact = self._exact_of(message)
+        tracker = None
+        if isinstance(self._round, JointScaffoldRound) and exact[-2] and not is_last:
+            tracker = self.sparse.encode(Computed(self._round.tracker), TRACKER_SHARE * bits)
+            bits *= 1 - TRACKER_SHARE
+        change = Computed(lambda part: message[part] - base(part))
+        weights = self.sparse.encode(change, bits, new_zeros)
+        bounds = self.sparse.bounds(message).tobytes() if is_last else b""
+        return msgspec.msgpack.encode(Changes(exact.numpy().tobytes(), weights, tracker, bounds))
+
+    def read(self, payload: Buffer, *, are_changes: bool) -> Message | None:
+        """Return None for a payload that no honest peer sends."""
+        return self._read_changes(payload) if are_changes else self._read_whole(payload)
+
+    def _read_whole(self, payload: Buffer) -> Message | None:
+        if len(payload) != self._wire.size_bytes:
+            return None
+        message = self._wire.messages(payload, 1)[0]
+        if not is_finite(message, self._round.algorithm.message_values):
+            return None
+        exact = self._exact_of(message)
+        if not (self._has_trackers and exact[-2]):
+            return Message(message, exact, None)
+        tracker = Computed(lambda part: message[shifted(part, self._exact.stop)])
+        return Message(message, exact, tracker)
+
+    def _read_changes(self, payload: Buffer) -> Message | None:
+        try:
+            changes = msgspec.msgpack.decode(payload, type=Changes)
+            exact = _floats(changes.exact, self._exact.stop - self._exact.start)
+            bounds = None
+            if changes.bounds:
+                bounds = _floats(changes.bounds, len(changes.weights.units) // 2).reshape(2, -1)
+            tracker = None if changes.tracker is None else self.sparse.decode(changes.tracker)
+            weights = self.sparse.decode(changes.weights)
+        except (ValueError, msgspec.DecodeError):
+            return None
+        return Message(weights, torch.from_numpy(exact), tracker, bounds)
+
+    def _exact_of(self, message: Vector) -> Tensor:
+        is_empty = self._exact.start == self._exact.stop
+        return torch.empty(0) if is_empty else message[self._exact].clone()
+
+
+class Mean:
+    """A `GroupMean` of messages, except for their weights. `shares` has a number for each message,
+    `terms` those that count, and `rejected` the indices of the unreadable ones."""
+
+    def __init__(
+        self, messages: Sequence[Message | None], weights: Sequence[float], *, own: int
+    ) -> None:
+        own_message = messages[own]
+        assert own_message is not None, "the trainer has checked its model"
+        self.own = own_message
+        self.rejected = tuple(index for index, message in enumerate(messages) if message is None)
+        weights = [0.0 if index in self.rejected else value for index, value in enumerate(weights)]
+        if not any(weights):
+            weights[own] = 1.0
+        total = math.fsum(weights)
+        self.shares = tuple(weight / total for weight in weights)
+        self.terms = [
+            (share, message)
+            for share, message in zip(self.shares, messages, strict=True)
+            if share and message is not None
+        ]
+        # A peer whose own message does not count has no new steps, and follows the others.
+        self.is_own_counted = self.shares[own] > 0
+        self.exact = weighted_sum((share, message.exact) for share, message in self.terms)
+        self._trackers = [
+            (share, message.tracker) for share, message in self.terms if message.tracker is not None
+        ]
+        self.gradient_count = len(self._trackers)
+        self.has_own_tracker = own_message.tracker is not None
+
+    def tracker(self, part: slice) -> Tensor:
+        """See `GroupMean`."""
+        return weighted_sum((share, tracker[part]) for share, tracker in self._trackers)
+
+    def own_tracker(self, part: slice) -> Tensor:
+        """See `GroupMean`."""
+        assert self.own.tracker is not None
+        return self.own.tracker[part]
+
+
+def weighted_sum(terms: Iterable[tuple[float, Tensor]]) -> Tensor:
+    """Multiply and add in two operations: only some processors would fuse them."""
+    (first_share, first), *others = terms
+    total = first * first_share
+    for share, values in others:
+        total.add_(values * share)
+    return total
+
+
+def weighted_mean(terms: Sequence[tuple[float, Tensor]]) -> Tensor:
+    """Return the mean by shares that add up to 1. Where all values are equal, it is that value."""
+    first = terms[0][1]
+    return weighted_sum((share, values - first) for share, values in terms).add_(first)
+
+
+def _floats(data: bytes, count: int) -> Floats:
+    """Raises ValueError unless these are `count` finite numbers."""
+    values = numpy.frombuffer(data, dtype="<f4").copy()
+    if len(values) != count or not numpy.isfinite(values).all():
+        raise ValueError("not the finite numbers of this model")
+    return values
+
+
+def _tensor_sizes(round: JointRound) -> list[int]:
+    """List the sizes of the parameters that are exchanged."""
+    layout = round.algorithm.trainer.layout
+    sizes = [entry.values for entry in layout.entries[: layout.parameters] if entry.values]
+    return [
+        size
+        for size, end in zip(sizes, accumulate(sizes), strict=True)
+        if any(part.start < end <= part.stop for part in round.algorithm.exchanged_ranges)
+    ]

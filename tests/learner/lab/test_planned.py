@@ -1,0 +1,159 @@
+"""Compressed changes in the laboratory: of a joint model, and of the neighbours' copies."""
+
+import msgspec
+import pytest
+import torch
+
+from learner.aggregation.pieces import first_row
+from learner.algorithms.joint import START
+from learner.exchange.joint_model import JointModel
+from learner.exchange.neighbour_copies import NeighbourCopies, Sent
+from learner.exchange.planned_messages import Changes
+from learner.lab import Conditions, build, run
+from learner.protocol.rounds import OWN_COPY
+
+GRAPHS = ["complete", "ring"]  # with a joint model, and with copies
+WEIGHTS = 2 * 600 + 600 + 600 * 2 + 2
+
+
+def with_batch_norm(*_, **__):
+    return torch.nn.Sequential(
+        torch.nn.Linear(2, 300), torch.nn.BatchNorm1d(300), torch.nn.Linear(300, 2)
+    )
+
+
+@pytest.fixture
+def planned(make_job):
+    def make(topology="complete", *, bits=2.0, rounds=8, **changes):
+        changes.setdefault("model", {"name": "mlp", "options": {"hidden": [600]}})
+        changes.setdefault("partition", {"parts": 4})
+        training = {"rounds": rounds, **changes.pop("training", {})}
+        gossip = {"topology": topology}
+        return make_job(plan={"bits": bits}, gossip=gossip, training=training, **changes)
+
+    return make
+
+
+@pytest.mark.parametrize("topology", GRAPHS)
+def test_an_exchange_keeps_the_mean_and_sends_about_its_bits(planned, topology):
+    peers = build(planned(topology))
+    peers.keeps_local = True
+    for _ in range(4):
+        peers.step()
+        assert torch.allclose(peers.x.mean(0), peers.local.mean(0), atol=1e-6)
+        assert peers.x.std(0).norm() < 0.8 * peers.local.std(0).norm()
+    receivers = 3 if topology == "complete" else 2
+    assert 8 * peers.bytes_sent[0] / (4 * receivers * WEIGHTS) == pytest.approx(2, rel=0.35)
+
+
+@pytest.mark.parametrize("topology", GRAPHS)
+def test_the_corrections_add_up_to_zero(planned, topology):
+    peers = build(planned(topology, algorithm={"name": "scaffold"}))
+    for _ in range(5):
+        peers.step()
+    corrections = torch.cat([group.memory["correction"].float() for group in peers.groups])
+    assert corrections.sum(0).norm() < 0.02 * corrections.norm()  # they are bfloat16
+
+
+@pytest.mark.parametrize("algorithm", ["dpsgd", "scaffold"])
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {},
+        {"model": {"name": f"{__name__}:with_batch_norm"}},
+        {"model": {"name": "mlp", "options": {"hidden": [600]}, "personal": ["head"]}},
+        {"partition": {"kind": "quantity", "parts": 3}, "weighting": "samples"},
+        {"training": {"delay": 1}},
+    ],
+)
+def test_all_have_the_same_joint_model_and_end_with_it(planned, algorithm, changes):
+    changes = dict(changes)
+    algorithm = {"name": algorithm, "weighting": changes.pop("weighting", "equal")}
+    peers = build(planned(algorithm=algorithm, rounds=4, **changes))
+    for _ in range(3):
+        peers.step()
+        first, *others = (group.memory[START] for group in peers.groups)
+        assert all(first.equal(other) for other in others)
+    peers.step()
+    assert (peers.shared == peers.shared[0]).all()
+
+
+@pytest.mark.parametrize("topology", GRAPHS)
+def test_a_return_costs_one_whole_message(planned, topology):
+    conditions = Conditions(leaves=((2, 1),), joins=((4, 1),))
+    peers = build(planned(topology, algorithm={"name": "scaffold"}), conditions=conditions)
+    sizes = []
+    for _ in range(7):
+        before = peers.bytes_sent[0]
+        peers.step()
+        sizes.append(peers.bytes_sent[0] - before)
+    assert [size > 4 * WEIGHTS for size in sizes[2:]] == [False, True, False, False, False]
+
+
+def test_32_peers_gossip_compressed_and_learn(planned):
+    data = {"source": "two-moons", "options": {"samples": 640}}
+    model = {"name": "mlp", "options": {"hidden": [100]}}
+    job = planned("expander", bits=3.0, partition={"parts": 32}, data=data, model=model, rounds=10)
+    outcome = run(job)
+    assert outcome.metrics["accuracy"] > 0.75
+    assert outcome.bytes_sent < 0.4 * 10 * 4 * 4 * 502  # rounds, neighbours, bytes, weights
+
+
+def messages_of(peers, edit=lambda x: None):
+    """Return the peers' joint models and their messages after one round's steps."""
+    models = [JointModel(group) for group in peers.groups]
+    messages = []
+    for model, group in zip(models, peers.groups, strict=True):
+        group.trainer.begin(1)
+        message = first_row(model.round.snapshot(1))[:].clone()
+        edit(message)
+        group.trainer.put(message[None], (slice(0, WEIGHTS),))
+        messages.append(message)
+    return models, messages
+
+
+def test_zeros_and_bounds_hold_in_the_last_model(planned):
+    def prune_and_clamp(x):
+        x[100:200] = 0
+        x.clamp_(-0.05, 0.05)
+
+    peers = build(planned())
+    models, messages = messages_of(peers, prune_and_clamp)
+    payloads = [
+        model.encode(message, 8, is_last=True)
+        for model, message in zip(models, messages, strict=True)
+    ]
+    models[0].apply(payloads, [1, 2, 3, 4], round=1, own=0, are_changes=True)
+    assert not peers.x[0, 100:200].any()
+    assert peers.x[0].abs().max() == pytest.approx(0.05)
+    assert peers.x[0].abs().max() <= torch.tensor(0.05)
+
+
+def with_nan(payload):
+    changes = msgspec.msgpack.decode(payload, type=Changes)
+    units = torch.full((len(changes.weights.units) // 4,), torch.nan).numpy().tobytes()
+    weights = msgspec.structs.replace(changes.weights, units=units)
+    return msgspec.msgpack.encode(msgspec.structs.replace(changes, weights=weights))
+
+
+@pytest.mark.parametrize("damage", [lambda _: b"", lambda payload: payload[:-9], with_nan])
+def test_a_damaged_message_is_left_out(planned, damage):
+    peers = build(planned())
+    models, messages = messages_of(peers)
+    payloads = [model.encode(message, 4) for model, message in zip(models, messages, strict=True)]
+    payloads[2] = damage(payloads[2])
+    done = models[0].apply(payloads, [1] * 4, round=1, own=0, are_changes=True)
+    assert (done.rejected, done.weights) == ((2,), (1 / 3, 1 / 3, 0, 1 / 3))
+    assert peers.x.isfinite().all()
+
+
+def test_changes_of_a_copy_that_is_not_here_get_no_weight(planned):
+    peers = build(planned("ring"))
+    models, messages = messages_of(peers)
+    base = models[0].digest
+    own, known, unknown = (models[peer].encode(messages[peer], 4) for peer in range(3))
+    copies = NeighbourCopies(models[0])
+    sent = [Sent(OWN_COPY, own, base, 1), Sent("b", known, base, 1), Sent("c", unknown, "old", 1)]
+    done = copies.apply(sent, round=1, joint_base=base)
+    assert (done.rejected, done.weights) == ((), (0.5, 0.5, 0))
+    assert copies.names.keys() == {OWN_COPY, "b"}
