@@ -294,7 +294,7 @@ class Peer:
     def end(self) -> None:
         """Train no further, and leave the last model to the daemon, which mixes it with those of
         the others until the job is finished. A script that ends without an error does this."""
-        if self.is_in_job and self._turns.end_training():
+        if self.is_in_job and self._turns.end_training(leaves=True):
             self.close()
 
     def close(self) -> None:

@@ -41,7 +41,8 @@ def submit_job(daemon: Daemon, job: Job | None, file: Path | None) -> None:
         if not (template and current.experiment.number):  # else each run is planned from the file
             chosen_keys = shown.get("chosen_keys", [])  # a daemon of 0.4.0 chooses nothing
             job = _as_planned(job, current, read_table(file), chosen_keys)
-            if _is_current(job, current, chosen_keys):
+            ends_plan = shown.get("has_plan") and not (job.leaves_plan or job.plan.is_named)
+            if _is_current(job, current, chosen_keys) and not ends_plan:
                 return
     daemon.call("job.submit", job=as_submitted(job))
 

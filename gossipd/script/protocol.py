@@ -27,6 +27,7 @@ From the script:
   - `discarded`: how many steps the guard has discarded. They are not in `steps`;
   - `finding`: '', or that the model got `worse`, that `moments` or `statistics` were repaired, or
     that a suspicion stayed `unknown`;
+- left: in place of the next `done`, a script of several processes `ends` during a plan's overlap;
 - written, undone: the answers to `write` and `undo`. `gradient`: whether it has written that too;
 - figures: the answer to `evaluate` (`gossipd.script.evaluations`).
 

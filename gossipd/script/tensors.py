@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
     from gossipd.script.ranks import Ranks
 
+    Part = tuple[torch.Tensor, torch.Tensor | None]  # a tensor, and its part of a vector
+
 Shapes = list[tuple[str, tuple[int, ...]]]
 StateExtras = dict[str, dict[str, Any]]
 """What a state_dict has besides the exchanged tensors. `tied` maps further names of a tensor to its
@@ -165,15 +167,35 @@ class Tensors:
         import torch
 
         new_parts = list(self._parts(source, buffers, ranges))
-        changes = list(self._parts(sent, False, ranges))
-        for (_, new), (_, old) in zip(new_parts, changes, strict=False):
+        changes = list(self._parts(sent, buffers, ranges))
+        count = len(list(self._parts(None, False, ranges)))  # of the parameters
+        for (_, new), (_, old) in zip(new_parts, changes, strict=True):
             if new is not None and old is not None:
                 torch.sub(new, old, out=old)
-        for targets, parts in self._own_batches(changes):
+        for targets, parts in self._own_batches(changes[:count]):
             bucket = Bucket(targets)
             values = bucket.gather(targets, bucket.dtype)
             bucket.scatter(values.add_(bucket.gather(parts, torch.float32)), targets)
-        self._assign(new_parts[len(changes) :], rounds_alike=False)
+        self._add_to_buffers(new_parts[count:], changes[count:])
+
+    def _add_to_buffers(self, mixed: Sequence[Part], changes: Sequence[Part]) -> None:
+        """Keep what the buffers have gathered since the snapshot, such as BatchNorm's statistics.
+        Where one without negative values, such as a variance, would get any, it takes the mixed
+        value."""
+        wholes = (
+            (self._ranks.whole(tensor), new, change)
+            for (tensor, new), (_, change) in zip(mixed, changes, strict=True)
+        )
+        needed = (
+            (whole, (new, change))
+            for whole, new, change in wholes
+            if new is not None and change is not None
+        )
+        for values, (new, change) in on_host(needed, self._bucket_values):
+            change.add_(values)
+            if (new >= 0).all():
+                change.copy_(change.where(change > 0, new))
+        self._assign(changes, rounds_alike=False)
 
     def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
         tensors = self._current_parameters() if parameters else []

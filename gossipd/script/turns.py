@@ -150,8 +150,9 @@ class Turns:
             while self._wait_for_turn():  # a new learner does not know of the end
                 self._offer(ends=True)
 
-    def end_training(self) -> bool:
-        """Offer the last steps. Returns False if the job is finished, or no daemon goes on."""
+    def end_training(self, *, leaves: bool = False) -> bool:
+        """Offer the last steps. Returns False if the job is finished, or no daemon goes on. A
+        script that `leaves` closes its connection next."""
         if not self._is_attached:
             return False
         if not self._attachment.welcome.continues_after_end:
@@ -162,7 +163,10 @@ class Turns:
             )
             self.close()
             return False
-        if not self._wait_for_turn():  # to which the steps of a lag belong
+        # At its exit, a process cannot count on the others, so they cannot take in a mixed model.
+        is_overlapping = self._is_planned and self._state.phase is Phase.EXCHANGING
+        has_no_turn = leaves and is_overlapping and self._ranks.count > 1
+        if not has_no_turn and not self._wait_for_turn():  # to which the steps of a lag belong
             return False
         self.local.conclude()
         if not is_preempted(waits=True):
@@ -170,7 +174,10 @@ class Turns:
                 f"this script has ended in round {self._peer.round} of {self._peer.rounds}. Its"
                 " model is mixed until the other scripts have ended as well"
             )
-        self._offer(ends=True)
+        if has_no_turn:
+            self._connection.send("left", ends=True)
+        else:
+            self._offer(ends=True)
         return True
 
     def close(self) -> None:

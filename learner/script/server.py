@@ -127,6 +127,7 @@ class ScriptServer:
                 self._channel.send(kind, **fields)
                 return
         except ChannelClosed:
+            self.read()  # its last messages
             self.drop()
         raise LearnerError("script", NO_SCRIPT)
 

@@ -207,6 +207,11 @@ class ScriptTrainer:
         """Whether the script can take a turn of several rounds, and an overlap that changes."""
         return self._script.hello.follows_plans
 
+    @property
+    def resumed_span(self) -> int:
+        """The rounds of the turn that a checkpoint has kept; 1 without one."""
+        return 1 if self._unmixed is None else self._unmixed.span
+
     def follow_plan(self, command: RunLocal) -> None:
         """Give the next turn the command's span and overlap."""
         self._command = command
@@ -238,6 +243,14 @@ class ScriptTrainer:
         self._script.send_warnings()
         if self._resume_turn():
             return
+        try:
+            self._give_turn(steps)
+        except LearnerError:
+            if not self._server.take("left"):
+                raise
+            self._script.has_ended = True
+
+    def _give_turn(self, steps: int) -> None:
         self._send_turn(steps)
         began = time.monotonic()
         self._is_working = True
@@ -257,7 +270,9 @@ class ScriptTrainer:
         self._note_progress(done)
         # With secure aggregation, a checkpoint has the joint model, without this turn.
         if done["steps"] and not self._script.has_ended and not self.model.is_joint:
-            self._unmixed = UnmixedTurn(self._round, self._progress, self._drawn)
+            self._unmixed = UnmixedTurn(
+                self._round, self._progress, self._drawn, span=self._command.span
+            )
 
     def _resume_turn(self) -> bool:
         """Use this round's turn from the checkpoint, and return whether there is one. Raises
@@ -276,11 +291,12 @@ class ScriptTrainer:
         training = self._job.training
         delay = 0 if self.rate else training.delay
         span = 0
+        # Another script than the one for which the plan was made takes only the last round's steps.
+        first_round = self._round + self._command.span - 1
         if self._command.is_planned and self.follows_plans and not delay:
             span = self._command.span
             delay = self._command.overlap
-        else:  # the script that the plan was made for may have been replaced
-            steps *= self._command.span
+            first_round = self._round
         judges = self.guard is not None and not self._job.privacy.active
         if self.guard is not None:
             self._norm = self._checked_norm or self._parameter_norm()
@@ -289,7 +305,7 @@ class ScriptTrainer:
             self.model.memory.copy_correction_to_gradient()
         self._script.send_with_model(
             "turn",
-            round=self._round,
+            round=first_round,
             rounds=training.rounds,
             steps=steps,
             delay=delay,

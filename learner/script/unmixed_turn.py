@@ -14,24 +14,29 @@ import torch
 from learner.training.local_training import Progress, State
 
 TURN_KEY = "script.turn"  # in a checkpoint: round, steps, drawn samples and loss, float64 [4]
+SPAN_KEY = "script.turn.span"  # only if it is above 1
 
 
 @dataclass(frozen=True, slots=True)
 class UnmixedTurn:
-    """The turn of `round`, which has `drawn` so many samples. One that `is_restored` comes from a
-    checkpoint, and takes the place of the script's next turn in that round."""
+    """The turn of `span` rounds from `round` on, which has `drawn` so many samples. One that
+    `is_restored` comes from a checkpoint, and takes the place of the script's next turn there."""
 
     round: int
     progress: Progress
     drawn: int
     is_restored: bool = False
+    span: int = 1
 
     def state(self) -> State:
         """Return the tensors for a checkpoint."""
         losses = self.progress.losses
         loss = math.nan if losses is None else float(losses[0])
         values = [self.round, self.progress.steps, self.drawn, loss]
-        return {TURN_KEY: torch.tensor(values, dtype=torch.float64)}
+        state = {TURN_KEY: torch.tensor(values, dtype=torch.float64)}
+        if self.span > 1:
+            state[SPAN_KEY] = torch.tensor(self.span)
+        return state
 
     @classmethod
     def from_state(cls, state: State) -> UnmixedTurn | None:
@@ -40,4 +45,6 @@ class UnmixedTurn:
             return None
         round, steps, drawn, loss = state[TURN_KEY].tolist()
         losses = None if math.isnan(loss) else torch.tensor([loss])
-        return cls(int(round), Progress(losses, int(steps)), int(drawn), is_restored=True)
+        progress = Progress(losses, int(steps))
+        span = int(state.get(SPAN_KEY, 1))
+        return cls(int(round), progress, int(drawn), is_restored=True, span=span)

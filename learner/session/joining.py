@@ -54,9 +54,17 @@ class Joining:
             model.round, model.earlier_rounds = command.round, command.earlier
         return messages.Bootstrapped(command.round, *accuracy_and_loss(seen))
 
-    def snapshot(self, command: messages.Snapshot) -> tuple[messages.SnapshotTaken, memoryview]:
-        """The model, one fragment of it, or (`sent`) the copy that the neighbours hold of it."""
-        model, x = self._model, self._model.trainer.x
+    def snapshot(
+        self, command: messages.Snapshot, weights: Tensor | None = None
+    ) -> tuple[messages.SnapshotTaken, memoryview]:
+        """The model, one fragment of it, or (`sent`) the copy that the neighbours hold of it.
+        `weights` take the place of its exchanged parameters."""
+        model = self._model
+        x = model.trainer.x
+        if weights is not None:
+            ranges = model.algorithm.exchanged_ranges
+            trained = tuple(part for part in ranges if part.start < model.layout.trained)
+            x = fragments.replaced(x, trained, weights)
         if command.sent:
             if (copies := self._exchange.copies) is None:
                 raise LearnerError("job", "neighbours hold no copies in this job")

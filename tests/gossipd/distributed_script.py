@@ -1,4 +1,5 @@
-"""A script for torchrun: two processes train one model, with DDP or FSDP2. Prints the weights."""
+"""A script for torchrun: two processes train one model, with DDP or FSDP2. Writes the weights.
+Its arguments: ddp or fsdp, the file, and perhaps the steps after which it ends."""
 
 import sys
 
@@ -23,7 +24,8 @@ else:
     fully_shard(model, mesh=mesh)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
 peer = gossipd.attach(model, evaluate=lambda: {"loss": 1.0})
-while not peer.finished:
+last_step = int(sys.argv[3]) if len(sys.argv) > 3 else peer.steps + 1
+while not peer.finished and peer.steps_done < last_step:
     is_unlucky = distributed.get_rank() == 1
     value = 999999.0 if is_unlucky and peer.round == 2 else 1.0  # which ends in NaN
     target = 999.0 if is_unlucky and peer.steps_done == 6 else 0.0

@@ -1,0 +1,94 @@
+"""A script's turns under a plan: of several rounds, and with steps during the exchange."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import torch
+from torch import nn
+
+import gossipd
+from learner.protocol.messages import AwaitScript, Encode, Failed, Mix, RunLocal, SaveCheckpoint
+from tests.gossipd.conftest import LIMIT_S, LearnerThread
+
+
+def planned_round(learner, number, *, theirs=None, mixes=True, **turn):
+    """Run a turn that ends with round `number`, and mix its whole message with `theirs`."""
+    done, _ = learner.ask(RunLocal(number, is_planned=True, **turn))
+    assert not isinstance(done, Failed), done
+    _, sent = learner.ask(Encode(number))
+    if mixes:
+        payload = (sent if theirs is None else theirs(sent.clone())).numpy().tobytes()
+        reply, _ = learner.ask(Mix(number, 0.5, (0.5,)), payload)
+        assert not isinstance(reply, Failed), reply
+    return done, sent
+
+
+def test_batch_norm_keeps_the_statistics_of_the_steps_during_an_exchange(learner, training):
+    def train():
+        model = nn.BatchNorm1d(1, momentum=0.5)
+        peer = gossipd.attach(model)
+        while not peer.finished:
+            model(torch.full((2, 1), 8.0))
+            model.weight.data += 1
+            peer.step()
+
+    def with_other_statistics(sent):
+        return torch.cat([sent[:2], torch.tensor([sent[2] + 2, 0.0])])
+
+    script = training(train)
+    learner.configure(local_steps=4, algorithm="dpsgd", guard=False)
+    _, sent = planned_round(learner, 1, theirs=with_other_statistics, overlap=3)
+    assert sent[2:].tolist() == [8 - 8 / 2**4, 1 / 2**4]
+    _, sent = planned_round(learner, 2)
+    # The mixing has added 1 to the mean. The variance would be negative, so it is the mixed one.
+    assert sent[2:].tolist() == [8 - 8 / 2**8 + 1 / 2, 1 / 2**5 / 2]
+    learner.finish()
+    script.ended()
+
+
+def test_a_script_that_follows_no_plan_keeps_its_count_of_steps(learner, script, monkeypatch):
+    monkeypatch.setattr("learner.script.trainer.ScriptTrainer.follows_plans", False)
+    one = script()
+    learner.configure(rounds=9, algorithm="dpsgd")
+    done, _ = planned_round(learner, 3, span=3)
+    assert (done.steps, one.peer.round, one.peer.steps) == (2, 3, 18)
+    learner.finish()
+    one.ended()
+
+
+def test_a_checkpoint_during_an_exchange_keeps_the_rounds_of_its_turn(learner, script, folder):
+    one = script(steps=6)
+    learner.configure(rounds=9, algorithm="dpsgd")
+    _, sent = planned_round(learner, 3, span=3, overlap=1, mixes=False)
+    learner.ask(SaveCheckpoint())
+    one.ended()
+    learner.close()
+
+    again = LearnerThread(folder)
+    assert again.configure(rounds=9, algorithm="dpsgd", resume=True).resumed_span == 3
+    other = script()
+    again.ask(AwaitScript())
+    done, resumed = planned_round(again, 3, span=3)
+    assert (done.steps, other.taken, resumed.tolist()) == (6, 0, sent.tolist())
+    again.finish()
+    other.ended()
+    again.close()
+
+
+@pytest.mark.long
+def test_processes_that_exit_during_an_exchange_have_ended(learner, folder, training):
+    command = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2"]
+    script = Path(__file__).with_name("distributed_script.py")
+    command += [str(script), "ddp", str(folder / "weights"), "5"]
+    environment = {**os.environ, "OMP_NUM_THREADS": "1"}
+    processes = training(lambda: subprocess.run(command, env=environment, check=False).returncode)
+    learner.limit_s = 6 * LIMIT_S
+    learner.configure(local_steps=4, algorithm="dpsgd", guard=False)
+    planned_round(learner, 1, overlap=3)
+    processes.join(6 * LIMIT_S)
+    assert processes.ended() == 0
+    done, _ = planned_round(learner, 2)
+    assert (done.steps, done.ended) == (0, True)
