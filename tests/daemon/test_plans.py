@@ -239,8 +239,9 @@ async def test_the_others_go_on_without_a_line_below_the_stated_rate(peers):
         await finish(network.owners, 3000)
         assert have_one_model([owner.peer for owner in network.owners])
         assert sum(row["slow"] for row in first.rows) > len(first.rows) / 2
-        # The two others may find that out in different rounds, and lose that exchange.
-        assert [row["mixed"] for row in first.rows].count(0) <= 1
+        # The two others may find that out in different rounds, also at each new try, and then lose
+        # that exchange.
+        assert [row["mixed"] for row in first.rows].count(0) <= 5
 
 
 @pytest.mark.long

@@ -112,6 +112,11 @@ def decide_among_neighbours(
     return decision
 
 
+def copy_in(form: str) -> str:
+    """Name the copy of which a message in this form has changes; '' for any other form."""
+    return form.removeprefix(OF_COPY) if form.startswith(OF_COPY) else ""
+
+
 def copy_name(note: Conditions, member: str) -> str:
     """Name what the note's sender has of a member's weights; '' for nothing."""
     return note.copies.get(short(member), note.base)

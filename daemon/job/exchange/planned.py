@@ -34,6 +34,7 @@ from daemon.job.exchange.group_plan import (
     WHOLE,
     Decision,
     Turn,
+    copy_in,
     copy_name,
     decide,
     decide_among_neighbours,
@@ -191,8 +192,7 @@ class PlannedExchange(RoundExchange):
         self._barrier_s = trio.current_time() - began
 
         is_last = self._number == self._job.training.rounds
-        copy = "" if decision.is_joint else decision.form.removeprefix(OF_COPY)
-        command = Encode(self._number, decision.bits, is_last, copy)
+        command = Encode(self._number, decision.bits, is_last, copy_in(decision.form))
         encoded, message = await self._learner.call(command, Encoded)
         if decision.is_joint:
             decision = replace(decision, form=encoded.base or WHOLE)
@@ -356,7 +356,7 @@ class PlannedExchange(RoundExchange):
             me = self._local.overlay.my_id
             return replace(gathered, own_place=sum(peer < me for peer in gathered.received))
         notes = [self._local.view.announced(peer, self._number) for peer in gathered.received]
-        bases = tuple(note.form.removeprefix(OF_COPY) if note else "" for note in notes)
+        bases = tuple(copy_in(note.form) if note else "" for note in notes)
         keeps_copies = self._decision.keeps_copies or any(bases)
         return replace(gathered, bases=bases if keeps_copies else None)
 
@@ -399,11 +399,14 @@ class PlannedExchange(RoundExchange):
         return len(message.vectors) != self._workload.whole_bytes
 
     def _fitting_forms(self, peer: str) -> Collection[str]:
-        """Return the forms in which this peer can mix a partner's message."""
+        """Return the forms in which this peer can mix a partner's message. Whole ones go together,
+        also if their senders disagree on whether the mean is a joint model."""
+        if self._form == WHOLE:
+            return GOSSIP, WHOLE
         if self._decision.is_joint:
             return (self._form,)
         name = "" if self.turn is None or self._own is None else copy_name(self._own, peer)
-        return (GOSSIP, OF_COPY + name) if name else (GOSSIP,)
+        return (GOSSIP, WHOLE, OF_COPY + name) if name else (GOSSIP, WHOLE)
 
     def _find_partners(self, number: int) -> tuple[Row, tuple[str, ...], tuple[str, ...]]:
         row, partners, receivers = super()._find_partners(number)
