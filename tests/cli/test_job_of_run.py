@@ -5,6 +5,7 @@ import json
 import pytest
 
 from cli.peer.script_job import submit_job
+from daemon.version import VERSION
 from learner.job.reading import job_from_file, job_from_table
 from learner.schema import as_table
 
@@ -24,7 +25,7 @@ class Daemon:
     def call(self, method, job=None):
         if method == "job.submit":
             self.submitted.append(job.get("algorithm"))
-        return self.shown
+        return {"version": VERSION} if method == "node.info" else self.shown
 
 
 @pytest.mark.parametrize(
@@ -47,3 +48,15 @@ def test_what_a_file_leaves_open_is_no_change(tmp_path, text, current, chosen_ke
     daemon = Daemon(current, chosen_keys)
     submit_job(daemon, job_from_file(file), file)
     assert daemon.submitted == submitted
+
+
+@pytest.mark.parametrize(
+    ("text", "count"), [("", 0), ("plan.auto = false", 1), ("training.local_steps = 10", 1)]
+)
+def test_a_file_can_switch_off_the_default_plan(tmp_path, text, count):
+    file = tmp_path / "job.toml"
+    file.write_text(f"{text}\n[model]\nname = 'script'\n")
+    daemon = Daemon(WEIGHTED, BOTH)
+    daemon.shown["has_plan"] = True
+    submit_job(daemon, job_from_file(file), file)
+    assert len(daemon.submitted) == count

@@ -34,6 +34,7 @@ HELLO = {
     "run": "2-0123456789abcdef",
     "run_finished": False,
     "optimizer": {"lr": "0.1"},
+    "plans": True,
 }
 WELCOME = {
     "pid": 8,

@@ -417,7 +417,8 @@ def test_the_traits_of_an_algorithm_from_outside_are_those_that_the_job_states()
 
 def test_a_job_without_code_from_outside_reads_as_before_there_was_any():
     table = json.loads(Job().to_json())
-    assert table.keys() == as_table(Job()).keys() - {"privacy", "study", "statistics", "experiment"}
+    later = {"privacy", "study", "statistics", "experiment", "plan"}
+    assert table.keys() == as_table(Job()).keys() - later
     for one in declared(Job):
         assert (one.key in (table.get(one.section, {}) if one.section else table)) != (
             one.since > 0

@@ -34,6 +34,8 @@ BY_TYPE = {
     tuple[tuple[bool, float, float, int], ...]: st.lists(
         st.tuples(st.booleans(), FLOAT, FLOAT, st.integers(0, 2**31)), max_size=4
     ).map(tuple),
+    tuple[str, ...] | None: st.none() | st.lists(TEXT, max_size=4).map(tuple),
+    dict[str, str]: st.dictionaries(TEXT, TEXT, max_size=4),
     dict[str, float]: st.dictionaries(TEXT, FLOAT, max_size=4),
     dict[str, typing.Any]: st.dictionaries(TEXT, TEXT | FLOAT, max_size=4),
 }
