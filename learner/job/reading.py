@@ -39,10 +39,10 @@ from learner.job.combinations import (
 )
 from learner.job.data_sources import OWN, SOURCES, check_source
 from learner.job.edges import FORM, check_edges, edges_of
+from learner.job.plans import check_plan
 from learner.job.references import is_code_reference
 from learner.job.sections.experiment import check_experiment
 from learner.job.sections.model import check_intercepts
-from learner.job.sections.plan import check_plan
 from learner.job.sections.study import check_study
 from learner.job.secure_sums import check_secure_sums, with_defaults
 from learner.job.settings import FEW_A_ROUND, MODELS, Algorithm, Gossip, Job

@@ -17,7 +17,8 @@ from learner.data.dataset import Dataset
 from learner.exchange.joint_model import JointModel
 from learner.exchange.neighbour_copies import NeighbourCopies, Sent
 from learner.exchange.wire_format import WireFormat
-from learner.job.sections.plan import MAX_BITS, has_joint_model
+from learner.job.plans import has_joint_model
+from learner.job.sections.plan import MAX_BITS
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 from learner.lab.conditions import Conditions

@@ -13,7 +13,7 @@ from gossipd.script.protocol import VERSION, Message
 from gossipd.script.segments import released_names, segment_names
 from learner.errors import LearnerError
 from learner.job.algorithms import QUASI_GLOBAL, SCAFFOLD
-from learner.job.sections.plan import may_have_plan
+from learner.job.plans import may_have_plan
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 from learner.script.by_clock import check_follows_clock

@@ -21,7 +21,7 @@ from gossipd.script import frozen
 from gossipd.script.handshake import Hello, Properties, to_properties
 from learner.errors import LearnerError
 from learner.job.algorithms import SCAFFOLD
-from learner.job.sections.plan import may_have_plan
+from learner.job.plans import may_have_plan
 from learner.job.settings import Job
 from learner.model.vector import Layout
 from learner.protocol.tensors import (

@@ -30,8 +30,8 @@ from learner.exchange.interface import NO_PAYLOAD, Answer, Exchange
 from learner.exchange.merging import Merging
 from learner.exchange.peer import GossipExchange
 from learner.exchange.planned import PlannedExchange
+from learner.job.plans import may_have_plan
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
-from learner.job.sections.plan import may_have_plan
 from learner.job.settings import Job
 from learner.model import checkpoint
 from learner.model.vector import Layout

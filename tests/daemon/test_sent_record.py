@@ -58,6 +58,7 @@ def test_each_kind_of_message_is_recorded_or_known_to_have_no_figures():
     """A new one needs this decision, and a line in docs/privacy.md."""
     recorded = {"JobOffer", "Shared", "MergeStep", "Notice"}
     others = {"JobState", "JobRequest", "TrainState", "Announce", "Passed", "Have", "Paired"}
+    others.add("Conditions")  # times, and checksums of models that its receivers get anyway
     names = {note.__name__ for note in typing.get_args(messages.Note)}
     of_sums = {"GroupTerms", "SumState"}  # the state, with an update's key, weight and power of two
     passed_on = {"NoticeOffer", "NoticeRequest", "NoticePage"}  # only other members' notices

@@ -22,7 +22,8 @@ from dataclasses import dataclass, replace
 
 from daemon.job.state.messages import Conditions
 from learner.job.planning import MAX_STEPS, Owner, Plan, Workload, plan_exchange
-from learner.job.sections.plan import MAX_BITS, can_overlap
+from learner.job.plans import can_overlap
+from learner.job.sections.plan import MAX_BITS
 from learner.job.settings import Job
 from overlay.identity.ids import short
 

@@ -49,9 +49,11 @@ from daemon.job.exchange.rounds import RoundExchange
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import Conditions, Note
 from daemon.job.state.trust import SIZE
+from daemon.job.state.waiting import MIN_RATE
 from gossipd.api.metrics import ExchangePlan
 from learner.job.planning import MIN_MESSAGE_BYTES, Plan, Workload
-from learner.job.sections.plan import PLANS_SINCE, has_joint_model
+from learner.job.plans import has_joint_model
+from learner.job.sections.plan import PLANS_SINCE
 from learner.job.sizes import weighs_records
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import Encode, Encoded, LocalDone
@@ -61,8 +63,6 @@ from overlay.topology.mixing_graph import Row
 from overlay.transfer.data_link import Blob
 from overlay.wire.messages import Offer, Want
 
-# Of a line, in bytes a second: 0.1 Mbit/s. A slower one counts as too slow for a round.
-MIN_RATE = 12_500
 # How long a round waits for the further links that a plan needs.
 LINKS_S = 5.0
 # Changes are smaller than a whole message, unless a tiny model has many tensors.

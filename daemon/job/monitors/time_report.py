@@ -7,14 +7,15 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import assert_never
 
-from daemon.job.exchange.planned import MIN_RATE
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.time_use import MIN_LOST_S, Limit
+from daemon.job.state.waiting import MIN_RATE
 from gossipd.api.training import TimeUse
 from gossipd.quantities import data_size, plan_in_words
 from learner.job.combinations import allows_clock
 from learner.job.planning import MIN_MESSAGE_BYTES
-from learner.job.sections.plan import PLANS_SINCE, why_no_plan
+from learner.job.plans import why_no_plan
+from learner.job.sections.plan import PLANS_SINCE
 from learner.job.settings import Job
 
 SEE_MANUAL = "see gossipd manual bandwidth"

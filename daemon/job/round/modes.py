@@ -10,7 +10,7 @@ import functools
 import pkgutil
 from typing import TYPE_CHECKING
 
-from learner.job.sections.plan import may_have_plan
+from learner.job.plans import may_have_plan
 from learner.job.settings import Job
 
 if TYPE_CHECKING:

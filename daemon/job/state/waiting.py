@@ -22,6 +22,9 @@ from learner.job.settings import Job
 # they have heard nothing from it for SILENT_S, so that two reports may be late.
 REPORT_S = 5.0
 SILENT_S = 15.0
+# Of a line, in bytes a second: 0.1 Mbit/s. The first round, and rounds with a plan, wait for every
+# line that is not slower.
+MIN_RATE = 12_500
 # A step of the merge waits for a partner as long as PATIENCE_ROUNDS rounds, and at least
 # MIN_PATIENCE_S. A member that may return is awaited for RUN_SHARE of the run, if that is longer.
 PATIENCE_ROUNDS = 10

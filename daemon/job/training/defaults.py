@@ -48,7 +48,7 @@ from learner.job.defaults import (
     open_keys,
     without_correction,
 )
-from learner.job.sections.plan import may_have_plan
+from learner.job.plans import may_have_plan
 from learner.job.settings import Job
 from learner.metadata.totals import has_totals
 

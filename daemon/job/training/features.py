@@ -26,13 +26,13 @@ from collections.abc import Callable, Iterator
 import trio
 
 from daemon.config.settings import Config
-from daemon.job.exchange.planned import MIN_RATE
 from daemon.job.life import STARTING, Activity, State
 from daemon.job.processes.reach import features_folder
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import FETCHES_SINCE
 from daemon.job.state.progress import Features
 from daemon.job.state.roster import in_words, missing
+from daemon.job.state.waiting import MIN_RATE
 from learner.job.bases import feature_folders
 from learner.job.settings import Job
 from learner.protocol.messages import Working

@@ -3,29 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
-from learner.job.algorithms import SCAFFOLD
-from learner.schema import Problem, setting
-
-if TYPE_CHECKING:
-    from learner.job.settings import Job
+from learner.schema import setting
 
 PLANS_SINCE = 22  # the protocol version
 MAX_BITS = 8.0
 MAX_FIXED_ROUNDS = 100
-MAX_OWNERS = 16  # of a joint model
-# Graphs whose edges are the same in each round, and carry messages both ways.
-STEADY_TOPOLOGIES = (
-    "expander",
-    "complete",
-    "ring",
-    "star",
-    "torus",
-    "random-regular",
-    "erdos-renyi",
-    "static",
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,64 +57,3 @@ class PlanSettings:
     def is_named(self) -> bool:
         """Whether the job asks for a plan."""
         return self.auto or self.is_fixed
-
-
-def why_no_plan(job: Job) -> str:
-    """Name the setting that keeps a job from having a plan, or return ''."""
-    obstacles = {
-        f"the algorithm {job.algorithm.name}": job.algorithm.name not in (SCAFFOLD, "dpsgd"),
-        "weighting by quality": job.algorithm.weighting == "quality",
-        "the async mode": job.training.mode != "sync",
-        "gossip.wire": job.gossip.wire != "fp32",
-        "gossip.fragments": job.gossip.fragments > 1,
-        f"the topology {job.gossip.topology}": job.gossip.topology not in STEADY_TOPOLOGIES,
-        "a one-way edge": any("->" in edge for edge in job.gossip.edges),
-        "a robust rule": job.robust.active,
-        "differential privacy": job.privacy.active,
-        "secure aggregation": job.privacy.secure_aggregation,
-    }
-    return next((name for name, applies in obstacles.items() if applies), "")
-
-
-def may_have_plan(job: Job) -> bool:
-    """Whether a job names a plan, or gossipd may have given it one (`learner.job.defaults`)."""
-    is_possible = job.plan.is_named or (job.trains_script and not job.training.delay)
-    return is_possible and not why_no_plan(job)
-
-
-def has_joint_model(job: Job, owners: int) -> bool:
-    """Whether so many owners all exchange with each other under a plan, and so keep one model.
-    Otherwise each sends its changes only to its neighbours in the job's graph."""
-    gossip = job.gossip
-    default = type(gossip)()
-    keys = ("topology", "degree", "mixing")
-    is_default = all(getattr(gossip, key) == getattr(default, key) for key in keys)
-    return owners <= MAX_OWNERS and (is_default or gossip.topology == "complete")
-
-
-def can_overlap(job: Job) -> bool:
-    """Whether a plan may choose the rounds between two exchanges, and the steps during one."""
-    return job.trains_script and not job.training.round_s and not job.training.delay
-
-
-def check_plan(job: Job, source: str) -> list[Problem]:
-    """List what does not go with the plan that a job names."""
-    plan = job.plan
-    if not plan.is_named:
-        return []
-    if obstacle := why_no_plan(job):
-        return [Problem(source, "plan", f"does not go with {obstacle}", "leave one of them out")]
-    if plan.auto and plan.is_fixed:
-        hint = "leave out plan.auto, or the other keys of [plan]"
-        return [Problem(source, "plan.auto", "does not go with a fixed plan", hint)]
-    if (plan.rounds > 1 or plan.overlap) and not can_overlap(job):
-        message = "rounds and overlap are for scripts without training.round_s or training.delay"
-        return [Problem(source, "plan", message, "leave them out")]
-    if plan.rounds > 1 and not has_joint_model(job, owners=2):
-        message = "needs the default topology, or complete"
-        return [Problem(source, "plan.rounds", message, "raise training.local_steps instead")]
-    steps = plan.rounds * job.training.local_steps
-    if plan.overlap >= steps:
-        message = "must be less than the steps between two exchanges"
-        return [Problem(source, "plan.overlap", message, f"at most {steps - 1}")]
-    return []

@@ -58,7 +58,7 @@ def test_a_script_that_has_ended_loses_no_time():
     ("sections", "plan", "advice"),
     [
         ({}, None, "you can submit the job with plan.auto = true;"),
-        ({"gossip": {"topology": "ring"}}, None, "local_steps (the topology ring allows no plan)"),
+        ({"gossip": {"topology": "base-k"}}, None, "steps (the topology base-k allows no plan)"),
         ({"plan": {"bits": 4.0}}, PLAN, "plan.auto = true in place of its fixed plan"),
         ({"plan": {"auto": True}}, PLAN, "A faster line helps"),
     ],

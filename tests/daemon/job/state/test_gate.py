@@ -10,6 +10,7 @@ import trio
 
 import daemon
 from daemon.job.exchange.async_rounds import AsyncExchange
+from daemon.job.exchange.planned import PlannedExchange
 from daemon.job.exchange.rounds import RoundExchange
 from daemon.job.state import messages, topics
 from daemon.job.state.gate import ANY_JOB, AllowedMessages, Gate
@@ -22,7 +23,7 @@ from tests.daemon.job.training.test_joint_model import members, secure
 
 DECLARED = (
     ANY_JOB
-    + RoundExchange.allowed_messages
+    + PlannedExchange.allowed_messages
     + AsyncExchange.allowed_messages
     + SumExchange.allowed_messages
     + OF_TOTALS
