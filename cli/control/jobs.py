@@ -126,7 +126,11 @@ def _show(target: Target, arguments: Arguments) -> None:
 
 def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
     """`gossipctl job show`: the job as TOML. `chosen` is the value of --job."""
-    from learner.schema import toml_value  # imported here: few commands need it
+    # Imported here: few commands need them.
+    from dataclasses import asdict
+
+    from learner.job.sections.plan import PlanSettings
+    from learner.schema import toml_value
 
     if answer["job"] is None:
         return "there is no job yet; submit one with: gossipctl job submit job.toml"
@@ -147,7 +151,9 @@ def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
     plain = {k: v for k, v in answer["job"].items() if not isinstance(v, dict)}
     lines += [f"{key} = {toml_value(value)}" for key, value in plain.items()]
     for name, section in answer["job"].items():
-        if isinstance(section, dict):
+        if name == "plan" and answer.get("has_plan") and section == asdict(PlanSettings()):
+            lines += ["", "# The job leaves its plan to gossipd, as with plan.auto = true."]
+        elif isinstance(section, dict):
             lines += ["", f"[{name}]", *(f"{k} = {toml_value(v)}" for k, v in section.items())]
     return "\n".join(lines)
 

@@ -75,7 +75,7 @@ def check_plan(job: Job, source: str) -> list[Problem]:
         message = "needs the default topology, or complete"
         return [Problem(source, "plan.rounds", message, "raise training.local_steps instead")]
     steps = plan.rounds * job.training.local_steps
-    if plan.overlap >= steps:
+    if plan.overlap >= steps > 0:
         message = "must be less than the steps between two exchanges"
         return [Problem(source, "plan.overlap", message, f"at most {steps - 1}")]
     return []

@@ -235,13 +235,27 @@ async def test_the_others_go_on_without_a_line_below_the_stated_rate(peers):
     async with peers() as start:
         await begin(start, network.owners)
         await first.peer.until(lambda: first.peer.progress.position.round >= 2)
-        network.lines.seconds[last.peer.id] = 100.0
-        await finish(network.owners, 3000)
+        network.lines.seconds[last.peer.id] = 400.0
+        await finish(network.owners, 5000)
         assert have_one_model([owner.peer for owner in network.owners])
         assert sum(row["slow"] for row in first.rows) > len(first.rows) / 2
         # The two others may find that out in different rounds, also at each new try, and then lose
         # that exchange.
         assert [row["mixed"] for row in first.rows].count(0) <= 5
+
+
+@pytest.mark.long
+async def test_a_transfer_that_begins_slowly_leaves_no_owner_out(peers):
+    network = Network(lines_of("abc"), rounds=8)
+    first, _, last = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await first.peer.until(lambda: first.peer.progress.position.round >= 2)
+        network.lines.seconds[last.peer.id] = 60.0
+        await trio.sleep(8)
+        network.lines.seconds[last.peer.id] = UPLOAD_S
+        await finish(network.owners)
+        assert {row["mixed"] for row in first.rows} == {2}
 
 
 @pytest.mark.long

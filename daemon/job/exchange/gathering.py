@@ -35,6 +35,9 @@ LOST_SHARE = 0.25
 # How often the missing messages are checked if nothing else happens.
 CHECK_S = 1.0
 MIN_CHECK_S = 0.05
+# With a plan, a transfer is judged only after this time. At first, it may wait behind other data,
+# and a message that only some members get costs all of them a whole one.
+JUDGED_AFTER_S = 20.0
 
 
 class Gathering:
@@ -155,13 +158,18 @@ class Gathering:
             and peer not in self._slow
             and not self._inbox.failed(peer, number)
             and transfer is not None
-            and now < transfer.stalls_at()
+            and (now < transfer.stalls_at() or self._is_early(transfer))
             and not self._is_too_slow(transfer, durations_s.get(peer, 0.0))
         )
 
+    def _is_early(self, transfer: Transfer) -> bool:
+        has_plan = self.enough_rate < math.inf
+        return has_plan and trio.current_time() < transfer.began_s + JUDGED_AFTER_S
+
     def _is_too_slow(self, transfer: Transfer, duration_s: float) -> bool:
-        if self.enough_rate < math.inf and not transfer.size_bytes:
-            return False  # its offer still waits behind other data
+        has_no_offer = self.enough_rate < math.inf and not transfer.size_bytes
+        if has_no_offer or self._is_early(transfer):
+            return False
         return duration_s > max(self.max_duration_s, transfer.size_bytes / self.enough_rate)
 
     def _continue_without(self, peer: str, number: int, durations_s: Mapping[str, float]) -> None:

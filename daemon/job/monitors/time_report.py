@@ -133,8 +133,8 @@ class TimeReport:
             remedy = self._submit_with("plan.auto = true in place of its fixed plan")
         elif self._has_plan and self._use.usual_plan:
             remedy = (
-                "the plan saves what it can without harm to the model. A faster line helps, or"
-                " fewer trained weights (LoRA), or a larger batch"
+                "the plan saves what it can without harm to the model. A faster line helps"
+                " (check overlay.upload_limit), or fewer trained weights (LoRA), or a larger batch"
             )
         elif self._has_plan:  # a job that names its steps has no plan by default
             remedy = self._submit_with(f"{self._longer_rounds()} and plan.auto = true")
@@ -146,7 +146,7 @@ class TimeReport:
 
     def _too_slow(self, peers: Collection[str]) -> str:
         text = f"the connection to {self._local.names_of(peers)} is too slow for a round"
-        if self._has_plan and self._use.usual_plan:
+        if self._has_plan and self._local.progress.model.size_bytes >= MIN_MESSAGE_BYTES:
             rate = f"{8e-6 * MIN_RATE:g} Mbit/s"
             return f"{text} (below {rate}), so rounds go on without it; it needs a faster line"
         return f"{text}, so most rounds go on without it; {self._fewer_bytes()}"

@@ -126,7 +126,7 @@ class RoundResult:
     def after(self, last: RoundResult) -> RoundResult:
         """The result of the merge, completed with the other metrics of the `last` round."""
         kept = {key: getattr(last, key) for key in STORED if key not in OF_MERGE}
-        kept["plan"] = None  # a merge sends whole models
+        kept |= {"plan": None, "steps_s": None}  # a merge has whole models, and no steps
         kept["reported"] = {**(last.reported or {}), **(self.reported or {})} or None
         own = {key: getattr(self, key) for key in OF_MERGE}
         return RoundResult(self.round, **kept, **own, evaluation=self.evaluation)

@@ -88,16 +88,25 @@ class TimeUse:
     def __init__(self) -> None:
         self.whole = Times()
         self.plan: ExchangePlan | None = None  # of the last exchange
-        self.usual_plan: ExchangePlan | None = None  # the last one, except that of the run's end
         self.slow_peers: tuple[str, ...] = ()  # whose connections were too slow for the last round
         self._recent: deque[Times] = deque(maxlen=KEPT)
+        self._plans: deque[ExchangePlan | None] = deque(maxlen=KEPT)
+
+    @property
+    def usual_plan(self) -> ExchangePlan | None:
+        """The median of the last plans; those of a repair or of the run's end are not usual."""
+        plans = sorted(
+            filter(None, self._plans),
+            key=lambda plan: (plan["rounds"], plan["overlap"], plan["bits"]),
+        )
+        return plans[len(plans) // 2] if plans else None
 
     def add(self, result: RoundResult, *, partners_s: float, is_idle: bool) -> None:
         """Record a round, which has waited `partners_s` for other peers' training. If this peer
         `is_idle`, because its script has ended, it loses no time."""
         times = Times(bytes_sent=result.bytes_sent or 0, bytes_received=result.bytes_received or 0)
         if result.merged is None:
-            self.usual_plan = self.plan or result.plan
+            self._plans.append(result.plan)
             self.plan = result.plan
             self.slow_peers = result.slow_peers
         if result.merged is None and not is_idle:
