@@ -104,9 +104,16 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
     if transfer_s > max(work_s, free_s):  # else compression would cost more time than it saves
         wanted_s = max(free_s, min(longest_s, ENOUGH_BITS / min(speeds)))
         transfer_s = _at_floors(wanted_s, speeds, steps)
-        bits = tuple(round(min(MAX_BITS, speed * transfer_s), 2) for speed in speeds)
+        # A quick owner does not fill the wait for a slow one, whose line has to carry that too.
+        fitting = (min(speed * transfer_s, max(ENOUGH_BITS, speed * free_s)) for speed in speeds)
+        bits = tuple(round(min(MAX_BITS, own_bits), 2) for own_bits in fitting)
     overlap = min(max_overlap, max(0, math.ceil((transfer_s - free_s) / step_s)))
     return Plan(bits, rounds, overlap)
+
+
+def last_bits(bits: float) -> float:
+    """Return the bits a weight of a run's last message, after which nothing is sent later."""
+    return min(MAX_BITS, max(ENOUGH_BITS, 2 * bits))
 
 
 def _at_floors(transfer_s: float, speeds: Sequence[float], steps: int) -> float:

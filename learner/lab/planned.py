@@ -17,8 +17,8 @@ from learner.data.dataset import Dataset
 from learner.exchange.joint_model import JointModel
 from learner.exchange.neighbour_copies import NeighbourCopies, Sent
 from learner.exchange.wire_format import WireFormat
+from learner.job.planning import last_bits
 from learner.job.plans import has_joint_model
-from learner.job.sections.plan import MAX_BITS
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 from learner.lab.conditions import Conditions
@@ -97,7 +97,7 @@ class PlannedPeers(Lockstep):
             bases[peer] = digests[peer] if is_shared else ""
             changes = None
             if bases[peer]:
-                bits = MAX_BITS if is_last else self._bits[peer]
+                bits = last_bits(self._bits[peer]) if is_last else self._bits[peer]
                 changes = self._models[peer].encode(message, bits, is_last=is_last)
             payloads[peer] = self._send(peer, changes, message, receivers=len(rows[peer]))
 

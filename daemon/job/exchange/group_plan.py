@@ -21,9 +21,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 
 from daemon.job.state.messages import Conditions
-from learner.job.planning import MAX_STEPS, Owner, Plan, Workload, plan_exchange
+from learner.job.planning import MAX_STEPS, Owner, Plan, Workload, last_bits, plan_exchange
 from learner.job.plans import can_overlap
-from learner.job.sections.plan import MAX_BITS
 from learner.job.settings import Job
 from overlay.identity.ids import short
 
@@ -82,7 +81,7 @@ def decide(
     bits, turn, slowest = _plan(job, workload, conditions, me=me, rounds_left=rounds_left)
     own = conditions[me]
     if bits and own.base and all(note.base == own.base for note in notes):
-        return Decision(own.base, bits if rounds_left else MAX_BITS, turn, slowest)
+        return Decision(own.base, bits if rounds_left else last_bits(bits), turn, slowest)
     # Members that do not all mix with each other, as after a block, cannot share a model. Once,
     # their notes may only be older than a join.
     is_clique = all(note.group == own.group for note in notes)
