@@ -81,15 +81,20 @@ class NeighbourCopies:
     ) -> Completed:
         """Take in a round's messages, of which the first is this peer's. `judged` is an index.
         Changes of a copy that is not here get no weight."""
-        messages = [self._code.read(one.payload, are_changes=bool(one.base)) for one in sent]
+        messages: list[Message | None] = []
+        weights: list[float] = []
+        models: list[Tensor | None] = []
         copies = {}
-        for one, message in zip(sent, messages, strict=True):
-            if message is not None and (copy := self._updated(one, message, joint_base)):
-                copies[one.sender] = copy
+        for arrival in sent:
+            message = self._code.read(arrival.payload, are_changes=bool(arrival.base))
+            copy = None if message is None else self._updated(arrival, message, joint_base)
+            messages.append(message)
+            weights.append(0.0 if copy is None else arrival.weight)
+            models.append(None if copy is None else copy.weights)
+            if copy is not None:
+                copies[arrival.sender] = copy
         self._copies = copies
 
-        weights = [one.weight if one.sender in copies else 0.0 for one in sent]
-        models = [copies[one.sender].weights if one.sender in copies else None for one in sent]
         mean = _MeanOfCopies(messages, weights, models)
         distance = consensus_distance([copy.weights for copy in copies.values()], self._count)
         self._joint.take_in(mean, round)

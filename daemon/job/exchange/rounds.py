@@ -95,7 +95,8 @@ class RoundExchange:
         # By neighbour and kind, to be repeated on a new link.
         self._last_notes: defaultdict[str, dict[type, Announce | Passed]] = defaultdict(dict)
         # The last announcement for those that are no partners, and who has had one of that round.
-        self._announced: tuple[Announce, set[str]] | None = None
+        self._announced: Announce | None = None
+        self._announced_to: set[str] = set()
         self._receivers = Receivers()
         self._lags = LockstepLags(local, job)
         # With gossip.wire topk, messages are changes of copies.
@@ -169,11 +170,10 @@ class RoundExchange:
         """A new link: repeat what the neighbour may have missed while there was none."""
         for note in self._last_notes[peer].values():
             self._local.send(peer, note)
-        if self._announced is not None and peer not in self._announced[1]:
+        if self._announced is not None and peer not in self._announced_to:
             # Or it would wait for this announcement until the next one.
-            note, told = self._announced
-            told.add(peer)
-            self._send_note(peer, note)
+            self._announced_to.add(peer)
+            self._send_note(peer, self._announced)
         self._edges.on_linked(peer)
 
     def on_lost(self, peer: str) -> None:
@@ -426,7 +426,8 @@ class RoundExchange:
                 self._run, number, pair, degree, self.epoch, around, line_s, lag, self._form
             )
 
-        self._announced = note_of(NOTHING), set(self._local.overlay.links)
+        self._announced = note_of(NOTHING)
+        self._announced_to = set(self._local.overlay.links)
         for peer in self._local.overlay.links:
             if peer not in receivers:
                 pair = NOTHING
