@@ -56,12 +56,14 @@ class Workload:
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """An owner's times: `steps_s` for the steps of a round, and `work_s` to encode and mix. Its
-    messages reach the last receiver at `rate` bytes a second, while all owners send."""
+    """An owner's times: `steps_s` for the steps of a round, `work_s` to encode and mix changes, and
+    `whole_work_s` to do that with whole messages. Each is 0 until it was measured. Its messages
+    reach the last receiver at `rate` bytes a second, while all owners send."""
 
     steps_s: float
     work_s: float
     rate: float = math.inf
+    whole_work_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,12 +79,13 @@ class Plan:
 def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
     """Return the plan of a group. All members get the same one from the same measurements."""
     round_s = max(owner.steps_s for owner in owners)
-    work_s = max(owner.work_s for owner in owners)
-    transfer_s = workload.whole_bytes / min(owner.rate for owner in owners)
-    is_quick = transfer_s + work_s <= max(NEGLIGIBLE_S, round_s * (1 / GOOD_SHARE - 1))
+    whole_work_s = max(owner.whole_work_s for owner in owners)
+    whole_s = whole_work_s + workload.whole_bytes / min(owner.rate for owner in owners)
+    is_quick = whole_s <= max(NEGLIGIBLE_S, round_s * (1 / GOOD_SHARE - 1))
     if is_quick or round_s < NO_STEPS_S or workload.whole_bytes < MIN_MESSAGE_BYTES:
         return Plan()
 
+    work_s = max(whole_work_s, *(owner.work_s for owner in owners))
     step_s = round_s / workload.round_steps
     # Bits a weight and second.
     speeds = [8 * owner.rate / workload.weights for owner in owners]
@@ -94,20 +97,24 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
         rounds += 1
         steps = rounds * workload.round_steps
         max_overlap = steps - 1 if workload.can_overlap else 0
-        free_s = rounds * round_s * (1 / STEPS_SHARE - 1) - work_s  # for transfers without overlap
+        spare_s = rounds * round_s * (1 / STEPS_SHARE - 1)  # for an exchange without overlap
+        free_s = spare_s - work_s  # for its transfers
         longest_s = free_s + max_overlap * step_s
         is_too_thin = fmean(min(MAX_BITS, speed * longest_s) for speed in speeds) < THIN_BITS
-        if not (is_too_thin and rounds < max_rounds):
+        is_whole_hidden = whole_s <= min(work_s, spare_s + max_overlap * step_s)
+        if is_whole_hidden or not is_too_thin or rounds >= max_rounds:
             break
 
-    bits: tuple[float, ...] = ()
-    if transfer_s > max(work_s, free_s):  # else compression would cost more time than it saves
-        wanted_s = max(free_s, min(longest_s, ENOUGH_BITS / min(speeds)))
-        transfer_s = _at_floors(wanted_s, speeds, steps)
-        # A quick owner does not fill the wait for a slow one, whose line has to carry that too.
-        fitting = (min(speed * transfer_s, max(ENOUGH_BITS, speed * free_s)) for speed in speeds)
-        bits = tuple(round(min(MAX_BITS, own_bits), 2) for own_bits in fitting)
-    overlap = min(max_overlap, max(0, math.ceil((transfer_s - free_s) / step_s)))
+    wanted_s = max(free_s, min(longest_s, ENOUGH_BITS / min(speeds)))
+    transfer_s = _at_floors(wanted_s, speeds, steps)
+    # A quick owner does not fill the wait for a slow one, whose line has to carry that too.
+    fitting = (min(speed * transfer_s, max(ENOUGH_BITS, speed * free_s)) for speed in speeds)
+    bits = tuple(round(min(MAX_BITS, own_bits), 2) for own_bits in fitting)
+    exchange_s = work_s + transfer_s
+    if whole_s <= exchange_s:  # compression would cost more time than it saves
+        bits = ()
+        exchange_s = whole_s
+    overlap = min(max_overlap, max(0, math.ceil((exchange_s - spare_s) / step_s)))
     return Plan(bits, rounds, overlap)
 
 

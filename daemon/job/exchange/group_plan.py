@@ -129,8 +129,8 @@ def _plan(
     members = sorted(conditions)
     notes = conditions.values()
     owners = [
-        Owner(conditions[member].steps_s, conditions[member].work_s, _rate_of(member, notes))
-        for member in members
+        Owner(note.steps_s, note.work_s, _rate_of(member, notes), note.whole_work_s)
+        for member, note in sorted(conditions.items())
     ]
     may_overlap = can_overlap(job) and all(note.follows_plan for note in notes)
     if len(members) == 1:

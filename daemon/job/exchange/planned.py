@@ -100,7 +100,8 @@ class PlannedExchange(RoundExchange):
         self._copy_names: Mapping[str, str] = {}
         self._follows_plan = False
         self._steps_s: deque[float] = deque(maxlen=KEPT)
-        self._work_s: deque[float] = deque(maxlen=KEPT)
+        self._work_s: deque[float] = deque(maxlen=KEPT)  # of exchanges with changes
+        self._whole_work_s: deque[float] = deque(maxlen=KEPT)
         self._encode_s = 0.0
         self._barrier_s = 0.0
 
@@ -218,7 +219,8 @@ class PlannedExchange(RoundExchange):
             return await mix(self._with_forms(gathered), counts=counts)
 
         averaged = await super().average(trained, mix_in_form)
-        self._work_s.append(self._encode_s + averaged.mixed.seconds)
+        work_s = self._whole_work_s if self._form in (GOSSIP, WHOLE) else self._work_s
+        work_s.append(self._encode_s + averaged.mixed.seconds)
         self._base = averaged.mixed.base
         self._copy_names = averaged.mixed.copy_names
         return averaged
@@ -287,6 +289,7 @@ class PlannedExchange(RoundExchange):
             self._follows_plan,
             {short(peer): name for peer, name in copies.items()},
             self._decision.wants_copies,
+            median_low(self._whole_work_s or [0.0]),
         )
         self._send_conditions(self._local.overlay.links)
 

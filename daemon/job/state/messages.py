@@ -286,11 +286,11 @@ class Conditions(Packed, frozen=True, tag="conditions"):
 
     Its turn has `span` rounds, and `overlap` steps will follow during the exchange. `base` is the
     digest of its joint model, or ''. `group` is a digest of it and its partners. `steps_s`: the
-    time of a round's steps, 0 without any. `work_s`: of encoding and mixing. `rates`: the bytes a
-    second at which each partner's messages arrive, by the beginning of its id. `follows_plan`:
-    whether its turns can have a span and an overlap. Among neighbours without a joint model,
-    `copies` has the names of those that it keeps, its own too, and `wants_copies` is true if it
-    would send changes."""
+    time of a round's steps, 0 without any. `work_s`: of encoding and mixing changes, and
+    `whole_work_s` whole messages. `rates`: the bytes a second at which each partner's messages
+    arrive, by the beginning of its id. `follows_plan`: whether its turns can have a span and an
+    overlap. Among neighbours without a joint model, `copies` has the names of those that it keeps,
+    its own too, and `wants_copies` is true if it would send changes."""
 
     run: str
     round: int
@@ -304,11 +304,13 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     follows_plan: bool
     copies: dict[str, Annotated[str, msgspec.Meta(max_length=64)]]
     wants_copies: bool
+    whole_work_s: float = 0.0
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.round)
         # These comparisons also refuse NaN.
-        if not all(0 <= seconds < 1e9 for seconds in (self.steps_s, self.work_s)):
+        times_s = (self.steps_s, self.work_s, self.whole_work_s)
+        if not all(0 <= seconds < 1e9 for seconds in times_s):
             raise ValueError("out of range")
         if not all(1e-3 <= rate < 1e18 for rate in self.rates.values()):
             raise ValueError("out of range")

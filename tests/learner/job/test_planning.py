@@ -9,14 +9,16 @@ WEIGHTS = 10**7
 MBIT = 125_000
 
 
-def planned(*mbits, steps_s=1.0, work_s=0.0, weights=WEIGHTS, rounds=100, can_overlap=True):
+def planned(
+    *mbits, steps_s=1.0, work_s=0.0, whole_s=0.0, weights=WEIGHTS, rounds=100, can_overlap=True
+):
     """The plan of owners with these uplinks, and the share of their time in steps."""
     workload = Workload(weights, 5 * weights, 10, rounds, can_overlap)
-    owners = [Owner(steps_s, work_s, MBIT * mbit / (len(mbits) - 1)) for mbit in mbits]
+    owners = [Owner(steps_s, work_s, MBIT * mbit / (len(mbits) - 1), whole_s) for mbit in mbits]
     plan = plan_exchange(workload, owners)
     bits = plan.bits or [40] * len(owners)
     transfer_s = max(b * weights / 8 / owner.rate for b, owner in zip(bits, owners, strict=True))
-    wait_s = max(0, work_s + transfer_s - plan.overlap * steps_s / 10)
+    wait_s = max(0, (work_s if plan.bits else whole_s) + transfer_s - plan.overlap * steps_s / 10)
     return plan, plan.rounds * steps_s / (plan.rounds * steps_s + wait_s)
 
 
@@ -56,8 +58,14 @@ def test_a_slow_owner_sends_less_but_the_others_wait_at_the_floor():
 
 
 def test_whole_models_overlap_if_the_arithmetic_takes_longer_than_the_line():
-    plan, share = planned(10_000, 10_000, work_s=1.5)
-    assert plan.bits == ()
+    plan, share = planned(10_000, 10_000, work_s=1.5, whole_s=0.5)
+    assert (plan.bits, plan.rounds) == ((), 1)
+    assert share > 0.85
+
+
+def test_changes_stay_if_their_arithmetic_is_quicker_than_a_whole_exchange():
+    plan, share = planned(100, 100, work_s=2.5, whole_s=0.5)
+    assert (plan.bits, plan.rounds) == ((3.0, 3.0), 3)
     assert share > 0.85
 
 
