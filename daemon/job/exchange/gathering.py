@@ -23,7 +23,13 @@ from daemon.job.exchange.slow_connections import SlowConnections
 from daemon.job.life import State
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Passed
-from daemon.job.state.waiting import SILENT_S, Transfer, max_duration_s, straggler_deadline
+from daemon.job.state.waiting import (
+    SILENT_S,
+    Transfer,
+    WaitsForAll,
+    max_duration_s,
+    straggler_deadline,
+)
 
 # If Byzantine partners are possible, a partner that was late in this many successive rounds is not
 # waited for until it is in time again. In any job, its connection is slow if a transfer then
@@ -35,9 +41,6 @@ LOST_SHARE = 0.25
 # How often the missing messages are checked if nothing else happens.
 CHECK_S = 1.0
 MIN_CHECK_S = 0.05
-# With a plan, a transfer is judged only after this time. At first, it may wait behind other data,
-# and a message that only some members get costs all of them a whole one.
-JUDGED_AFTER_S = 20.0
 
 
 class Gathering:
@@ -65,7 +68,7 @@ class Gathering:
         self._send_note = send_note
         self._late_rounds = Counter[str]()  # successive ones without a partner's message
         self.max_duration_s = math.inf  # of a transfer that is not too slow for a round
-        self.enough_rate = math.inf  # bytes a second; with a plan, no such transfer is too slow
+        self.waits_for_all: WaitsForAll | None = None  # the rule of rounds with a plan
 
     def is_slow(self, peer: str) -> bool:
         """Whether this peer or the other one finds their connection too slow for a round."""
@@ -163,14 +166,14 @@ class Gathering:
         )
 
     def _is_early(self, transfer: Transfer) -> bool:
-        has_plan = self.enough_rate < math.inf
-        return has_plan and trio.current_time() < transfer.began_s + JUDGED_AFTER_S
+        rule = self.waits_for_all
+        return rule is not None and rule.is_early(transfer, trio.current_time())
 
     def _is_too_slow(self, transfer: Transfer, duration_s: float) -> bool:
-        has_no_offer = self.enough_rate < math.inf and not transfer.size_bytes
-        if has_no_offer or self._is_early(transfer):
+        rule = self.waits_for_all
+        if rule is not None and rule.allows(transfer, duration_s, trio.current_time()):
             return False
-        return duration_s > max(self.max_duration_s, transfer.size_bytes / self.enough_rate)
+        return duration_s > self.max_duration_s
 
     def _continue_without(self, peer: str, number: int, durations_s: Mapping[str, float]) -> None:
         """Do not mix a partner's message in this round, and tell the partner."""

@@ -49,7 +49,7 @@ from daemon.job.exchange.rounds import RoundExchange
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import Conditions, Note
 from daemon.job.state.trust import SIZE
-from daemon.job.state.waiting import MIN_RATE
+from daemon.job.state.waiting import MIN_RATE, WaitsForAll
 from gossipd.api.metrics import ExchangePlan
 from learner.job.planning import MIN_MESSAGE_BYTES, Plan, Workload
 from learner.job.plans import has_joint_model
@@ -159,7 +159,7 @@ class PlannedExchange(RoundExchange):
         await self._link_with_all(is_planned and self._is_with_all)
         shared_rate = MIN_RATE / max(1, len(self._local.overlay.links))
         waits_for_all = has_plan and self._all_have_plans()
-        self._gathering.enough_rate = shared_rate if waits_for_all else math.inf
+        self._gathering.waits_for_all = WaitsForAll(shared_rate) if waits_for_all else None
         turn = self._decision.next_turn
         if not is_planned and turn == Turn():
             self.turn = None

@@ -20,7 +20,6 @@ Rules kept here:
 
 from __future__ import annotations
 
-import math
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import replace
@@ -329,7 +328,7 @@ class RoundExchange:
                     self._local.send(peer, Receipt(self._run, number))
         await self._background.keep_pace(began - local_s)
         # Along one-way edges, senders do not hear that a line is slow. A plan waits for each line.
-        if partners == receivers and self._gathering.enough_rate == math.inf:
+        if partners == receivers and self._gathering.waits_for_all is None:
             self._background.measure(local_s)
         slow = tuple(
             peer for peer in partners if self._gathering.is_slow(peer) and peer not in received

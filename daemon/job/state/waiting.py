@@ -25,6 +25,9 @@ SILENT_S = 15.0
 # Of a line, in bytes a second: 0.1 Mbit/s. The first round, and rounds with a plan, wait for every
 # line that is not slower.
 MIN_RATE = 12_500
+# With a plan, a transfer is judged only after this time. At first, it may wait behind other data,
+# and a message that only some members get costs all of them a whole one.
+JUDGED_AFTER_S = 20.0
 # A step of the merge waits for a partner as long as PATIENCE_ROUNDS rounds, and at least
 # MIN_PATIENCE_S. A member that may return is awaited for RUN_SHARE of the run, if that is longer.
 PATIENCE_ROUNDS = 10
@@ -92,6 +95,24 @@ class Transfer:
         if self.fraction >= 1:
             return math.inf
         return self.progress_s + max(STALL_S, STALL_GAPS * self.longest_gap_s)
+
+
+@dataclass(frozen=True, slots=True)
+class WaitsForAll:
+    """The rule that a round waits for every transfer of at least `min_rate` bytes a second, however
+    quick the others are."""
+
+    min_rate: float
+
+    def is_early(self, transfer: Transfer, now: float) -> bool:
+        """Whether a transfer is too young to be judged."""
+        return now < transfer.began_s + JUDGED_AFTER_S
+
+    def allows(self, transfer: Transfer, duration_s: float, now: float) -> bool:
+        """Whether a transfer may take so long. Before its offer, its rate is not known."""
+        if not transfer.size_bytes or self.is_early(transfer, now):
+            return True
+        return duration_s <= transfer.size_bytes / self.min_rate
 
 
 def max_duration_s(durations_s: Collection[float], work_s: float) -> float:
