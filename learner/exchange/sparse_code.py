@@ -262,14 +262,11 @@ def _with_gaps(
 ) -> tuple[NDArray[numpy.uint8], NDArray[numpy.int8]]:
     """Return the two streams of a piece."""
     gaps = numpy.diff(places, prepend=-1) - 1
-    if gaps.max(initial=0) < MAX_GAP:
-        return gaps.astype(numpy.uint8), levels
-    positions = numpy.cumsum(gaps // MAX_GAP + 1) - 1
-    all_gaps = numpy.full(positions[-1] + 1, MAX_GAP - 1, dtype=numpy.uint8)
-    all_levels = numpy.zeros(len(all_gaps), dtype=numpy.int8)
-    all_gaps[positions] = gaps % MAX_GAP
-    all_levels[positions] = levels
-    return all_gaps, all_levels
+    remainders = gaps.astype(numpy.uint8)
+    if not len(long := numpy.flatnonzero(gaps >= MAX_GAP)):
+        return remainders, levels
+    bridges = long.repeat(gaps[long] // MAX_GAP)
+    return numpy.insert(remainders, bridges, MAX_GAP - 1), numpy.insert(levels, bridges, 0)
 
 
 def _deflate(arrays: Sequence[NDArray[numpy.generic]]) -> bytes:
