@@ -149,20 +149,22 @@ def main(argv: list[str] | None = None) -> int:
         file = given.results or Path(name) / "results.jsonl"
         for run in runs:
             if not given.report and is_due(run, file, again=given.again):
-                _measure_and_record(run, given.data.resolve(), file, given.keep)
+                _measure_and_record(run, given, file)
         results = read_results(file)
     return 0 if print_report({run: results[run] for run in runs if run in results}) else 1
 
 
-def _measure_and_record(run: Run, data: Path, file: Path, keep: Path | None) -> None:
+def _measure_and_record(run: Run, given: argparse.Namespace, file: Path) -> None:
     title = f"{run.task}, {run.label}"
-    if keep:
-        folder = Path(tempfile.mkdtemp(prefix=f"{run.task}-{run.case}-", dir=keep)).resolve()
+    data = given.data.resolve()
+    has_curves = run.case in given.beside
+    if given.keep:
+        folder = Path(tempfile.mkdtemp(prefix=f"{run.task}-{run.case}-", dir=given.keep)).resolve()
         print(f"{title}: in {folder}", file=sys.stderr, flush=True)
-        figures = measure(run, data, folder)
+        figures = measure(run, data, folder, has_curves=has_curves)
     else:
         with tempfile.TemporaryDirectory(prefix="gossipd-") as name:
-            figures = measure(run, data, Path(name))
+            figures = measure(run, data, Path(name), has_curves=has_curves)
     record(file, run, figures)
     summary = f"{figures.total_s:.0f} s, {figures.share:.1%} in steps, score {figures.score}"
     print(f"{title}: {summary}", file=sys.stderr, flush=True)

@@ -17,9 +17,19 @@ MAX_STEP_FACTOR = 1.1
 # Final scores of Flower that are so close, in points or in per cent of the loss, count as equal.
 EQUAL_SCORES = 0.5
 COLUMNS = (
-    "run", "steps", "up, Mbit/s", "time, s", "step, ms", "in steps", "score", "behind loopback",
-    "messages, MB", "on the line, MB", "control, kbit/s", "missing messages",
-)  # fmt: skip
+    "run",
+    "steps",
+    "up, Mbit/s",
+    "time, s",
+    "step, ms",
+    "in steps",
+    "score",
+    "behind loopback",
+    "messages, MB",
+    "on the line, MB",
+    "control, kbit/s",
+    "missing messages",
+)
 
 
 @dataclass(frozen=True, slots=True)

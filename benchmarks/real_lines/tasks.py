@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from torch import Tensor, nn
+from torch.optim import SGD
 
 from benchmarks.near_pooled import tasks as narrow
 from benchmarks.near_pooled.records import BANK_OWNERS
@@ -44,8 +45,15 @@ MODELS: dict[str, Callable[[], nn.Module]] = {
     "sgd": wide_cnn,
 }
 TASKS = {name: replace(narrow.TASKS[name], model=model) for name, model in MODELS.items()}
-# Ten million weights. The batch is small, so that a core can take a step in 100 ms.
-TASKS[LARGE] = replace(TASKS["regression"], model=partial(narrow.mlp, 3162), rate=1e-5, batch=2)
+# Ten million weights. Sleep stands in for the GPU, so a step must leave the core free for most of
+# its 100 ms. AdamW alone would take them all.
+TASKS[LARGE] = replace(
+    TASKS["regression"],
+    model=partial(narrow.mlp, 3162),
+    optimizer=lambda model, rate: SGD(model.parameters(), rate),
+    rate=1e-4,
+    batch=2,
+)
 
 
 def script_of(run: Run, data: Path, owner: int) -> Script:

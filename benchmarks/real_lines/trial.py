@@ -57,14 +57,15 @@ class Program:
         return self.process.returncode == 0
 
 
-def measure(run: Run, data: Path, folder: Path) -> Figures:
-    """Do a run in an empty folder. Raises NoNamespaces, PeerFailed, TimeoutError."""
+def measure(run: Run, data: Path, folder: Path, *, has_curves: bool = True) -> Figures:
+    """Do a run in an empty folder. Unless it `has_curves`, only gossipd's final models are scored,
+    which saves minutes. Raises NoNamespaces, PeerFailed, TimeoutError."""
     if run.way == FLOWER:
         return _measure_flower(run, data, folder)
-    return _measure_gossipd(run, data, folder)
+    return _measure_gossipd(run, data, folder, has_curves=has_curves)
 
 
-def _measure_gossipd(run: Run, data: Path, folder: Path) -> Figures:
+def _measure_gossipd(run: Run, data: Path, folder: Path, *, has_curves: bool) -> Figures:
     source = _unpack_release(folder / "release") if run.way == RELEASE else ROOT
     with ExitStack() as stack:
         if run.is_reference:
@@ -92,6 +93,8 @@ def _measure_gossipd(run: Run, data: Path, folder: Path) -> Figures:
 
     (folder / "metrics.json").write_text(json.dumps(histories))
     traces = [Trace.read(program.trace) for program in programs]
+    if not has_curves:
+        traces = [replace(trace, snapshots=trace.snapshots[-1:]) for trace in traces]
     for each, trace in zip(sampled, traces, strict=False):
         each.subtract_script(trace.status)
     peaks_mb = [each.peak_mb for each in sampled]
