@@ -27,7 +27,9 @@ def test_optuna_runs_two_trials_and_names_the_better_one(tmp_path):
         local_peer("bob", tmp_path / "b", ["--join", ann.ticket, "--train", train]),
     ):
         command = [sys.executable, FOLDER / "sweep.py", "2", "0"]
-        output = subprocess.check_output(command, env=os.environ | variables, timeout=300)
+        output = subprocess.check_output(
+            command, env=os.environ | variables, cwd=tmp_path, timeout=300
+        )
         runs = [run for run in ann.call("job.runs")["runs"] if run.get("row")]
     assert [run["state"] for run in runs] == ["finished", "finished"]
     assert runs[0]["config"] != runs[1]["config"]
