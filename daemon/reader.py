@@ -52,9 +52,9 @@ from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
 from daemon.job.life import State, Status
 from daemon.job.local_job import LocalJob
-from daemon.job.monitors.run_table import outcome_of
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.round.counter import RoundCounter
+from daemon.job.state.run_table import outcome_of
 from daemon.migration import KEPT, VERSION, DirectoryTooNew, open_store
 from daemon.node import Node
 from daemon.results.run_record import read_record

@@ -21,6 +21,7 @@ from gossipd.script.correctable import why_not_corrected
 from gossipd.script.evaluations import Evaluations, Metrics, in_evaluation_mode
 from gossipd.script.first_model import check_first_model
 from gossipd.script.handshake import Hello, to_properties
+from gossipd.script.late_reports import LateReports
 from gossipd.script.momentum import has_nesterov_momentum
 from gossipd.script.optimizer_state import weight_states
 from gossipd.script.optimizers import MOMENTUM_KEYS, Optimizers
@@ -136,6 +137,7 @@ def attach(
     if request.follows_other_run:
         end_previous(target.socket_path)
     place = take_place(target.socket_path)
+    late_reports = LateReports(target, lambda: request.welcome.run if request.welcome else "")
     peer = Peer(
         trained,
         ranks,
@@ -145,6 +147,7 @@ def attach(
         evaluate=evaluate,
         privately=privately,
         in_trainer=in_trainer,
+        late_reports=late_reports,
     )
     check_first_model(
         trained.modules[0] if trained.modules else model,

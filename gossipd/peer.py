@@ -24,6 +24,7 @@ from gossipd.script.end_warnings import EndWarnings
 from gossipd.script.evaluations import Evaluations, LateEvaluations, Metrics, in_evaluation_mode
 from gossipd.script.handover import Handover
 from gossipd.script.late_edits import LateEdits
+from gossipd.script.late_reports import LateReports
 from gossipd.script.later_steps import claim_steps, watch_later_steps
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.private_steps import PrivateTraining
@@ -84,11 +85,12 @@ class Peer:
         evaluate: Callable[[], Metrics] | None = None,
         privately: PrivateTraining | None = None,
         in_trainer: bool = False,
+        late_reports: LateReports | None = None,
     ) -> None:
         """`attach` connects to the learner, and raises NotRunning if there is no daemon; None to
         train alone. `steps` is how many the script itself wants to do, 0 if it does not say.
         `evaluate` returns metrics of the current weights. A script `in_trainer` needs no advice on
-        when to save its model."""
+        when to save its model. `late_reports` takes the metrics that come after the run's end."""
         self.finished = False
         """Whether the job is finished: its rounds are done, or its owner stopped it."""
         self.reason = ""
@@ -105,6 +107,7 @@ class Peer:
         self.part, self.parts = _part_from_environment()
         """This peer's part of a shared data set, from 0, and the number of parts."""
         self._is_alone = attach is None
+        self._late_reports: LateReports | None = None  # while the weights may be the final ones
         self._end_warnings = EndWarnings(is_enabled=not in_trainer)
         handover = Handover(trained, optimizers, ranks)
         connection = Connection(attach, ranks)
@@ -143,6 +146,8 @@ class Peer:
         if attach is not None:
             turns.connect(attach())
             turns.warn_if_plan_is_longer(steps)
+        if not self.finished and ranks.is_first:  # the record of an earlier run stays as it is
+            self._late_reports = late_reports
         self._seen_version = turns.weights_version  # at the last call of `step`
         if optimizers is not None:
             optimizers.on_step(self._on_optimizer_step)
@@ -224,6 +229,7 @@ class Peer:
 
     def _on_later_step(self) -> None:
         self._refuse_if_replaced()
+        self._late_reports = None
         if self.finished:
             self._end_warnings.on_step_after_end()
 
@@ -281,9 +287,12 @@ class Peer:
         return 1.0 if self.finished else min(1.0, self.steps_done / (self.steps or math.inf))
 
     def report(self, **figures: float) -> None:
-        """Add metrics of this round to the network's metrics, beside loss and accuracy."""
+        """Add metrics of this round to the network's metrics, beside loss and accuracy. After
+        the run's end, the first value of each is taken as the final model's."""
         if self._training is not None:
             self._turns.local.metrics.add(figures)
+        elif self.finished and self._late_reports is not None:
+            self._late_reports.send(figures)
 
     def wait(self) -> None:
         """Train no further, and return when the job is finished, with the network's final model.

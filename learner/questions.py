@@ -120,6 +120,19 @@ class ScriptFolder(Question[list[str]]):
 
 
 @dataclass(frozen=True)
+class RepairCheckpoint(Question[None]):
+    """Give the run in `folder` a checkpoint of its last `round`, with these `ranges` of the weights
+    in the file `received` (`learner.metadata.final_weights`)."""
+
+    answered_by = "learner.script.finished_runs:repair"
+
+    folder: str
+    received: str
+    round: int
+    ranges: list[tuple[int, int]]
+
+
+@dataclass(frozen=True)
 class DrawLandscape(Question[Table]):
     """Draw the loss around the models in `folder` into `picture`. The answer has the cost."""
 

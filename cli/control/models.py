@@ -28,6 +28,8 @@ from cli.control.run_names import (
     listed_runs,
     run_id,
 )
+from cli.control.run_table import incomplete_note
+from cli.printable import printable
 from cli.subjects import study_function
 from cli.tables import moment, size, table
 from cli.transfers import export_model, import_model, write_errors
@@ -85,6 +87,11 @@ def add_commands(commands: Commands) -> None:
         "--best", action="store_true",
         help="not the last model, but the best one, if this peer has enough records to choose",
     )  # fmt: skip
+    which.add_argument(
+        "--last-complete",
+        action="store_true",
+        help="of a script's incomplete run: the last model that all owners have trained",
+    )
     for flag, name, text in (
         ("--home", "at home", "the last model, trained a little more on this peer's data"),
         ("--alone", "alone", "a model trained on this peer's data alone"),
@@ -149,6 +156,8 @@ def _export(target: Target, arguments: Arguments) -> None:
 @finding_run
 def _write(target: Target, arguments: Arguments) -> None:
     wanted = ({"best": True} if arguments.best else {}) | chosen_run(arguments)
+    if arguments.last_complete:
+        wanted["last_complete"] = True
     patient, file = _patient(target, arguments), Path(arguments.file)
     if arguments.own and chosen_run(arguments):
         raise ControlError(REFUSED, "--home and --alone are for the current run; leave out RUN")
@@ -175,6 +184,17 @@ def _write(target: Target, arguments: Arguments) -> None:
         print(f"gossipctl: {advice}", file=sys.stderr)
     if not chosen_run(arguments):
         say_if_unfinished(target, arguments)
+    if not (arguments.json or arguments.own or arguments.last_complete):
+        _say_if_incomplete(target, str(wanted.get("run", "")))
+
+
+def _say_if_incomplete(target: Target, run_id: str) -> None:
+    """Tell a person that an owner was missing from the exported run; '' is the current one."""
+    with suppress(ControlError):  # the file is written
+        for run in listed_runs(target):
+            is_exported = run["run"] == run_id if run_id else run["is_current"]
+            if is_exported and run.get("missing"):
+                print(f"gossipctl: {printable(incomplete_note(run))}", file=sys.stderr)
 
 
 def _check_replaceable(file: Path) -> None:

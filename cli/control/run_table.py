@@ -1,4 +1,4 @@
-"""The table in which `gossipctl job runs` compares the runs of training scripts."""
+"""The tables in which `gossipctl job runs` compares the runs of scripts, and one run's owners."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from cli.control.run_names import differing_settings
+from cli.printable import printable
 from cli.tables import moment, number, table
 from gossipd.tasks.metrics import METRICS
 
@@ -16,6 +17,8 @@ TRAIN_LOSS = "train_loss"
 # Of the many metrics that gossipd computes from a script's outputs, a line has room for these.
 MAIN_METRICS = ("auroc", "r2", "c_index")
 MARK = "*"
+EARLIER = "~"  # before a metric that is not of the last round
+MAX_NOTES = 5  # of one kind
 
 
 def run_table(runs: Sequence[DescribedRun]) -> str:
@@ -40,9 +43,14 @@ def _table(runs: Sequence[DescribedRun]) -> str:
     if any(run["repeat"] > 1 for run in runs):
         columns.append(("REPEAT", [run["repeat"] for run in runs]))
     columns.append(("STATE", [_state(run) for run in runs]))
+    if any(len(run.get("owners", ())) > 1 for run in runs):
+        columns.append(("OWNERS", [_owner_count(run) for run in runs]))
     columns.append(("TIME", [moment(run["at"]) if run["at"] else None for run in runs]))
     for name in _shown_metrics(runs):
-        columns.append((name, [number(run["metrics"].get(name)) for run in runs]))
+        columns.append((name, [_metric(run, name) for run in runs]))
+    for name in main_metrics({name: None for run in runs for name in run.get("mean_metrics", ())}):
+        means = [number(run.get("mean_metrics", {}).get(name)) for run in runs]
+        columns.append((f"mean {name}", means))
     cells = list(zip(*(values for _, values in columns), strict=True))
     return table([title for title, _ in columns], cells)
 
@@ -50,7 +58,52 @@ def _table(runs: Sequence[DescribedRun]) -> str:
 def _state(run: DescribedRun) -> str:
     if not run["is_finished"]:
         return f"{run['state']}, round {run['round']}"
-    return run["state"] + MARK if run["warnings"] else run["state"]
+    state = f"{run['state']}, incomplete" if run.get("missing") else run["state"]
+    return state + MARK if run["warnings"] else state
+
+
+def _owner_count(run: DescribedRun) -> str | None:
+    """Say how many owners have taken part in all of a run. Older daemons do not know them."""
+    if not (owners := run.get("owners")):
+        return None
+    if run["is_complete"] is None:
+        return f"? of {len(owners)}"
+    return f"{sum(not owner['missing'] for owner in owners)} of {len(owners)}"
+
+
+def _metric(run: DescribedRun, name: str) -> str | None:
+    cell = number(run["metrics"].get(name))
+    return f"{EARLIER}{cell}" if name in run.get("earlier_metrics", ()) else cell
+
+
+def incomplete_note(run: DescribedRun) -> str:
+    """Say who was missing from a run, and how to get the last model that all have trained."""
+    note = f"run {run['row']} is incomplete: {run['missing']}"
+    if (last_round := run["last_complete_round"]) is not None:
+        command = f"gossipctl model export --last-complete FILE {run['row']}"
+        note += f". The model of round {last_round} is the last that all have trained: {command}"
+    return note
+
+
+def owner_table(run: DescribedRun) -> str:
+    """Write `gossipctl job runs RUN`: each owner's part in a run, and the scores that it shows."""
+    if not (owners := run.get("owners")):
+        return f"run {run.get('row') or run['run']} has no record of its owners"
+    names = main_metrics({name: None for owner in owners for name in owner["metrics"]})
+    rows: list[list[Any]] = []
+    for owner in owners:
+        share = None if owner["steps_share"] is None else f"{100 * owner['steps_share']:.0f} %"
+        scores = [number(owner["metrics"].get(name)) for name in names]
+        rows.append([owner["name"], owner["rounds"], share, owner["records"] or None, *scores])
+    if means := run["mean_metrics"]:
+        rows.append(["mean", None, None, None, *(number(means.get(name)) for name in names)])
+    notes = [f"final model: {run['model_sha256']}"]
+    if run["missing"]:
+        notes.append(printable(incomplete_note(run)))
+    if not all(owner["metrics"] for owner in owners):
+        notes.append("an owner shows its scores to all members with: gossipctl sites --show")
+    titles = ["OWNER", "ROUNDS", "IN STEPS", "RECORDS", *names]
+    return "\n\n".join([table(titles, rows), "\n".join(notes)])
 
 
 def _shown_metrics(runs: Sequence[DescribedRun]) -> list[str]:
@@ -74,8 +127,15 @@ def _notes(runs: Sequence[DescribedRun]) -> list[str]:
     if counts:
         span = f"{min(counts)}" if min(counts) == max(counts) else f"{min(counts)} to {max(counts)}"
         notes.append(f"evaluated on {span} held-out records of this peer; --json has all metrics")
-    if any(run["warnings"] for run in runs):
-        notes.append(f"{MARK} the script's evaluate has not seen this run's final model")
+    for warning in dict.fromkeys(warning for run in runs for warning in run["warnings"]):
+        rows = ", ".join(str(run["row"]) for run in runs if warning in run["warnings"])
+        notes.append(printable(f"{MARK} run {rows}: {warning}"))
+    if any(run.get("earlier_metrics") for run in runs):
+        notes.append(f"{EARLIER} the script has not reported this metric for the last round")
+    incomplete = [run for run in runs if run.get("missing")]
+    notes += [printable(incomplete_note(run)) for run in incomplete[-MAX_NOTES:]]
+    if any(len(run.get("owners", ())) > 1 for run in runs):
+        notes.append("owners: gossipctl job runs RUN")
     notes.append("curves: gossipctl metrics RUN RUN --plot FILE.png")
     notes.append("model:  gossipctl model export FILE RUN")
     return notes

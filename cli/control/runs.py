@@ -6,10 +6,11 @@ import time
 from typing import TYPE_CHECKING
 
 from cli.control.command import Arguments, Commands, present, shows
-from cli.control.run_table import run_table
+from cli.control.run_names import HELP, find_run, listed_runs
+from cli.control.run_table import owner_table, run_table
 from cli.tables import pairs
 from cli.without_daemon import also_without_daemon
-from gossipd.client import Target, call
+from gossipd.client import REFUSED, ControlError, Target, call
 from gossipd.system import shell
 
 if TYPE_CHECKING:
@@ -24,11 +25,15 @@ STILL_MEMBER = (
 
 def add_run_actions(group: Commands) -> None:
     """Declare the commands of this module in the group `job`."""
-    group.add(
+    listing = group.add(
         "runs",
         "compare the runs: what differs between them, and their results",
-        also_without_daemon(shows("job.runs", runs)),
+        also_without_daemon(_runs),
         "gossipctl job runs",
+        "gossipctl job runs 3",
+    )
+    listing.add_argument(
+        "chosen", nargs="?", metavar="RUN", help=f"show the owners of a script's run: {HELP}"
     )
     begin = group.add(
         "begin", "let a study begin without some of its sites", _begin,
@@ -60,6 +65,16 @@ def add_run_actions(group: Commands) -> None:
             "--without", action="extend", type=lambda text: text.split(","), metavar="NAMES",
             help=help,
         )  # fmt: skip
+
+
+def _runs(target: Target, arguments: Arguments) -> None:
+    if arguments.chosen is None:
+        shows("job.runs", runs)(target, arguments)
+    elif (run := find_run(listed_runs(target), arguments.chosen)) is not None:
+        present(lambda: run, owner_table, arguments)
+    else:
+        message = f"there is no run {arguments.chosen}; gossipctl job runs shows them"
+        raise ControlError(REFUSED, message, {"kind": "unknown_run"})
 
 
 def _begin(target: Target, arguments: Arguments) -> None:

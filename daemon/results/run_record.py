@@ -24,8 +24,8 @@ import trio
 from daemon.application import Application
 from daemon.events import Event
 from daemon.job.local_job import LocalJob
-from daemon.job.monitors.run_table import outcome_of
 from daemon.job.state.contribution import events_key
+from daemon.job.state.run_table import outcome_of
 from daemon.storage.job_store import JobStore
 from daemon.version import VERSION
 from gossipd.api.metrics import ModelFigures

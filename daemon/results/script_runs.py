@@ -1,6 +1,6 @@
 """Describes the runs of a job's training scripts, so that their owner can compare them.
 
-All of it comes from the table of runs (`daemon.job.monitors.run_table`). No checkpoint is opened
+All of it comes from the table of runs (`daemon.job.state.run_table`). No checkpoint is opened
 and no job is checked, so that hundreds of runs take milliseconds.
 """
 
@@ -8,15 +8,20 @@ from __future__ import annotations
 
 import functools
 import json
+import math
 from collections import Counter
 from dataclasses import dataclass
 from typing import Any
 
 from daemon.job.local_job import LocalJob
 from daemon.job.monitors.pace import REMEMBERED_ROUNDS
-from daemon.job.monitors.run_table import (
+from daemon.job.monitors.status_metrics import final_metrics, has_evaluation, newest_metrics
+from daemon.job.posting.posted_job import PostedJob
+from daemon.job.state.round_result import RoundResult
+from daemon.job.state.run_table import (
     TABLE,
     Outcome,
+    Readable,
     Row,
     encoded,
     is_in_table,
@@ -27,18 +32,17 @@ from daemon.job.monitors.run_table import (
     read_rows,
     row_of,
 )
-from daemon.job.monitors.status_metrics import final_metrics, has_evaluation, newest_metrics
-from daemon.job.posting.posted_job import PostedJob
-from daemon.job.state.round_result import RoundResult
 from daemon.job.training.checkpoint_folders import checkpoint_dir, saved_runs
 from daemon.results.run_record import ENDS, read_record
 from daemon.storage.job_store import JobStore
-from gossipd.api.runs import DescribedRun
+from gossipd.api.runs import DescribedRun, RunOwner
 from learner.job.settings import Job
 from learner.metadata.checkpoint_metadata import checkpoint_files
 from learner.schema import as_table, flat
 
 QUESTION = "How well does a joint model predict the outcome?"
+OF_EARLIER_MODEL = "The script's evaluate has not seen the final model of this run."
+NOT_SAVED = "The final model of this run could not be saved here."
 SAME_SETTINGS = "The same settings."
 NOT_COMPARED = ("experiment.", "training.start")  # they say which run it is, and not how it trains
 CONFIG = "experiment.config."
@@ -78,7 +82,7 @@ def has_table(job: LocalJob) -> bool:
 
 def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
     """Describe all rows and the current run, which is `posted`; the oldest first. Blocks."""
-    runs = _read_runs(job.local.store, posted)
+    runs = _read_runs(job.local.run_table, posted)
     differing = _differing_keys([run for run in runs if run.number is not None])
     experiments: dict[int, int] = {}  # their consecutive numbers
     repeats = Counter[str]()
@@ -148,7 +152,7 @@ def _merges_after_end(store: JobStore, run: str, outcome: Outcome | None) -> lis
     return [stored for stored in merges if stored["at"] > outcome.at]
 
 
-def _read_runs(store: JobStore, posted: PostedJob) -> list[_Run]:
+def _read_runs(store: Readable, posted: PostedJob) -> list[_Run]:
     rows = read_rows(store)
     runs = []
     current = row_of(rows, posted.run)
@@ -209,6 +213,14 @@ def _describe(job: LocalJob, run: _Run, *, is_current: bool) -> DescribedRun:
         "round": 0,
         "metrics": {},
         "records": 0,
+        "rounds": run.settings["training.rounds"],
+        "model_sha256": "",
+        "earlier_metrics": {},
+        "owners": [],
+        "is_complete": None,
+        "missing": "",
+        "last_complete_round": None,
+        "mean_metrics": {},
     }
     if outcome is None:
         for trained in run.versions:
@@ -224,8 +236,55 @@ def _describe(job: LocalJob, run: _Run, *, is_current: bool) -> DescribedRun:
     if outcome.last:
         entry["answer"] = [f"{outcome.last['text']}."]
     if outcome.is_of_earlier_model:
-        entry["warnings"] = ["The script's evaluate has not seen the final model of this run."]
+        entry["warnings"].append(OF_EARLIER_MODEL)
+    if not outcome.is_saved:
+        entry["warnings"].append(NOT_SAVED)
+    entry["model_sha256"] = outcome.final_sha256 or outcome.model_sha256
+    entry["earlier_metrics"] = outcome.earlier_metrics
+    entry["owners"] = _describe_owners(outcome, me=job.local.overlay.my_id)
+    entry["is_complete"] = outcome.is_complete
+    entry["missing"] = outcome.absences
+    if entry["has_model"]:
+        entry["last_complete_round"] = outcome.last_complete_round
+    entry["mean_metrics"] = _mean_metrics(entry["owners"])
     return entry
+
+
+def _describe_owners(outcome: Outcome, *, me: str) -> list[RunOwner]:
+    owners: list[RunOwner] = []
+    for owner in outcome.owners:
+        is_me = owner.peer == me
+        owners.append(
+            {
+                "peer": owner.peer,
+                "name": owner.name,
+                "is_me": is_me,
+                "rounds": owner.rounds,
+                "missing": owner.missing,
+                "steps_share": owner.steps_share,
+                "metrics": outcome.scores if is_me else owner.metrics,
+                "records": outcome.last.get("records", 0) if is_me else owner.records,
+            }
+        )
+    return owners
+
+
+def _mean_metrics(owners: list[RunOwner]) -> dict[str, float]:
+    """Average each score that another owner shows. All count the same if the records of one are not
+    known."""
+    shown = [name for owner in owners if not owner["is_me"] for name in owner["metrics"]]
+    means = {}
+    for name in dict.fromkeys(shown):
+        scored = [owner for owner in owners if name in owner["metrics"]]
+        weights = [owner["records"] for owner in scored]
+        if not all(weights):
+            weights = [1] * len(scored)
+        total = sum(weights)
+        pairs = zip(scored, weights, strict=True)
+        means[name] = math.fsum(
+            owner["metrics"][name] * (weight / total) for owner, weight in pairs
+        )
+    return means
 
 
 # Runs of releases that kept no table.

@@ -14,11 +14,11 @@ import trio
 
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
-from daemon.job.monitors.run_table import job_key
 from daemon.job.posting.posted_job import is_run_name
 from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of, written_for
 from daemon.job.state.contribution import data_digest, read_tally
+from daemon.job.state.run_table import job_key
 from daemon.job.training import preparation
 from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir, saved_runs
 from gossipd.api.models import ExportedModel, ModelEvaluation

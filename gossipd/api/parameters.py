@@ -8,6 +8,9 @@ RunName = Annotated[str, "a run from model.list; '' for the current one"]
 PeerName = Annotated[str, "a member's id, the beginning of its id, its site, or its name"]
 KindPrefix = Annotated[str, "only events whose kind begins with this"]
 WantsBest = Annotated[bool, "the best model instead of the last one, if one was chosen"]
+WantsLastComplete = Annotated[
+    bool, "of an incomplete run: the last model that all owners have trained"
+]
 
 JobName = Annotated[str, "a job's name or id, from job.list"]
 JobTable = Annotated[dict[str, Any] | None, "the job's settings by section; or give `toml`"]

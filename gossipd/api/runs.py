@@ -3,6 +3,19 @@
 from typing import Annotated, Any, TypedDict
 
 
+class RunOwner(TypedDict):
+    """An owner's part in a finished run."""
+
+    peer: Annotated[str, "its id"]
+    name: Annotated[str, "its name at the run's end"]
+    is_me: Annotated[bool, "whether it is this peer"]
+    rounds: Annotated[int, "in how many rounds its update was used; at least, if it has gone away"]
+    missing: Annotated[str, "why it took part in less than nine tenths of the run, or ''"]
+    steps_share: Annotated[float | None, "the share of its time in steps, 0 to 1; if known"]
+    metrics: Annotated[dict[str, float], "the final model's scores there, if it shows them"]
+    records: Annotated[int, "the held-out records behind these; 0 if unknown"]
+
+
 class ScriptRun(TypedDict, total=False):
     """What only the runs of training scripts have, while the job is one for scripts."""
 
@@ -20,6 +33,19 @@ class ScriptRun(TypedDict, total=False):
         "the final figures of evaluate and peer.report, and train_loss; none unless it is finished",
     ]
     records: Annotated[int, "how many held-out records evaluate has returned; 0 if unknown"]
+    rounds: Annotated[int, "how many rounds it was to have"]
+    model_sha256: Annotated[str, "of its final model, as gossipctl verify shows it; or ''"]
+    earlier_metrics: Annotated[dict[str, int], "the round of each metric that is not of the last"]
+    owners: Annotated[list[RunOwner], "none unless it has finished, with gossipd 0.6.0 or later"]
+    is_complete: Annotated[bool | None, "whether no owner was missing; null if that is not known"]
+    missing: Annotated[str, "who was missing and why, in words; or ''"]
+    last_complete_round: Annotated[
+        int | None, "of the kept model that all owners have trained, if one was missing afterwards"
+    ]
+    mean_metrics: Annotated[
+        dict[str, float],
+        "each score's mean over the owners that show it and this peer, by their held-out records",
+    ]
 
 
 class DescribedRun(ScriptRun):

@@ -39,3 +39,9 @@ class ExpectedScript(TypedDict):
     """The time for which a script was announced is over."""
 
     run: Annotated[str, "the job's current run, or ''"]
+
+
+class ReportedMetrics(TypedDict):
+    """What was entered into a finished run's record."""
+
+    names: Annotated[list[str], "the metrics that had no value of the final model before"]

@@ -95,3 +95,4 @@ class ShownComparison(TypedDict):
 
     run: Annotated[str, "the run's name"]
     shown: Annotated[bool, "whether they do now"]
+    scores: NotRequired[Annotated[str, "in a job for scripts: who gets its runs' scores, in words"]]

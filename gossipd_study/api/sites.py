@@ -9,11 +9,19 @@ from daemon.advice.withdrawals import STILL_OUT
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, job_invalid
 from daemon.job.local_job import LocalJob
+from daemon.job.scripts.scores import SharedScores
+from daemon.results.script_runs import has_table
 from gossipd.api.comparison import ModelComparison
 from gossipd.api.sites import KeptComparison, ShownComparison, SiteTable, WordedSiteTable
 from gossipd_study.site_figures import comparisons
 from gossipd_study.site_figures.sites import all_together, table
 from gossipd_study.site_figures.sites_in_words import in_words
+
+SCORES_SHOWN = (
+    "all members get your scores of this and each later run's final model, and your number of"
+    " held-out records, until: gossipctl sites --hide"
+)
+SCORES_HIDDEN = "no member gets your scores any more. Those of earlier runs stay in their records"
 
 
 @method("model.compared", errors=[Code.JOB_INVALID])
@@ -45,13 +53,23 @@ async def show(
 ) -> ShownComparison:
     """Show this site's figures to all members, or (`shown` false) take them back.
 
+    In a job for scripts, these are also the scores of the current and each later run's final model.
     Refused in private jobs, and for figures that rest on fewer than `share.least_records`."""
     if shown and job.board.withdrawal:
         raise job_invalid(STILL_OUT)
-    if shown and (reason := comparisons.why_not_shown(job)):
+    posted = job.posted
+    has_runs = posted is not None and has_table(job) and not posted.job.privacy.active
+    is_compared = comparisons.newest(job) is not None
+    if shown and (is_compared or not has_runs) and (reason := comparisons.why_not_shown(job)):
         raise job_invalid(reason)
-    comparisons.post(job, shown=shown)
-    return {"run": job.run, "shown": shown}
+    if is_compared or not has_runs:
+        comparisons.post(job, shown=shown)
+    answer: ShownComparison = {"run": job.run, "shown": shown}
+    scores = SharedScores(job.local, job.notices)
+    if posted is not None and (has_runs or (scores.is_allowed and not shown)):
+        withheld = scores.allow(posted.job, is_allowed=shown)
+        answer["scores"] = withheld or (SCORES_SHOWN if shown else SCORES_HIDDEN)
+    return answer
 
 
 @method("model.sites", read_only=True, audit=Audit(has_results=bool))

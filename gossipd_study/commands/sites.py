@@ -28,7 +28,7 @@ def add_commands(commands: Commands) -> None:
     shown = sites.add_mutually_exclusive_group()
     shown.add_argument(
         "--show", action="store_const", const=True, dest="shown",
-        help="let all members see the figures that 'compare' has found here",
+        help="let all members see what 'compare' has found here, and the scores of a script's runs",
     )  # fmt: skip
     shown.add_argument(
         "--hide", action="store_const", const=False, dest="shown", help="take them back"
@@ -57,7 +57,9 @@ def keep(target: Target, answer: ModelComparison) -> None:
 
 def _sites(target: Target, arguments: Arguments) -> None:
     if arguments.shown is not None:
-        call(target, "model.show", {"shown": arguments.shown})
+        answer = call(target, "model.show", {"shown": arguments.shown})
+        if scores := answer.get("scores"):
+            print(f"gossipctl: {printable(scores)}", file=sys.stderr)
     shows("model.sites", sites)(target, arguments)
 
 

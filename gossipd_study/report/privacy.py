@@ -38,6 +38,7 @@ KINDS = {
     "sketch": "four sums of the model's weights, to compare it at the end",
     "metrics": "accuracy and training loss",
     "results": "figures of the joint and the own model, for all members",
+    "scores": "scores of the final model of a script's run, for all members",
     "figures": "rounded figures of the table's columns, for all members",
     "end": "the round in which training could end, for all members",
     "records": "the number of training records, for all members",

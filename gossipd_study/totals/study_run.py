@@ -20,12 +20,12 @@ import msgspec
 import trio
 
 from daemon.job.exchange.mixing_graph import topology_of
-from daemon.job.monitors.run_table import job_key
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.roster import Standing
+from daemon.job.state.run_table import job_key
 from daemon.job.training.extension import OpenTable, Stage, Verdict
 from daemon.storage.job_store import JobStore
 from daemon.storage.stale_state import are_totals_unknown

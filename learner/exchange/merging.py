@@ -66,10 +66,15 @@ class Merging:
         """The size of a message as it is sent."""
         return self._exchange.message_bytes
 
+    @property
+    def shared_ranges(self) -> tuple[slice, ...]:
+        """The values that a merge makes equal."""
+        return self._algorithm.shared_ranges
+
     def shared_sha256(self) -> str:
-        """Hash the values that a merge makes equal. A GPU's model is copied in pieces."""
+        """Hash these values. A GPU's model is copied in pieces."""
         digest = hashlib.sha256()
-        for part in self._algorithm.shared_ranges:
+        for part in self.shared_ranges:
             for piece in torch.split(self._algorithm.x[0, part].detach(), PIECE_VALUES):
                 digest.update(piece.cpu().contiguous().numpy().data)
         return digest.hexdigest()

@@ -6,8 +6,11 @@ in a file beside its runs' folders: a line with the layout's digest, and then th
 
 from __future__ import annotations
 
+import hashlib
 import json
+from collections.abc import Sequence
 from pathlib import Path
+from typing import BinaryIO
 
 from gossipd.system.files import whole_file
 from learner.metadata.checkpoint_metadata import (
@@ -20,6 +23,10 @@ from learner.metadata.checkpoint_metadata import (
 
 RECEIVED = "received-"  # the beginning of such a file's name
 WEIGHTS_KEY = "x"  # in a checkpoint
+VALUE_BYTES = 4
+PIECE_BYTES = 1 << 20
+
+Ranges = Sequence[tuple[int, int]]  # of the values
 
 
 def read_final_weights(folder: Path) -> tuple[CheckpointMetadata, bytes]:
@@ -29,13 +36,51 @@ def read_final_weights(folder: Path) -> tuple[CheckpointMetadata, bytes]:
         raise NoCheckpoint("the run has none")
     metadata = read_checkpoint_metadata(path)
     with path.open("rb") as file:
-        header_bytes = int.from_bytes(file.read(PREFIX_BYTES), "little")
-        tensors = json.loads(file.read(header_bytes))
-        if WEIGHTS_KEY not in tensors:
-            raise NoCheckpoint("it has no weights")
-        start, stop = tensors[WEIGHTS_KEY]["data_offsets"]
-        file.seek(PREFIX_BYTES + header_bytes + start)
-        return metadata, file.read(stop - start)
+        return metadata, file.read(_seek_weights(file))
+
+
+def has_final_weights(folder: Path, sha256: str, ranges: Ranges) -> bool:
+    """Whether these ranges of the weights in a run's newest checkpoint have this hash."""
+    path = next(iter(checkpoint_files(folder)), None)
+    if path is None:
+        return False
+    try:
+        read_checkpoint_metadata(path)  # which checks the header
+        with path.open("rb") as file:
+            _seek_weights(file)
+            return _sha256(file, ranges) == sha256
+    except (OSError, ValueError, KeyError, TypeError):
+        return False
+
+
+def sha256_of(weights: memoryview, ranges: Ranges) -> str:
+    """Hash these ranges of the weights, as `has_final_weights` does."""
+    digest = hashlib.sha256()
+    for start, stop in ranges:
+        digest.update(weights[VALUE_BYTES * start : VALUE_BYTES * stop])
+    return digest.hexdigest()
+
+
+def _seek_weights(file: BinaryIO) -> int:
+    """Go to the weights of a checkpoint, and return their bytes. Raises NoCheckpoint."""
+    header_bytes = int.from_bytes(file.read(PREFIX_BYTES), "little")
+    tensors = json.loads(file.read(header_bytes))
+    if WEIGHTS_KEY not in tensors:
+        raise NoCheckpoint("it has no weights")
+    start, stop = tensors[WEIGHTS_KEY]["data_offsets"]
+    file.seek(PREFIX_BYTES + header_bytes + start)
+    return int(stop - start)
+
+
+def _sha256(file: BinaryIO, ranges: Ranges) -> str:
+    """Hash ranges of the weights that begin at the file's position."""
+    first = file.tell()
+    digest = hashlib.sha256()
+    for start, stop in ranges:
+        file.seek(first + VALUE_BYTES * start)
+        for left in range(VALUE_BYTES * (stop - start), 0, -PIECE_BYTES):
+            digest.update(file.read(min(left, PIECE_BYTES)))
+    return digest.hexdigest()
 
 
 def write_received(path: Path, layout: str, weights: memoryview) -> None:

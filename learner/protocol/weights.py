@@ -72,10 +72,11 @@ class HashModel:
 @dataclass(frozen=True, slots=True)
 class ModelHashed:
     """`sha256`: see `learner.metadata.model_hash`. `shared_sha256`: of the values that peers
-    exchange, without personal layers and counters."""
+    exchange, without personal layers and counters. These are the `shared_ranges` of its vector."""
 
     sha256: str
     shared_sha256: str
+    shared_ranges: tuple[tuple[int, int], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

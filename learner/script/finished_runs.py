@@ -1,12 +1,14 @@
 """Load the model of a run that has ended before the learner's own, for a script that asks for it.
 
 The daemon has told the script which version of the job that is (`daemon.job.scripts.finding`).
+If its last checkpoint was lost, `repair` writes one with a partner's weights.
 """
 
 from __future__ import annotations
 
 import contextlib
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import torch
@@ -14,8 +16,10 @@ import torch
 from gossipd.script.handshake import Hello
 from learner.errors import LearnerError
 from learner.job.settings import Job
+from learner.metadata.checkpoint_contents import TRAINING_STATE
 from learner.metadata.final_weights import RECEIVED, WEIGHTS_KEY, read_received
 from learner.model import checkpoint
+from learner.questions import RepairCheckpoint
 from learner.script.run_model import RunModel
 from learner.script.shared_model import layout_of, stored_layout
 
@@ -52,6 +56,33 @@ def load_finished_run(job: Job, checkpoints: Path, hello: Hello) -> tuple[RunMod
         model.close()
         raise
     return model, f"this run has ended earlier, after {saved.metadata.round} rounds"
+
+
+def repair(question: RepairCheckpoint) -> None:
+    """See the question. The other weights, such as personal layers, stay those of the newest intact
+    checkpoint. Raises LearnerError, OSError."""
+    folder = Path(question.folder)
+    saved, _ = checkpoint.load_newest(folder)
+    if saved is None:
+        raise LearnerError("checkpoint", f"{folder} has no checkpoint that can be read")
+    _, received = read_received(Path(question.received))
+    final = torch.frombuffer(bytearray(received), dtype=torch.float32)
+    weights = saved.tensors[WEIGHTS_KEY].clone()
+    if len(final) != weights.shape[1]:
+        raise LearnerError("checkpoint", f"the checkpoint in {folder} is of a smaller model")
+    for start, stop in question.ranges:
+        weights[0, start:stop] = final[start:stop]
+    tensors = {
+        name: tensor
+        for name, tensor in saved.tensors.items()
+        if not name.startswith(TRAINING_STATE)
+    }
+    trained = saved.metadata.trained + question.round - saved.metadata.round
+    metadata = replace(saved.metadata, round=question.round, trained=trained)
+    meaning = saved.meaning | {"round": question.round, "trained": trained, "figures": {}}
+    checkpoint.save(
+        folder, checkpoint.Checkpoint(metadata, tensors | {WEIGHTS_KEY: weights}, meaning)
+    )
 
 
 def _load_received(job: Job, path: Path, hello: Hello) -> RunModel:

@@ -390,7 +390,8 @@ class Session:
 
     def hash_model(self, command: messages.HashModel, payload: Received) -> Answer:
         whole = checkpoint.sha256(self._trainer.module())
-        return messages.ModelHashed(whole, self._merging.shared_sha256()), NO_PAYLOAD
+        ranges = tuple((part.start, part.stop) for part in self._merging.shared_ranges)
+        return messages.ModelHashed(whole, self._merging.shared_sha256(), ranges), NO_PAYLOAD
 
     def import_model(self, command: messages.Import, payload: Received) -> Answer:
         return self._files.import_model(command.path), NO_PAYLOAD

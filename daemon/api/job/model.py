@@ -17,13 +17,15 @@ import trio
 from daemon.control.declaring import Audit, WithoutDaemon, method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob, NotTraining
-from daemon.job.monitors.best_model import FILE
+from daemon.job.monitors.best_model import FILE as BEST_FILE
 from daemon.job.posting.posted_job import is_run_name
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.processes.reach import reach_of
 from daemon.job.record.sealing import seal
+from daemon.job.scripts.last_complete import FILE as LAST_COMPLETE_FILE
 from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir
 from daemon.results.contributions import record_for_export
+from daemon.results.final_checkpoints import make_final
 from daemon.results.stored_runs import StoredRuns
 from gossipd.api.models import (
     ExportedFolder,
@@ -32,7 +34,7 @@ from gossipd.api.models import (
     ImportedModel,
     ModelEvaluation,
 )
-from gossipd.api.parameters import RunName, WantsBest
+from gossipd.api.parameters import RunName, WantsBest, WantsLastComplete
 from gossipd.messages import Message, Remedy
 from gossipd.system.files import remove
 from learner.metadata.checkpoint_metadata import RECORDS
@@ -51,6 +53,10 @@ if TYPE_CHECKING:
 
 LEARNER_START_S = 20.0  # less than a client waits for an answer
 NEXT_ROUND_S = 60.0  # of this peer, for a picture of the loss around its way
+NO_LAST_COMPLETE = (
+    "this run has kept no such model: no owner has stopped in its course, or one has never begun."
+    " gossipctl job runs names the runs that have one"
+)
 
 
 @method(
@@ -76,7 +82,7 @@ async def evaluate(job: LocalJob, /, run: RunName = "") -> ModelEvaluation:
 @method(
     "model.export",
     errors=[Code.BAD_PATH, Code.LEARNER_FAILED, Code.NOT_TRAINING, Code.UNKNOWN_RUN],
-    audit=Audit(shows=("path", "best", "run")),
+    audit=Audit(shows=("path", "best", "run", "last_complete")),
     without_daemon=WithoutDaemon.EXPORTS,
 )
 async def export(
@@ -85,6 +91,7 @@ async def export(
     path: Annotated[str, "the absolute path of the file, in a folder that exists"],
     best: WantsBest = False,
     run: RunName = "",
+    last_complete: WantsLastComplete = False,
 ) -> ExportedModel:
     """Write a model as safetensors to an absolute path on the daemon's machine.
 
@@ -94,13 +101,19 @@ async def export(
         message = f"{path!r} must be an absolute path in a folder that exists"
         raise RpcError(Code.BAD_PATH, message)
     run = run or job.run
-    found = await _export_best(job, target, run) if best else None
+    found = None
+    if last_complete:
+        found = await _export_kept(job, target, run, LAST_COMPLETE_FILE)
+        if found is None:
+            raise RpcError(Code.UNKNOWN_RUN, NO_LAST_COMPLETE)
+    elif best:
+        found = await _export_kept(job, target, run, BEST_FILE)
     found = found or await _export_last(job, target, run)
     record = await record_for_export(job, run)
     with _file_errors():
         signer = job.local.overlay.signer
         found["size_bytes"] = await trio.to_thread.run_sync(seal, target, record, signer)
-    if not best:
+    if not best or last_complete:
         return found
     reason = job.local.progress.results.not_chosen if run == job.run else ""
     notes = await trio.to_thread.run_sync(
@@ -112,7 +125,7 @@ async def export(
 @method(
     "model.export_folder",
     errors=[Code.BAD_PATH, Code.LEARNER_FAILED, Code.NOT_TRAINING, Code.UNKNOWN_RUN],
-    audit=Audit(shows=("folder", "best", "run")),
+    audit=Audit(shows=("folder", "best", "run", "last_complete")),
     without_daemon=WithoutDaemon.EXPORTS,
 )
 async def export_folder(
@@ -121,6 +134,7 @@ async def export_folder(
     folder: Annotated[str, "the absolute path of an empty folder on the daemon's machine"],
     best: WantsBest = False,
     run: RunName = "",
+    last_complete: WantsLastComplete = False,
 ) -> ExportedFolder:
     """Write a script's model of transformers or PEFT as `from_pretrained` loads it."""
     target = _absolute(folder)
@@ -129,7 +143,7 @@ async def export_folder(
             raise RpcError(Code.BAD_PATH, f"{folder!r} must be an empty folder that exists")
     file, run = target / ".model.part", run or job.run
     try:
-        found = await export(job, str(file), best, run)
+        found = await export(job, str(file), best, run, last_complete)
         if not best:
             notes = await trio.to_thread.run_sync(lambda: about_export(file, wanted=LAST))
             found = {**found, **notes}
@@ -141,6 +155,9 @@ async def export_folder(
 
 
 async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
+    has_final_learner = run == job.run and job.local.progress.is_ready
+    if not (has_final_learner and job.local.progress.state.is_finished):
+        await make_final(job, run)
     if (saved := await _without_learner(job, run)) is not None:
         with _file_errors():
             return await StoredRuns(job).export(saved, target)
@@ -172,11 +189,11 @@ async def _without_learner(job: LocalJob, run: str) -> SavedRun | None:
     return None
 
 
-async def _export_best(job: LocalJob, target: Path, run: str) -> ExportedModel | None:
-    """None if the run has no best model."""
+async def _export_kept(job: LocalJob, target: Path, run: str, name: str) -> ExportedModel | None:
+    """Copy the model in the file `name` of a run's folder. None if there is no such file."""
     if run and run != job.run:
         await StoredRuns(job).named(run)
-    kept = checkpoint_dir(job.config.data_dir, run or job.run) / FILE
+    kept = checkpoint_dir(job.config.data_dir, run or job.run) / name
     if not await trio.Path(kept).is_file():
         return None
     with _file_errors():
@@ -283,6 +300,8 @@ async def import_file(
     name: Annotated[str, "if the file is a copy: what the result, events and errors call it"] = "",
 ) -> ImportedModel:
     """Continue from the model of a safetensors file or of a run."""
+    if is_run_name(path):
+        await make_final(job, path)
     target = await StoredRuns(job).newest(path) if is_run_name(path) else _absolute(path)
     try:
         with _learner_errors(), _file_errors():

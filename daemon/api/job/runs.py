@@ -1,4 +1,4 @@
-"""The control API's methods that list a job's runs, and delete their checkpoints.
+"""The control API's methods that list a job's runs, complete their records, and delete models.
 
 They use only what this peer has stored, so they need neither an approval nor another peer. The core
 describes the runs of training scripts, and the study all others.
@@ -6,11 +6,15 @@ describes the runs of training scripts, and the study all others.
 
 from __future__ import annotations
 
+import math
 from typing import Annotated
 
 from daemon.control.declaring import Audit, WithoutDaemon, method
-from daemon.control.errors import Code, RpcError
+from daemon.control.errors import Code, RpcError, job_invalid
 from daemon.job.local_job import LocalJob
+from daemon.job.monitors.final_figures import add_reported
+from daemon.job.scripts.scores import SharedScores
+from daemon.job.state.notice_values import MAX_NAME_LENGTH
 from daemon.job.training.checkpoint_folders import SavedRun, delete_runs
 from daemon.node import Node
 from daemon.results.script_runs import (
@@ -23,6 +27,7 @@ from daemon.results.stored_runs import StoredRuns
 from daemon.unused_bases import remove_unused_bases
 from gossipd.api.models import DeletedRuns, ListedRun, RunList
 from gossipd.api.runs import DescribedRun, DescribedRuns
+from gossipd.api.scripts import ReportedMetrics
 
 
 def _has_results(reply: DescribedRuns) -> bool:
@@ -49,6 +54,27 @@ async def list_runs(node: Node, job: LocalJob, /) -> DescribedRuns:
     others = await node.application.describe_runs(job, trained, with_current=not of_scripts)
     ordered = sorted([*others, *of_scripts], key=lambda run: (run["is_current"], run["number"]))
     return {"runs": ordered[::-1]}
+
+
+@method(
+    "script.report",
+    errors=[Code.JOB_INVALID],
+    audit=Audit(shows=("run",), is_repeated=True),
+)
+async def report(
+    job: LocalJob,
+    /,
+    run: Annotated[str, "the id of a run that has ended"],
+    metrics: Annotated[dict[str, float], "of its final model"],
+) -> ReportedMetrics:
+    """For peer.report after a run's end: add metrics of its final model to its record."""
+    if any(len(name) > MAX_NAME_LENGTH for name in metrics):
+        raise job_invalid(f"a metric's name has at most {MAX_NAME_LENGTH} characters")
+    finite = {name: value for name, value in metrics.items() if math.isfinite(value)}
+    names = add_reported(job.local.run_table, run, finite)
+    if names and job.posted is not None and job.posted.run == run:
+        SharedScores(job.local, job.notices).post(job.posted.job)
+    return {"names": names}
 
 
 @method("model.list", read_only=True)

@@ -15,12 +15,14 @@ from daemon.job.local_job import LocalJob
 from daemon.job.scripts.finding import Action, Answer, Request
 from daemon.job.scripts.missed_runs import why_not_shared
 from daemon.node import Node
+from daemon.results.final_checkpoints import is_final, make_final, why_not_final
 from gossipd.api.scripts import ExpectedScript, FetchedModel, FoundConfig, FoundRun
 from gossipd.script.config_values import why_no_config, why_no_text
 from learner.job.defaults import as_submitted
 from learner.job.settings import Experiment
 
 FreshAfter = Annotated[int | None, "with gossipd run --fresh: the job's version at its start"]
+NOT_STORED = "the run's final model is not stored here, so the partners are asked for it"
 NOT_SHARED = (
     "{reason}. If that run has ended without this peer, it cannot get the model, because {cause}."
     " It takes part in the next experiment"
@@ -81,6 +83,8 @@ async def find_run(
     answer = await job.run_finder.find(request, is_founder=node.credentials.is_founder)
     if answer.action is Action.WAIT and answer.version:
         answer = _with_missed_run(job, request, answer)
+    elif answer.is_finished and answer.version != job.run:
+        answer = await _unless_final(job, answer)
     return {
         "action": answer.action.value,
         "reason": answer.reason,
@@ -91,6 +95,16 @@ async def find_run(
         "is_leader_starting": job.expected_script.is_starting_at_leader(),
         "job": None if answer.job is None else as_submitted(answer.job),
     }
+
+
+async def _unless_final(job: LocalJob, finished: Answer) -> Answer:
+    """Keep a script from an earlier run's model that is not final. While it waits, it fetches the
+    model; partners give only those of the current experiment."""
+    if await is_final(job, finished.version):
+        return finished
+    if job.posted is None or job.posted.job.experiment.number != finished.experiment:
+        return Answer(Action.REFUSE, why_not_final(job, finished.version))
+    return Answer(Action.WAIT, NOT_STORED, finished.experiment, finished.version)
 
 
 def _with_missed_run(job: LocalJob, request: Request, waiting: Answer) -> Answer:
@@ -106,7 +120,9 @@ def _with_missed_run(job: LocalJob, request: Request, waiting: Answer) -> Answer
 
 
 @method(
-    "script.fetch_model", errors=[Code.JOB_INVALID], audit=Audit(shows=("name",), is_repeated=True)
+    "script.fetch_model",
+    errors=[Code.JOB_INVALID, Code.UNKNOWN_RUN],
+    audit=Audit(shows=("name",), is_repeated=True),
 )
 async def fetch_model(
     job: LocalJob,
@@ -116,6 +132,11 @@ async def fetch_model(
 ) -> FetchedModel:
     """For gossipd.attach: ask the neighbours for the model of a run that this peer has missed."""
     _check(name, {})
+    if job.posted is not None:
+        wanted = replace(job.posted.job.experiment, run=name)
+        if version := job.experiments.finished_version(wanted):
+            await make_final(job, version)
+            return {"has_arrived": True}
     try:
         return {"has_arrived": await job.missed_runs.fetch(name, max_bytes=max_bytes)}
     except OSError as error:

@@ -22,10 +22,10 @@ from typing import Any, cast
 import trio
 
 from daemon.job.monitors.choice import Choice
-from daemon.job.monitors.run_table import outcome_of
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
+from daemon.job.state.run_table import outcome_of
 from gossipd.api.metrics import BestFigures
 from gossipd.system import files
 from learner.metadata.model_figures import SAME, model_figures

@@ -5,18 +5,31 @@ Rules kept here:
   next run cannot come between;
 - they are stored once. A restart, or a script that evaluates in another way, changes nothing. If
   another model replaces the final one, they are only marked as those of an earlier model;
+- a script may still report figures of the final model, as a Trainer does after its last epoch. The
+  first value of each counts, unless `evaluate` has given one;
 - only further training withdraws them, as after a crash before the last checkpoint was written.
 """
 
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 
 from daemon.job.monitors.monitor import Verdict
-from daemon.job.monitors.run_table import (
+from daemon.job.monitors.status_metrics import (
+    TRAIN_LOSS,
+    final_metrics,
+    has_evaluation,
+    newest_metrics,
+    show_final,
+)
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.round_result import RoundResult
+from daemon.job.state.run_table import (
     TABLE,
     Outcome,
     Row,
+    RunTable,
     encoded,
     identity_of,
     is_in_table,
@@ -27,16 +40,11 @@ from daemon.job.monitors.run_table import (
     read_rows,
     row_of,
 )
-from daemon.job.monitors.status_metrics import (
-    final_metrics,
-    has_evaluation,
-    newest_metrics,
-    show_final,
-)
-from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.round_result import RoundResult
 from learner.job.settings import Job
-from learner.protocol.messages import Evaluated
+from learner.metadata.model_figures import OTHER
+from learner.protocol.messages import Evaluated, ModelHashed
+
+MAX_METRICS = 100  # overflow rule: further reported ones are not entered
 
 
 class FinalFigures:
@@ -48,9 +56,9 @@ class FinalFigures:
         self._run = local.progress.run
         self._round = 0
         self._newest: dict[str, float] = {}  # the last value of each metric in any round
+        self._measured_in: dict[str, int] = {}  # and that round
         self._was_evaluated = False
         self._has_trained = False  # since this learner has started
-        self._outcome: Outcome | None = None
         self._row: Row | None = None
 
     def add(self, result: RoundResult) -> Verdict:
@@ -58,7 +66,10 @@ class FinalFigures:
         if not is_in_table(self._job):
             return Verdict()
         self._round = result.round
-        self._newest |= newest_metrics(result)
+        metrics = newest_metrics(result)
+        self._newest |= metrics
+        if result.merged is None:  # the merge repeats the last round's
+            self._measured_in |= dict.fromkeys(metrics, result.round)
         self._was_evaluated |= has_evaluation(result)
         if not result.is_restored and not self._has_trained:
             self._has_trained = True
@@ -69,36 +80,52 @@ class FinalFigures:
         """The run has ended with a model that has this `evaluation`."""
         if not is_in_table(self._job):
             return
+        table = self._local.run_table
         row = self._row or self._enter()
-        if self._outcome is not None:
+        if read_outcome(table, row) is not None:
             return
         last = evaluation.last if evaluation is not None else {}
-        self._outcome = Outcome(
+        last_round = evaluation.round if evaluation is not None else self._round
+        final = {*last.get("figures", ()), TRAIN_LOSS}
+        outcome = Outcome(
             at=time.time(),
-            round=evaluation.round if evaluation is not None else self._round,
+            round=last_round,
             is_alone=is_alone,
             metrics=final_metrics(self._newest, last),
             last=last,
             is_of_earlier_model=self._was_evaluated and not last,
+            counts=_counts_of(evaluation),
+            earlier_metrics={
+                name: number
+                for name, number in self._measured_in.items()
+                if number < last_round and name not in final
+            },
         )
-        self._local.remember({outcome_key(row.versions[0]): encoded(self._outcome)})
+        table.put({outcome_key(row.versions[0]): encoded(outcome)})
 
-    def see_model(self, sha256: str) -> None:
-        """Take the hash of the final model, after `finish`."""
-        outcome = self._outcome
-        if outcome is None or self._row is None:
+    def see_model(self, hashed: ModelHashed) -> None:
+        """Take the hashes of the final model, after `finish` and its checkpoint."""
+        local = self._local
+        if self._row is None or (outcome := local.run_table.outcome_of(self._run)) is None:
             return
         if not outcome.model_sha256:
-            outcome.model_sha256 = sha256
-        elif outcome.model_sha256 != sha256:
+            outcome.model_sha256 = hashed.sha256
+        elif outcome.model_sha256 != hashed.sha256:
             outcome.is_of_earlier_model = True
-        elif self._local.progress.run == self._run:
-            show_final(self._local.progress.results, outcome.last)
-        self._local.remember({outcome_key(self._row.versions[0]): encoded(outcome)})
+        elif local.progress.run == self._run:
+            show_final(local.progress.results, outcome.last)
+        tally = local.contribution.tally
+        if tally is None or not tally.is_replaced:
+            is_saved_before = outcome.is_saved and outcome.final_sha256 == hashed.sha256
+            outcome.is_saved = is_saved_before or not local.progress.checkpoint.error
+            outcome.final_sha256 = hashed.sha256
+            outcome.shared_sha256 = hashed.shared_sha256
+            outcome.shared_ranges = hashed.shared_ranges
+        local.run_table.put({outcome_key(self._row.versions[0]): encoded(outcome)})
 
     def _enter(self) -> Row:
         """Find this run's row, or add one."""
-        store = self._local.store
+        store = self._local.run_table
         rows = read_rows(store)
         row = row_of(rows, self._run)
         if row is None:
@@ -111,8 +138,33 @@ class FinalFigures:
         values = {TABLE: encoded(rows), job_key(self._run): self._job.to_json()}
         if self._has_trained:
             values[outcome_key(row.versions[0])] = ""
-        else:
-            self._outcome = read_outcome(store, row)
-        self._local.remember(values)
+        store.put(values)
         self._row = row
         return row
+
+
+def add_reported(table: RunTable, run: str, metrics: Mapping[str, float]) -> list[str]:
+    """Enter what a script has reported after the end of a version. Returns the names that count."""
+    if (outcome := table.outcome_of(run)) is None:
+        return []
+    final = {*outcome.last.get("figures", ()), *outcome.reported, TRAIN_LOSS}
+    names = [name for name in metrics if name not in final]
+    names = names[: MAX_METRICS - len(outcome.reported)]
+    earlier = outcome.earlier_metrics
+    table.change_outcome(
+        run,
+        metrics=outcome.metrics | {name: metrics[name] for name in names},
+        reported=(*outcome.reported, *names),
+        earlier_metrics={name: earlier[name] for name in earlier if name not in names},
+    )
+    return names
+
+
+def _counts_of(evaluation: Evaluated | None) -> tuple[int, ...]:
+    """See `Outcome.counts`. Behind a script's own numbers, only a lower bound is known."""
+    if evaluation is None:
+        return ()
+    if evaluation.scores is None:
+        return (evaluation.counted,)
+    is_half = evaluation.last.get("chosen_on") == OTHER
+    return tuple(evaluation.scores.counts["reporting" if is_half else "all"])

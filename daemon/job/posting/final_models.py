@@ -38,6 +38,16 @@ class FinalModel(FinalHashes):
     at: int  # Unix time
 
 
+@dataclass(frozen=True, slots=True)
+class Rounds:
+    """In how many of a run's rounds a member has `trained`; at least so many unless it `has_ended`.
+    `alone`: in how many of these no partner has used its update; None if that is not known."""
+
+    trained: int
+    alone: int | None
+    has_ended: bool
+
+
 @dataclass(slots=True)
 class Comparison:
     """The ids of the other members of a run, by how their models compare with this peer's."""
@@ -199,10 +209,8 @@ class FinalModels:
             clauses.append(f"the run has ended without {names_of(comparison.away)}")
         return Message("; ".join(clauses))
 
-    def participation(self) -> str:
-        """Say in how many of the run's rounds a partner has used each member's update; '' if no
-        other member could take part. Of a member that has not ended, or has an older release, only
-        the rounds with steps are known."""
+    def rounds_by_member(self) -> dict[str, Rounds]:
+        """Count the rounds of the live learners, and of all members that have trained."""
         local = self._local
         rounds = local.progress.position.round
         statements = self._statements()
@@ -213,18 +221,32 @@ class FinalModels:
             counts[peer] = min(rounds, counts.get(peer, 0) + earlier)
         unconfirmed = {peer for peer, statement in statements.items() if not statement.model_sha256}
         unconfirmed -= self.posted().keys()
+        unmixed = self._notices.read(UNMIXED, local.progress.run)
+        by_member = {}
+        for peer, count in counts.items():
+            has_ended = peer not in unconfirmed
+            alone = min(count, unmixed[peer]) if has_ended and peer in unmixed else None
+            by_member[peer] = Rounds(count, alone, has_ended)
+        return by_member
+
+    def participation(self) -> str:
+        """Say in how many of the run's rounds a partner has used each member's update; '' if no
+        other member could take part. Of a member that has not ended, or has an older release, only
+        the rounds with steps are known."""
+        local = self._local
+        rounds = local.progress.position.round
+        counts = self.rounds_by_member()
         if len(counts) < 2:
             return ""
-        unmixed = self._notices.read(UNMIXED, local.progress.run)
         entries = []
         for peer, count in counts.items():
             name = local.name_of(peer)
-            if count and (peer in unconfirmed or peer not in unmixed):
-                bound = "at least " if peer in unconfirmed else ""
-                entries.append(f"{name} trained {bound}{count}")
+            if count.trained and count.alone is None:
+                bound = "" if count.has_ended else "at least "
+                entries.append(f"{name} trained {bound}{count.trained}")
                 continue
-            alone = min(count, unmixed.get(peer, 0))
-            entry = f"{name} in {count - alone or 'none'}"
+            alone = count.alone or 0
+            entry = f"{name} in {count.trained - alone or 'none'}"
             entries.append(f"{entry} (and trained {alone} alone)" if alone else entry)
         entries.sort()
         more = f", and {len(entries) - MAX_LISTED} more" if len(entries) > MAX_LISTED else ""

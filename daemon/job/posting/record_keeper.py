@@ -120,6 +120,7 @@ class RecordKeeper:
 
         With `at_once`, this peer's statement is renewed even if its rounds have not doubled."""
         local = self._local
+        local.run_table.put({})  # what a full disk has refused
         posted = self._posted
         tally = local.contribution.tally
         if posted is None or tally is None:

@@ -9,14 +9,14 @@ Rules kept here:
   without a merge its own;
 - the leader is asked first, because its script has gone on with that model. If a single neighbour
   may be Byzantine, no model is given;
-- a model that a donor's owner has imported stays at home.
+- a model that a donor's owner has imported stays at home, and so does one that is not final.
 """
 
 from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -29,11 +29,18 @@ from daemon.job.posting.posted_job import PostedJob, digest_of
 from daemon.job.scripts.experiments import Experiments
 from daemon.job.state.contribution import read_tally
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.run_table import Outcome, job_key
+from gossipd.system.files import remove
 from learner.job.reading import job_from_json
 from learner.job.sections.experiment import EXPERIMENTS_SINCE
 from learner.job.settings import Experiment, Job
-from learner.metadata.checkpoint_metadata import NoCheckpoint
-from learner.metadata.final_weights import RECEIVED, read_final_weights, write_received
+from learner.metadata.checkpoint_metadata import NoCheckpoint, checkpoint_files
+from learner.metadata.final_weights import (
+    RECEIVED,
+    read_final_weights,
+    sha256_of,
+    write_received,
+)
 from overlay.identity.ids import short
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Offer, Want
@@ -84,6 +91,9 @@ class MissedRuns:
             raise FetchFailed("this run's checkpoint cannot be read") from None
         if not _may_share(metadata.job, posted):
             raise FetchFailed("this run had other settings")
+        outcome = self._local.run_table.final_outcome_of(version)
+        if outcome is not None and not await _is_final(memoryview(weights), outcome):
+            raise FetchFailed("this run's final model is not stored here")
         return version, Blob(metadata.round, metadata.layout, 0, weights)
 
     def received(self, wanted: Experiment) -> str:
@@ -94,20 +104,56 @@ class MissedRuns:
     async def fetch(self, name: str, *, max_bytes: int) -> bool:
         """Ask the neighbours for the model of the run `name`, and store it. Returns whether it has
         arrived. Raises OSError."""
-        local = self._local
         posted = self._board.posted
-        if posted is None or not posted.job.experiment.number or why_not_shared(posted.job):
+        if posted is None:
             return False
-        leader = posted.brief()["author"]
-        for peer in sorted(local.overlay.links, key=lambda peer: (peer != leader, peer)):
-            is_able = peer in local.overlay.links and not local.ignores(peer)
-            if not is_able or local.overlay.version_of(peer) < EXPERIMENTS_SINCE:
-                continue
+        for peer in self._donors(posted):
             if (download := await self._download(peer, posted, name, max_bytes)) is not None:
                 wanted = replace(posted.job.experiment, run=name)
                 await trio.to_thread.run_sync(write_received, self._path_of(wanted), *download)
                 return True
         return False
+
+    @contextlib.asynccontextmanager
+    async def fetched_final(self, version: str, outcome: Outcome) -> AsyncIterator[Path | None]:
+        """Fetch the final model of a run that has ended here, into a file for this block. None if
+        no neighbour has given a model with the outcome's hash. Raises OSError."""
+        path = self._stored_at(f"{RECEIVED}final")
+        try:
+            download = await self._download_final(version, outcome)
+            if download is not None:
+                await trio.to_thread.run_sync(write_received, path, *download)
+            yield None if download is None else path
+        finally:
+            remove(path)
+
+    async def _download_final(
+        self, version: str, outcome: Outcome
+    ) -> tuple[str, memoryview] | None:
+        posted = self._board.posted
+        stored = self._local.run_table.get(job_key(version))
+        if posted is None or not stored:
+            return None
+        experiment = job_from_json(stored, source="the run's job").experiment
+        if experiment.number != posted.job.experiment.number:
+            return None
+        max_bytes = checkpoint_files(self._stored_at(version))[0].stat().st_size
+        for peer in self._donors(posted):
+            download = await self._download(peer, posted, experiment.run, max_bytes)
+            if download is not None and await _is_final(download[1], outcome):
+                return download
+        return None
+
+    def _donors(self, posted: PostedJob) -> Iterator[str]:
+        """Yield the neighbours to ask, each while it has a link."""
+        local = self._local
+        if not posted.job.experiment.number or why_not_shared(posted.job):
+            return
+        leader = posted.brief()["author"]
+        for peer in sorted(local.overlay.links, key=lambda peer: (peer != leader, peer)):
+            is_able = peer in local.overlay.links and not local.ignores(peer)
+            if is_able and local.overlay.version_of(peer) >= EXPERIMENTS_SINCE:
+                yield peer
 
     async def _download(
         self, peer: str, posted: PostedJob, name: str, max_bytes: int
@@ -145,6 +191,11 @@ class MissedRuns:
 
     def _path_of(self, wanted: Experiment) -> Path:
         return self._stored_at(f"{RECEIVED}{wanted.number}-{digest_of(str(wanted))}")
+
+
+async def _is_final(weights: memoryview, outcome: Outcome) -> bool:
+    sha256 = await trio.to_thread.run_sync(sha256_of, weights, outcome.shared_ranges)
+    return sha256 == outcome.shared_sha256
 
 
 def _may_share(text: str, posted: PostedJob) -> bool:

@@ -37,6 +37,7 @@ from daemon.job.state.messages import (
 )
 from daemon.job.state.neighbours import View
 from daemon.job.state.progress import Progress
+from daemon.job.state.run_table import RunTable
 from daemon.job.state.site_sizes import SiteSizes
 from daemon.job.state.sites import Sites
 from daemon.job.state.status_keeper import Scope, StatusKeeper
@@ -103,6 +104,7 @@ class LocalPeer:
         self.doing = self.status.doing
         self.gate = Gate(self.is_recipient)
         self.contribution = Contribution(store, self._sees_older_trainer)
+        self.run_table = RunTable(store)
         self.approvals = MemberApprovals(store, self.able_to_sum)
         self.rounds = RoundLog(store, self.report)
         self.sent = sent

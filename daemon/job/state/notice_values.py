@@ -11,7 +11,7 @@ import json
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Annotated, Generic, TypeVar
 
 import msgspec
 
@@ -73,6 +73,26 @@ def _decode_round_count(text: str) -> int:
 
 
 ROUND_COUNT: Codec[int] = Codec(str, _decode_round_count)
+
+
+def _decode_share(text: str) -> float:
+    if not re.fullmatch(r"0\.[0-9]{3}|1\.000", text):
+        raise ValueError("no share")
+    return float(text)
+
+
+SHARE: Codec[float] = Codec("{:.3f}".format, _decode_share)
+MAX_SCORES = 24
+MAX_NAME_LENGTH = 60  # of a metric
+MetricName = Annotated[str, msgspec.Meta(max_length=MAX_NAME_LENGTH)]
+
+
+class Scores(msgspec.Struct, frozen=True):
+    """What the model with this hash scores on so many held-out `records`, 0 if not known."""
+
+    shared_sha256: Annotated[str, msgspec.Meta(max_length=64)]
+    records: Annotated[int, msgspec.Meta(ge=0, le=sizes.MAX_RECORDS)]
+    metrics: Annotated[dict[MetricName, float], msgspec.Meta(max_length=MAX_SCORES)]
 
 
 def _decode_pace(text: str) -> Pace:

@@ -75,6 +75,10 @@ STATEMENT = _declare(
 FINAL = _declare("final", values.HASHES_OR_WORD, is_stored=True)
 # In how many of its rounds no partner has used a member's update. It is posted with FINAL.
 UNMIXED = _declare("unmixed", values.ROUND_COUNT, is_stored=True)
+# A member's scores of the final model of a script's run, after `gossipctl sites --show`.
+SCORES = _declare("scores", values.json_codec(values.Scores), is_stored=True, reveals_metrics=True)
+# The share of a member's time in steps. It is its last notice about a script's run.
+STEPS_SHARE = _declare("steps-share", values.SHARE, is_stored=True)
 # How many steps a member takes in a round by the clock.
 PACE = _declare("pace", values.STEPS_PER_ROUND)
 # Why a peer does not train, and why it is slow (`learner.job.reasons`).

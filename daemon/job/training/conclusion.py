@@ -23,7 +23,10 @@ from daemon.job.posting.final_models import FinalModels
 from daemon.job.record.statements import OLDER
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.round.counter import RoundCounter
+from daemon.job.scripts.last_complete import LastComplete
+from daemon.job.scripts.owners import RunOwners
 from daemon.job.state.metric_drops import collapse_warning
+from daemon.job.state.run_table import Outcome
 from daemon.job.state.status_keeper import Scope
 from daemon.job.training.ending import Ending
 from daemon.job.training.retention import trim_earlier_runs
@@ -34,6 +37,14 @@ from learner.protocol.messages import (
 )
 
 TAKEN = "the model is that of peers that have ended separately, with more training"
+NOT_SAVED = (
+    "the daemon could not save this run's final model, so save it in your script; gossipctl status"
+    " says why"
+)
+LAST_COMPLETE = (
+    "the model of round {round} is the last that all owners have trained:"
+    " gossipctl model export --last-complete FILE {run}"
+)
 
 
 class Conclusion:
@@ -51,6 +62,8 @@ class Conclusion:
         checkpoints: Checkpoints,
         final_models: FinalModels,
         one_model: OneModel,
+        owners: RunOwners,
+        last_complete: LastComplete,
         round_lock: trio.Lock,
         stage: Scope,
         folder: Path,
@@ -70,6 +83,8 @@ class Conclusion:
         self._checkpoints = checkpoints
         self._final_models = final_models
         self._one_model = one_model
+        self._owners = owners
+        self._last_complete = last_complete
         self._round_lock = round_lock
         self._stage = stage
 
@@ -94,20 +109,33 @@ class Conclusion:
             await trim_earlier_runs(self._local, self._folder)
         final = await self._one_model.post()
         self._local.contribution.on_end(final.sha256)
-        final_figures.see_model(final.sha256)
+        final_figures.see_model(final)
         if job.trains_script:
-            done = reason or f"{progress.position.round} of {job.training.rounds} rounds are done"
-            if self._exchange.is_joint or self._local.ends_with_merge(job):
-                await self._one_model.until_confirmed()
-            if differences := self._final_models.differences(job):
-                done = f"{done}; {differences}"
-            if progress.health.drops:
-                done = f"{done}; {collapse_warning(progress.health.drops).text}"
-            report = TimeReport(self._local, job, has_plan=self._has_plan())
-            for line in filter(None, [*report.last_lines(), self._final_models.participation()]):
-                await self._learner.call(TellScript("say", line), ScriptTold)
-            await self._learner.call(TellScript("finish", done), ScriptTold)
+            await self._finish_script(reason)
         self._report_end(reason)
+
+    async def _finish_script(self, reason: str) -> None:
+        """Complete the run's record, and give the script its last lines."""
+        job = self._job
+        progress = self._local.progress
+        why_withheld = self._owners.post()
+        if self._exchange.is_joint or self._local.ends_with_merge(job):
+            await self._one_model.until_confirmed()
+        await self._owners.enter()
+        self._last_complete.on_end()
+
+        done = reason or f"{progress.position.round} of {job.training.rounds} rounds are done"
+        if differences := self._final_models.differences(job):
+            done = f"{done}; {differences}"
+        if progress.health.drops:
+            done = f"{done}; {collapse_warning(progress.health.drops).text}"
+        report = TimeReport(self._local, job, has_plan=self._has_plan())
+        lines = [*report.last_lines(), self._final_models.participation(), why_withheld]
+        if (outcome := self._local.run_table.outcome_of(self._run)) is not None:
+            lines += _warnings_of(outcome, self._run)
+        for line in filter(None, lines):
+            await self._learner.call(TellScript("say", line), ScriptTold)
+        await self._learner.call(TellScript("finish", done), ScriptTold)
 
     async def follow_prevailing_model(self) -> None:
         """Take each model that prevails over this peer's final one, until cancelled."""
@@ -163,3 +191,15 @@ class Conclusion:
             for peer, state in states
             if (state.run, state.state) == (self._run, "finished alone")
         }
+
+
+def _warnings_of(outcome: Outcome, run: str) -> list[str]:
+    """List what a script's owner has to know before using the run's model."""
+    lines = []
+    if outcome.absences:
+        lines.append(f"this run is incomplete: {outcome.absences}")
+    if outcome.last_complete_round is not None:
+        lines.append(LAST_COMPLETE.format(round=outcome.last_complete_round, run=run))
+    if not outcome.is_saved:
+        lines.append(NOT_SAVED)
+    return lines

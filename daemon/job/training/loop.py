@@ -38,6 +38,8 @@ from daemon.job.round.counter import RoundCounter
 from daemon.job.round.paces import Paces
 from daemon.job.round.rounds import Rounds
 from daemon.job.round.work import Work
+from daemon.job.scripts.last_complete import LastComplete
+from daemon.job.scripts.owners import RunOwners
 from daemon.job.state.round_result import RoundResult
 from daemon.job.training import preparation
 from daemon.job.training.bootstrap import (
@@ -95,6 +97,7 @@ class Loop:
         ledger: Ledger,
         paces: Paces,
         final_models: FinalModels,
+        owners: RunOwners,
         round_lock: trio.Lock,
     ) -> None:
         """`round_lock` is held during each round and during the merge."""
@@ -119,6 +122,7 @@ class Loop:
         history = start.history
         self._last = history[-1] if history else RoundResult()
         self._best = BestModel(local, learner, start.folder, job.training.best_by)
+        self._last_complete = LastComplete(local, learner, owners, job=job, folder=start.folder)
         self._monitors = Monitors(
             local,
             job=job,
@@ -168,6 +172,8 @@ class Loop:
             checkpoints=self._checkpoints,
             final_models=self._final_models,
             one_model=self._one_model,
+            owners=owners,
+            last_complete=self._last_complete,
             round_lock=self._round_lock,
             stage=start.stage,
             folder=start.folder,
@@ -201,6 +207,7 @@ class Loop:
             if (result := await self._round(before + 1)) is not None:
                 completed = progress.position.round if progress.position.round > before else None
                 await self._best.see(result)
+                await self._last_complete.after_round(result.round)
                 await self._checkpoints.end_round(completed, span=result.round - before)
         progress.position.rejoin()
         self._ledger.release()

@@ -43,6 +43,7 @@ from daemon.job.round.counter import RoundCounter
 from daemon.job.round.modes import exchange_of
 from daemon.job.round.paces import Paces
 from daemon.job.round.stalls import WatchedLearner
+from daemon.job.scripts.owners import RunOwners
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.sums.transfers import SHARE
 from daemon.job.training.bootstrap import (
@@ -134,6 +135,7 @@ class Run:
         self.checkpoints = Checkpoints(local, learner, job=job)
         self._report_start()
         self.ledger = Ledger(local, learner, run=run, job=job, owner=start.owner)
+        self._owners = RunOwners(local, notices, job)
         self._loop = Loop(
             setup,
             start,
@@ -144,6 +146,7 @@ class Run:
             ledger=self.ledger,
             paces=Paces(local, notices, job, run),
             final_models=final_models,
+            owners=self._owners,
             round_lock=self._round_lock,
         )
 
@@ -174,6 +177,7 @@ class Run:
         from its checkpoint: the others are at an earlier round, or return to a job that was
         finished without them."""
         self._nursery.start_soon(self._watched.watch)
+        self._nursery.start_soon(self._owners.follow)
         try:
             await mark_if_new(self._local.store, self._folder.parents[1], self.run, self._job)
             await self._loop.train()

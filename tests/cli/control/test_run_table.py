@@ -37,7 +37,7 @@ def test_the_table_has_what_differs_and_the_final_metrics():
         "  4           3  a     0.3       2  finished              –       –           –",
         "  5           –  1     0.3       1  replaced, round 6     –       –           –",
         "",
-        "* the script's evaluate has not seen this run's final model",
+        "* run 2: not seen",
         "curves: gossipctl metrics RUN RUN --plot FILE.png",
         "model:  gossipctl model export FILE RUN",
         "",

@@ -11,7 +11,7 @@ import torch
 
 from cli import gossipctl
 from daemon.control.errors import RpcError
-from daemon.job.monitors.run_table import TABLE
+from daemon.job.state.run_table import TABLE
 from gossipd.script.runs import Location, RunRequest
 from gossipd.system.channels import wait_readable
 from learner.job.reading import job_from_table
@@ -27,7 +27,8 @@ def current_run(monkeypatch):
     """Peers in memory have no control socket, at which a script could ask for its run."""
 
     def locate(request, hello):
-        return Location(run=JOBS[Path(request.socket).parent].run)
+        job = JOBS.get(Path(request.socket).parent)
+        return Location(run=job.run if job else "")
 
     monkeypatch.setattr(RunRequest, "locate", locate)
     yield
@@ -51,8 +52,11 @@ def script_of(peer, scale=1.0, **options):
     return Script(
         peer.config.data_dir,
         model,
-        evaluate=lambda: {"dice": scale * float(model["w"][0])},
-        **{"after": lambda peer, _: peer.report(speed=7.0), **options},
+        **{
+            "evaluate": lambda: {"dice": scale * float(model["w"][0])},
+            "after": lambda peer, _: peer.report(speed=7.0),
+            **options,
+        },
     )
 
 

@@ -25,6 +25,7 @@ NO_CHOICE = (
         (topics.FINAL, MERGING, "merging"),
         (topics.FINAL, FinalHashes(A, B, 30), f"{A} {B} 30"),
         (topics.UNMIXED, 0, "0"),
+        (topics.STEPS_SHARE, 0.875, "0.875"),
         (topics.PACE, Pace(4, 12, 9), "4 12 9"),
         (topics.REASON, "paused", "paused"),
         (topics.DEPUTIES, {"a": "c2VhbGVk"}, '{"a": "c2VhbGVk"}'),
@@ -45,7 +46,16 @@ def test_a_value_has_its_released_text(topic, value, text):
 @pytest.mark.parametrize("text", ["-1", "9" * 5000, "[" * 5000, '{"name": null}'], ids=range(4))
 def test_a_malformed_text_has_no_value(text):
     checked = (topics.FIGURES, topics.RECORDS, topics.STATEMENT, topics.PACE, topics.DEPUTIES)
-    for topic in (*checked, topics.UNMIXED, topics.SITES, topics.PROGRAM, JOBS, DEFAULTS):
+    for topic in (
+        *checked,
+        topics.SCORES,
+        topics.STEPS_SHARE,
+        topics.UNMIXED,
+        topics.SITES,
+        topics.PROGRAM,
+        JOBS,
+        DEFAULTS,
+    ):
         assert topic.value_of(text) is None
     assert topics.END.value_of(text) in (None, ABSTAINS)
     assert topics.READY.value_of(text) == ReadyFlags()

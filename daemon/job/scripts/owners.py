@@ -1,0 +1,194 @@
+"""Enter into a run's record who has trained it, who was missing, and why.
+
+The *owners* of a run are the members that have trained it, those whose scripts were expected
+(`expected`), and the owners of the run before. A member stops being one when it is revoked or
+blocked, withdraws, or is dropped from the member table.
+
+Rules kept here:
+- an owner is *missing* if its updates were used in less than MIN_SHARE of the rounds that any owner
+  has trained. So one lost exchange marks no run;
+- the owners are fixed at the run's end. What they tell later still completes their entries, until
+  the next run begins;
+- a score counts only if it is of the same model as this peer's.
+"""
+
+from __future__ import annotations
+
+import msgspec
+import trio
+
+from daemon.job.posting.final_models import FinalModels, Rounds
+from daemon.job.posting.notices import Notices
+from daemon.job.scripts.scores import SharedScores
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.run_table import Owner, is_in_table, last_owners
+from daemon.job.state.topics import REASON, SCORES, SCRIPT, STATEMENT, STEPS_SHARE, UNMIXED
+from learner.job import reasons
+from learner.job.settings import Job
+from overlay.wire.records import State as MemberState
+
+MIN_SHARE = 0.9  # a guess. Without an owner's last third, its classes lose 13 points
+MAX_OWNERS = 200  # overflow rule: the missing ones are entered first
+# A guess at how much later than this peer the others have evaluated their final models.
+LAST_NOTICES_S = 5.0
+HAS_LEFT = "its daemon has stopped"
+IS_AWAY = "its daemon does not answer"
+WAS_ALONE = "its updates reached no partner"
+CAME_LATE = "it has joined late, or was away for a while"
+
+
+class RunOwners:
+    """The owners of one run. It does nothing for a job without a table of runs."""
+
+    def __init__(self, local: LocalPeer, notices: Notices, job: Job) -> None:
+        self._local = local
+        self._notices = notices
+        self._job = job
+        self._run = local.progress.run
+        self._final_models = FinalModels(local, notices)
+        self._scores = SharedScores(local, notices)
+        self._earlier_names = {owner.peer: owner.name for owner in last_owners(local.run_table)}
+        self._reasons: dict[str, str] = {}  # the last one of each member while rounds went on
+
+    def are_all_training(self) -> bool:
+        """Whether all owners have trained this run, and still do."""
+        local = self._local
+        members = local.members
+        trained = self._trained()
+        return not local.progress.ending.has_script_ended and all(
+            peer in trained
+            and local.overlay.members.is_live(peer)
+            and peer not in members.left_out
+            and peer not in members.ended
+            and not local.view.lost_for_s(peer)
+            for peer in self._owners() - {local.overlay.my_id}
+        )
+
+    def post(self) -> str:
+        """Tell the others what this peer has to say of its finished run. Returns why its scores are
+        withheld against its owner's choice, or ''."""
+        if not is_in_table(self._job):
+            return ""
+        why_withheld = self._scores.post(self._job)
+        share = self._local.progress.time_use.whole.share
+        if share is not None or self._notices.read(STEPS_SHARE, self._run).get(self._me) is None:
+            self._notices.publish(STEPS_SHARE, share or 0.0, run=self._run, at_once=True)
+        return why_withheld
+
+    async def enter(self) -> None:
+        """Enter the owners of the finished run, after a short wait for what they have to say."""
+        if not is_in_table(self._job):
+            return
+        with trio.move_on_after(LAST_NOTICES_S):
+            while self._are_notices_due():
+                await self._local.news()
+        self._update(self._owners())
+
+    async def follow(self) -> None:
+        """Note the members' reasons, and complete the record after the end, until cancelled."""
+        local = self._local
+        seen: object = None
+        min_records = local.min_records
+        while is_in_table(self._job):
+            if local.progress.position.round and not local.progress.state.is_finished:
+                self._reasons |= self._current_reasons()
+            topics = (STATEMENT, UNMIXED, SCORES, STEPS_SHARE)
+            versions = [self._notices.version(topic.name) for topic in topics]
+            if local.progress.state.is_finished and versions != seen:
+                seen = versions
+                self._update(set())
+            if local.min_records != min_records:
+                min_records = local.min_records
+                self._scores.post(self._job)
+            await local.news()
+
+    @property
+    def _me(self) -> str:
+        return self._local.overlay.my_id
+
+    def _trained(self) -> set[str]:
+        return {notice.peer for notice in self._notices.about(STATEMENT.name, self._run)}
+
+    def _owners(self) -> set[str]:
+        local = self._local
+        table = local.overlay.members
+        expected = {notice.peer for notice in self._notices.about(SCRIPT.name, "")}
+        expected |= self._earlier_names.keys()
+        expected -= local.progress.withdrawals.keys()
+        members = {
+            peer
+            for peer in expected
+            if table.get(peer) is not None and peer not in table.revocations
+        }
+        return {peer for peer in members if not local.ignores(peer)} | self._trained() | {self._me}
+
+    def _are_notices_due(self) -> bool:
+        """Whether a member has its final model, and has yet to `post`. Only releases that post
+        UNMIXED do that."""
+        local = self._local
+        ending = self._notices.read(UNMIXED, self._run).keys() & local.other_learners()
+        posted = self._notices.read(STEPS_SHARE, self._run).keys()
+        return bool(ending - posted - local.members.left_out)
+
+    def _current_reasons(self) -> dict[str, str]:
+        codes = self._notices.read(REASON, self._run) | dict(self._local.progress.withdrawals)
+        return {peer: reasons.text_of(code, ()) for peer, code in codes.items()}
+
+    def _update(self, peers: set[str]) -> None:
+        """Complete the stored entries. If there are none yet, make them for `peers`."""
+        local = self._local
+        outcome = local.run_table.outcome_of(self._run)
+        if outcome is None or not outcome.shared_sha256 or not (outcome.owners or peers):
+            return
+        counts = self._final_models.rounds_by_member()
+        new = [Owner(peer=peer, name=self._name_of(peer)) for peer in peers]
+        owners = [self._counted(owner, counts) for owner in outcome.owners or new]
+        most = max(
+            *(owner.rounds for owner in owners), *(own.trained for own in counts.values()), 0
+        )
+        scores = self._notices.read(SCORES, self._run)
+        shares = self._notices.read(STEPS_SHARE, self._run)
+        for owner in owners:
+            self._judge(owner, counts.get(owner.peer), needed=MIN_SHARE * most)
+            owner.steps_share = shares.get(owner.peer) or owner.steps_share
+            shown = scores.get(owner.peer)
+            if shown is not None and shown.shared_sha256 == outcome.shared_sha256:
+                owner.metrics = shown.metrics
+                owner.records = shown.records
+            elif shown is None:  # its owner may have taken them back
+                owner.metrics = {}
+                owner.records = 0
+        owners.sort(key=lambda owner: (not owner.missing, owner.name, owner.peer))
+        local.run_table.change_outcome(self._run, owners=owners[:MAX_OWNERS])
+
+    def _name_of(self, peer: str) -> str:
+        is_known = self._local.overlay.members.get(peer) is not None
+        name = self._local.name_of(peer)
+        return name if is_known else self._earlier_names.get(peer, name)
+
+    def _counted(self, owner: Owner, counts: dict[str, Rounds]) -> Owner:
+        """Return a copy with the rounds that are known by now. This peer's own steps are in its
+        model, also if no partner has got them."""
+        if (count := counts.get(owner.peer)) is None:
+            return msgspec.structs.replace(owner)
+        rounds = count.trained if owner.peer == self._me else count.trained - (count.alone or 0)
+        return msgspec.structs.replace(owner, rounds=max(owner.rounds, rounds))
+
+    def _judge(self, owner: Owner, count: Rounds | None, *, needed: float) -> None:
+        """Say whether an owner is missing. One that is about to end has not told all its rounds."""
+        ending = self._final_models.training() | self._final_models.merging()
+        is_short = owner.rounds < needed
+        owner.is_pending = is_short and owner.peer in ending and not owner.missing
+        if not is_short or owner.is_pending:
+            owner.missing = ""
+        elif not owner.missing:
+            was_alone = count is not None and count.trained >= needed
+            owner.missing = WAS_ALONE if was_alone else self._why_missing(owner.peer)
+
+    def _why_missing(self, peer: str) -> str:
+        table = self._local.overlay.members
+        has_ended = peer in self._final_models.posted()
+        if peer in self._reasons or has_ended or table.is_live(peer):
+            return (self._reasons | self._current_reasons()).get(peer, CAME_LATE)
+        states = {member.record.peer_id: member.state for member in table.members()}
+        return HAS_LEFT if states.get(peer) is MemberState.LEFT else IS_AWAY

@@ -1,0 +1,212 @@
+"""The stored table of the runs that a job's training scripts have trained at this peer.
+
+Rules kept here:
+- a run gets the next row when it first trains here. No row is ever deleted, so its number stays;
+- an unfinished run that goes on as a later version of the job stays in its row;
+- a run has one record: its job, and once it has ended its `Outcome`. Every command, method and page
+  reads that. It is in the store, so it outlives the checkpoints;
+- what a full disk has refused is kept in memory, and written as soon as there is room.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+from typing import Any, Protocol
+
+import msgspec
+
+from daemon.job.state.contribution import read_tally
+from daemon.storage.job_store import JobStore
+from daemon.storage.store import StoreFailed
+from learner.job.sections.experiment import Experiment
+from learner.job.settings import Job
+from learner.metadata.model_figures import Figures
+from learner.metadata.totals import has_totals
+
+MAX_NAMED = 3  # owners in a sentence
+# In the store.
+TABLE = "script runs"
+SHOWS_SCORES = "shows scores"  # the owner's consent (`daemon.job.scripts.scores`)
+
+
+class Readable(Protocol):
+    """A store, or a `RunTable`, which also knows what is not written yet."""
+
+    def get(self, key: str, default: str = "") -> str:
+        """Return the value of a key."""
+
+
+class Row(msgspec.Struct):
+    """One run. It is small, because all rows are written again when one is added."""
+
+    versions: list[str]  # the ids of the job's versions that have trained it, the oldest first
+    identity: str  # see `identity_of`
+
+
+class Owner(msgspec.Struct, kw_only=True):
+    """An owner's part in a run (`daemon.job.scripts.owners`)."""
+
+    peer: str
+    name: str
+    rounds: int = 0  # in which its update was used
+    missing: str = ""  # why these are too few, if they are
+    is_pending: bool = False  # it has not told all its rounds yet
+    steps_share: float | None = None  # of its time
+    # The scores that another owner shows, and its held-out records; 0 if these are not known.
+    metrics: dict[str, float] = {}
+    records: int = 0
+
+
+class Outcome(msgspec.Struct, kw_only=True):
+    """How a run has ended at this peer. Release 0.5.0 has the fields up to `model_sha256`."""
+
+    at: float  # Unix time
+    round: int
+    is_alone: bool
+    metrics: dict[str, float]
+    last: Figures  # the final model's evaluation; {} without one
+    is_of_earlier_model: bool = False  # the script's evaluation has not seen the final model
+    model_sha256: str = ""  # of the model with which it has ended first
+    # The final model, which may have replaced that one: the hash of all its tensors, and that of
+    # the shared ranges of its vector.
+    final_sha256: str = ""
+    shared_sha256: str = ""
+    shared_ranges: tuple[tuple[int, int], ...] = ()
+    is_saved: bool = True  # whether its checkpoint was written
+    counts: tuple[int, ...] = ()  # the held-out groups behind `last`, and those of each class
+    reported: tuple[str, ...] = ()  # the `metrics` that the script has reported after the end
+    earlier_metrics: dict[str, int] = {}  # the rounds of those that are older than the last one
+    owners: list[Owner] = []
+    last_complete_round: int | None = None  # see `daemon.job.scripts.last_complete`
+
+    @property
+    def scores(self) -> dict[str, float]:
+        """The `metrics` that are of the final model."""
+        names = () if self.is_of_earlier_model else {*self.last.get("figures", ()), *self.reported}
+        return {name: value for name, value in self.metrics.items() if name in names}
+
+    @property
+    def is_complete(self) -> bool | None:
+        """Whether no owner was missing; None if that is not known."""
+        if any(owner.missing for owner in self.owners):
+            return False
+        is_known = self.owners and not any(owner.is_pending for owner in self.owners)
+        return True if is_known else None
+
+    @property
+    def absences(self) -> str:
+        """Say who was missing, and why; '' if no owner was."""
+        missing = [owner for owner in self.owners if owner.missing]
+        clauses = [
+            f"{owner.name} took part in {owner.rounds or 'none'} of {self.round} rounds"
+            f" ({owner.missing})"
+            for owner in missing[:MAX_NAMED]
+        ]
+        if len(missing) > MAX_NAMED:
+            clauses.append(f"{len(missing) - MAX_NAMED} more owners were missing")
+        return ", ".join(clauses)
+
+
+class RunTable:
+    """Reads and writes the records of one job's runs."""
+
+    def __init__(self, store: JobStore) -> None:
+        self._store = store
+        self._unwritten: dict[str, str] = {}
+
+    def get(self, key: str, default: str = "") -> str:
+        """See `Readable`."""
+        text = self._unwritten.get(key)
+        return self._store.get(key, default) if text is None else text
+
+    def put(self, values: dict[str, str]) -> None:
+        """Write these values, and those that were refused before. This blocks for about 1 ms."""
+        self._unwritten = self._unwritten | values
+        if self._unwritten:
+            with contextlib.suppress(StoreFailed):  # the store reports it
+                self._store.put(self._unwritten)
+                self._unwritten = {}
+
+    def outcome_of(self, run: str) -> Outcome | None:
+        """See the function `outcome_of`."""
+        return outcome_of(self, run)
+
+    def final_outcome_of(self, run: str) -> Outcome | None:
+        """Return a version's outcome if its stored model must have that one's hash."""
+        outcome = self.outcome_of(run)
+        if outcome is None or not outcome.shared_sha256:
+            return None
+        tally = read_tally(self._store, run)
+        return None if tally is not None and tally.is_replaced else outcome
+
+    def change_outcome(self, run: str, **changes: Any) -> None:
+        """Change some fields of a version's outcome, if it has one."""
+        row = row_of(read_rows(self), run)
+        if row is not None and (outcome := read_outcome(self, row)) is not None:
+            changed = msgspec.structs.replace(outcome, **changes)
+            if changed != outcome:
+                self.put({outcome_key(row.versions[0]): encoded(changed)})
+
+
+def is_in_table(job: Job) -> bool:
+    """Whether the job's runs get rows. Those of a study have answers instead."""
+    return job.trains_script and job.trains and not has_totals(job)
+
+
+def identity_of(experiment: Experiment) -> str:
+    """Return a hash that all versions of one run share; '' for a run outside of an experiment."""
+    if not experiment.number:
+        return ""
+    text = json.dumps([experiment.number, experiment.run, experiment.config], sort_keys=True)
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+
+def job_key(run: str) -> str:
+    """Where the store has the job of a run that may have no checkpoint to hold it."""
+    return f"record job {run}"
+
+
+def outcome_key(run: str) -> str:
+    """Where the store has the Outcome of the run whose first version is `run`."""
+    return f"record outcome {run}"
+
+
+def read_rows(store: Readable) -> list[Row]:
+    """Read the table. The first row has the number 1."""
+    return msgspec.json.decode(store.get(TABLE, "[]"), type=list[Row])
+
+
+def read_outcome(store: Readable, row: Row) -> Outcome | None:
+    """Read how a run has ended; None if it has not."""
+    text = store.get(outcome_key(row.versions[0]))
+    return msgspec.json.decode(text, type=Outcome) if text else None
+
+
+def outcome_of(store: Readable, run: str) -> Outcome | None:
+    """Read how a version has ended; None if it has not, or if it has no row."""
+    row = row_of(read_rows(store), run)
+    return read_outcome(store, row) if row is not None and row.versions[-1] == run else None
+
+
+def last_owners(store: Readable) -> list[Owner]:
+    """Return the owners of the last run that has ended."""
+    outcomes = (read_outcome(store, row) for row in reversed(read_rows(store)))
+    return next((outcome.owners for outcome in outcomes if outcome is not None), [])
+
+
+def encoded(value: list[Row] | Outcome) -> str:
+    """Return the text that is stored."""
+    return msgspec.json.encode(value).decode()
+
+
+def row_of(rows: list[Row], run: str) -> Row | None:
+    """Find the row of a version that has trained here."""
+    return next((row for row in rows if run in row.versions), None)
+
+
+def last_row_like(rows: list[Row], job: Job) -> Row | None:
+    """Find the newest row whose [experiment] equals the job's."""
+    identity = identity_of(job.experiment)
+    return next((row for row in reversed(rows) if identity and row.identity == identity), None)

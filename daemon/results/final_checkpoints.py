@@ -1,0 +1,79 @@
+"""Make sure that a finished run's checkpoint has its final model, before that is given out.
+
+A full disk or a damaged file leaves an earlier checkpoint as the newest. A model is final only if
+its shared weights have the hash in the run's record (`daemon.job.state.run_table`). Otherwise it is
+fetched from a partner, or refused. Runs without that hash, and imported models, are not checked.
+"""
+
+from __future__ import annotations
+
+import trio
+
+from daemon.control.errors import Code, RpcError
+from daemon.job.local_job import LocalJob
+from daemon.job.processes.programs import ask
+from daemon.job.state.run_table import Outcome
+from daemon.job.training.checkpoint_folders import checkpoint_dir
+from gossipd.messages import Message
+from learner.metadata.checkpoint_metadata import checkpoint_files
+from learner.metadata.final_weights import has_final_weights
+from learner.programs import ProgramFailed
+from learner.questions import RepairCheckpoint
+
+NOT_SAVED = (
+    "the final model of run {run} is not stored here: the disk was full at its end, or the file is"
+    " damaged. {folder} has only an earlier state. {remedy}"
+)
+OF_CURRENT_RUN = "Start the daemon and the script again, which completes the run"
+OF_EARLIER_RUN = (
+    "No partner has given it. Export it at a partner, or train it anew with gossipd run --fresh"
+)
+
+
+async def is_final(job: LocalJob, run: str) -> bool:
+    """Whether a run's checkpoint has its final model. True if there is nothing to compare."""
+    outcome = job.local.run_table.final_outcome_of(run)
+    folder = checkpoint_dir(job.config.data_dir, run)
+    if outcome is None or (outcome.is_saved and not checkpoint_files(folder)):  # it was deleted
+        return True
+    return await trio.to_thread.run_sync(
+        has_final_weights, folder, outcome.shared_sha256, outcome.shared_ranges
+    )
+
+
+async def make_final(job: LocalJob, run: str) -> None:
+    """Repair a run's checkpoint if it lacks the final model. Raises RpcError (unknown_run)."""
+    async with job.checkpoint_reader:
+        if await is_final(job, run):
+            return
+        outcome = job.local.run_table.final_outcome_of(run)
+        # The current run's learner writes to the same folder, and catches up by itself.
+        if outcome is not None and run != job.run and await _repair(job, run, outcome):
+            job.local.run_table.change_outcome(run, is_saved=True)
+            return
+    raise RpcError(Code.UNKNOWN_RUN, why_not_final(job, run))
+
+
+def why_not_final(job: LocalJob, run: str) -> str:
+    """Tell the owner that a run's final model is missing, and what to do."""
+    remedy = OF_CURRENT_RUN if run == job.run else OF_EARLIER_RUN
+    return NOT_SAVED.format(run=run, folder=checkpoint_dir(job.config.data_dir, run), remedy=remedy)
+
+
+async def _repair(job: LocalJob, run: str, outcome: Outcome) -> bool:
+    """Ask the partners for the model, and save it. Raises RpcError."""
+    folder = checkpoint_dir(job.config.data_dir, run)
+    if not checkpoint_files(folder):  # only a checkpoint has the names of the tensors
+        return False
+    try:
+        async with job.missed_runs.fetched_final(run, outcome) as received:
+            if received is None:
+                return False
+            question = RepairCheckpoint(
+                str(folder), str(received), outcome.round, list(outcome.shared_ranges)
+            )
+            await ask(question, nice=job.config.learner.nice)
+    except (ProgramFailed, OSError) as error:
+        message = Message.of(error).prefixed(f"the final model of run {run} cannot be stored: ")
+        raise RpcError(Code.UNKNOWN_RUN, message) from None
+    return True

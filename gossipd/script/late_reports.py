@@ -1,0 +1,40 @@
+"""Send the daemon what a script reports after its run's end, when it has left the learner."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from gossipd.client import ControlError, Target, call
+from gossipd.script.losses import ReportedMetrics
+from gossipd.script.terminal import say
+
+MAX_NAME_LENGTH = 60  # as in a turn
+
+
+class LateReports:
+    """Sends the first value of each metric. So a later evaluation, of other weights or on test
+    records, does not replace that of the final model."""
+
+    def __init__(self, target: Target, run: Callable[[], str]) -> None:
+        """`run` returns the id of the script's run."""
+        self._target = target
+        self._run = run
+        self._sent: set[str] = set()
+
+    def send(self, figures: Mapping[str, Any]) -> None:
+        """Raises as `ReportedMetrics.add`."""
+        new = ReportedMetrics()
+        new.add({name: value for name, value in figures.items() if name not in self._sent})
+        values = new.take()
+        self._sent.update(values)
+        metrics = {
+            name[:MAX_NAME_LENGTH]: value for name, value in values.items() if math.isfinite(value)
+        }
+        if not metrics:
+            return
+        try:
+            call(self._target, "script.report", {"run": self._run(), "metrics": metrics})
+        except ControlError as error:
+            say(f"the run's record lacks the final values of {', '.join(metrics)}: {error}")
