@@ -123,7 +123,7 @@ class MessageCode:
                 bounds = _floats(changes.bounds, len(changes.weights.units) // 2).reshape(2, -1)
             tracker = None if changes.tracker is None else self.sparse.decode(changes.tracker)
             weights = self.sparse.decode(changes.weights)
-        except (ValueError, msgspec.DecodeError):
+        except (ValueError, msgspec.DecodeError, RecursionError):  # the last for deep nesting
             return None
         return Message(weights, torch.from_numpy(exact), tracker, bounds)
 

@@ -136,7 +136,14 @@ def with_nan(payload):
     return msgspec.msgpack.encode(msgspec.structs.replace(changes, weights=weights))
 
 
-@pytest.mark.parametrize("damage", [lambda _: b"", lambda payload: payload[:-9], with_nan])
+def with_deep_nesting(payload):
+    """Append a fifth element to the array of four."""
+    return b"\x95" + payload[1:] + b"\x91" * 12_000 + b"\x00"
+
+
+@pytest.mark.parametrize(
+    "damage", [lambda _: b"", lambda payload: payload[:-9], with_nan, with_deep_nesting]
+)
 def test_a_damaged_message_is_left_out(planned, damage):
     peers = build(planned())
     models, messages = messages_of(peers)
