@@ -121,6 +121,8 @@ class PlannedExchange(GossipExchange):
         if not self._payload:
             raise LearnerError("job", f"round {command.round} cannot be mixed: it has no message")
         payloads = split(payload, command.sizes)
+        if len(payloads) != len(command.senders):
+            raise LearnerError("job", f"round {command.round} needs one message for each sender")
         own = command.own_place or 0
         judged = None
         if command.judged in command.senders:

@@ -275,6 +275,20 @@ async def test_a_named_topology_keeps_its_neighbours_and_compresses(peers):
 
 
 @pytest.mark.long
+async def test_copies_are_mixed_beside_a_script_that_has_ended(peers):
+    network = Network(
+        lines_of("abcd", 0.05), rounds=6, gossip={"topology": "ring"}, plan={"bits": 2}
+    )
+    first, *_, last = network.owners
+    last.steps_left = STEPS
+    async with peers() as start:
+        await network.train(start)
+        assert [len(owner.peer.learners) for owner in network.owners] == [1] * 4
+        assert [row["mixed"] for row in first.rows] == [2] * 6
+        assert float(first.peer.model()[0]) > 0.7 * 6 * STEPS
+
+
+@pytest.mark.long
 async def test_a_blocked_member_gets_no_message(peers):
     network = Network(lines_of("abc"), rounds=16, training={"min_peers": 2})
     first, second, blocked = network.owners

@@ -16,8 +16,9 @@ Rules kept here:
 - jobs with a robust rule ignore lags. Without its idle honest partners, or without its own model,
   a peer could have a majority of Byzantine messages;
 - peers before IDLE_SINCE announce no lag, and count as active;
-- `gossip.wire` topk and sparse have no earlier messages to compare with. Unless the graph is
-  complete, idle peers take the mean of all their partners, and keep their usual weight.
+- a round that mixes copies (`gossip.wire` topk and sparse, or a plan) has no earlier messages to
+  compare with. Unless the graph is complete, idle peers take the mean of all their partners, and
+  keep their usual weight.
 """
 
 from __future__ import annotations
@@ -109,8 +110,8 @@ class LockstepLags:
         self._previous: dict[int, OwnMessage] = {}
         self._keeps_until = 0  # a round; messages take memory only while peers are idle
 
-    def on_model_replaced(self) -> None:
-        """Forget the earlier messages, which do not belong to the new model."""
+    def forget_messages(self) -> None:
+        """The model has changed without `weigh`, so the earlier messages do not belong to it."""
         self._previous.clear()
 
     def on_trained(self, trained: Trained) -> None:
@@ -163,9 +164,12 @@ class LockstepLags:
             gathered = self._weighed(
                 number, gathered, stepped, own_message=own_message, previous=previous
             )
-        if number < self._keeps_until:
+        if number < self._keeps_until and not self._mixes_copies(gathered):
             self._previous[fragment] = own_message
         return gathered
+
+    def _mixes_copies(self, gathered: Gathered) -> bool:
+        return self._job.gossip.sends_changes or gathered.bases is not None
 
     def _weighed(
         self,
@@ -183,7 +187,7 @@ class LockstepLags:
         fresh = {peer: gathered.weights[peer] for peer in stepped if stepped[peer] == newest}
         if is_complete(self._local, number):
             return mean_of(gathered, fresh, with_own=not is_behind)
-        if self._job.gossip.sends_changes:
+        if self._mixes_copies(gathered):
             return mean_of(gathered, stepped, with_own=False) if is_behind else gathered
 
         earlier: dict[str, Payload] = {}

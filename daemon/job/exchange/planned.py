@@ -434,8 +434,11 @@ class PlannedExchange(RoundExchange):
     def _weigh(self, trained: Trained, gathered: Gathered) -> Gathered:
         """In a joint round, all members give each message the same weight. Members without steps
         have none."""
-        if not self._decision.is_joint:
+        if self.turn is None:
             return super()._weigh(trained, gathered)
+        if not self._decision.is_joint:
+            return super()._weigh(trained, self._with_forms(gathered))
+        self._lags.forget_messages()
         local = self._local
         me = local.overlay.my_id
         notes = {peer: local.view.announced(peer, trained.round) for peer in gathered.received}

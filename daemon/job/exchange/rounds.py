@@ -239,7 +239,7 @@ class RoundExchange:
         if self._copies is not None:
             self._copies.on_model_replaced()
         self._edges.on_model_replaced()
-        self._lags.on_model_replaced()
+        self._lags.forget_messages()
 
     def on_rounds_skipped(self, rounds: int) -> None:
         """Skipped rounds do not bring the next try of a slow connection nearer."""
@@ -301,7 +301,7 @@ class RoundExchange:
         copies, which need the changes of all later rounds."""
         if self._copies is None:
             self._outbox.on_model_replaced()
-            self._lags.on_model_replaced()
+            self._lags.forget_messages()
         else:
             self.on_model_replaced()
 

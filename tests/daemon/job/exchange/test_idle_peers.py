@@ -166,6 +166,23 @@ def test_a_claim_to_be_idle_changes_nothing_in_other_jobs_and_rounds(sections):
     assert lags.weigh(round, gathered) is gathered
 
 
+def test_a_message_is_compared_only_between_two_rounds_without_copies(monkeypatch):
+    monkeypatch.setattr("daemon.job.exchange.idle_peers.is_complete", lambda local, number: False)
+    claim = Announce("run", LAST, MIX, 2, lag=1)
+    local = SimpleNamespace(
+        view=SimpleNamespace(announced=lambda peer, number: claim),
+        overlay=SimpleNamespace(graph=SimpleNamespace(topology=SimpleNamespace(period=1))),
+    )
+    lags = LockstepLags(local, job_of("AAAI", "ring"))
+    compared = []
+    for number, bases in enumerate([None, None, ("copy",), None, None], 2):
+        gathered = Gathered({"b": Received(number, bytearray(4))}, {"b": 0.25}, 0.75, bases=bases)
+        round = Trained(number, Outgoing(bytearray(4)), 0.0, is_cut_off=False)
+        lags.on_trained(round)
+        compared.append(len(lags.weigh(round, gathered).earlier))
+    assert compared == [0, 1, 0, 0, 1]
+
+
 def test_differences_leave_out_buffers_and_messages_that_are_not_finite():
     mine = torch.full((2,), 9.0)
     mixture = Mixture(torch.ones(2), (0.5,))
