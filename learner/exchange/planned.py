@@ -9,6 +9,7 @@ A round without a joint model or copies of the neighbours is that of `GossipExch
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import cached_property
 
@@ -23,6 +24,7 @@ from learner.exchange.neighbour_copies import NeighbourCopies, Sent
 from learner.exchange.peer import GossipExchange
 from learner.exchange.wire_format import split
 from learner.protocol.channel import Received
+from learner.protocol.messages import Message, OfferMerge
 from learner.protocol.rounds import OWN_COPY, Encode, Mix, RunLocal
 
 
@@ -33,6 +35,7 @@ class PlannedExchange(GossipExchange):
     _message: Vector | None = None  # from the round's steps until `encode`
     _payload = NO_PAYLOAD  # from then until the mixing
     _sent_base = ""  # of the changes in it
+    _is_last = False  # whether it is the run's last message
     _is_model_new = True  # it may be the same at all members, as the first weights are
     _may_be_joint = False  # else its digest would be computed in vain
 
@@ -79,6 +82,12 @@ class PlannedExchange(GossipExchange):
         self._is_model_new = True
         self._may_be_joint = False
 
+    def serving(self, command: Message) -> AbstractContextManager[None]:
+        """A merge frees the copies, because scripts may end a run before its last round."""
+        if isinstance(command, OfferMerge):
+            self._copies.clear()
+        return super().serving(command)
+
     def snapshot(self, round: int) -> Vector:
         return self._round.snapshot(round, copy=False, span=self._span)
 
@@ -94,6 +103,7 @@ class PlannedExchange(GossipExchange):
         if message is None:
             raise LearnerError("job", f"round {command.round} has no message to encode")
         self._message = None
+        self._is_last = command.is_last
         row = first_row(message)
         changes = None
         if command.bits and command.copy:
@@ -146,6 +156,8 @@ class PlannedExchange(GossipExchange):
             completed = self._copies.apply(
                 sent, round=command.round, joint_base=self.base, judged=judged
             )
+            if self._is_last:
+                self._copies.clear()
         self._may_be_joint = command.bases is None
         self.forget()
         self._algorithm.trainer.check()

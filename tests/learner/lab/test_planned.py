@@ -1,16 +1,21 @@
 """Compressed changes in the laboratory: of a joint model, and of the neighbours' copies."""
 
+import dataclasses
+
 import msgspec
 import pytest
 import torch
 
 from learner.aggregation.pieces import first_row
 from learner.algorithms.joint import START
+from learner.errors import LearnerError
 from learner.exchange.joint_model import JointModel
 from learner.exchange.neighbour_copies import NeighbourCopies, Sent
+from learner.exchange.planned import PlannedExchange
 from learner.exchange.planned_messages import Changes
 from learner.lab import Conditions, build, run
-from learner.protocol.rounds import OWN_COPY
+from learner.protocol.messages import OfferMerge
+from learner.protocol.rounds import OWN_COPY, Encode, Mix, RunLocal
 
 GRAPHS = ["complete", "ring"]  # with a joint model, and with copies
 WEIGHTS = 2 * 600 + 600 + 600 * 2 + 2
@@ -164,3 +169,31 @@ def test_changes_of_a_copy_that_is_not_here_get_no_weight(planned):
     done = copies.apply(sent, round=1, joint_base=base)
     assert (done.rejected, done.weights) == ((), (0.5, 0.5, 0))
     assert copies.names.keys() == {OWN_COPY, "b"}
+
+
+def after_steps(job, *, is_last=False):
+    """Return an exchange that has encoded changes of its copy, and its mixing with their echo."""
+    algorithm = build(job).groups[0]
+    exchange = PlannedExchange(job, algorithm, part=0)
+    command = RunLocal(1, is_planned=True)
+    exchange.prepare(command)
+    algorithm.trainer.begin(1)
+    exchange.hand_over(exchange.snapshot(1), command, 1)
+    base, payload = exchange.encode(Encode(1, 2.0, is_last, exchange.base))
+    mix = Mix(1, 0.5, (0.5,), senders=("b",), sizes=(len(payload),), bases=(base,))
+    return exchange, mix, payload
+
+
+def test_a_message_without_a_sender_is_refused(planned):
+    exchange, mix, payload = after_steps(planned("ring"))
+    with pytest.raises(LearnerError, match="one message for each sender"):
+        exchange.apply(dataclasses.replace(mix, sizes=2 * mix.sizes), (payload, payload))
+
+
+@pytest.mark.parametrize("is_last", [False, True])
+def test_the_last_round_or_the_merge_frees_the_copies(planned, is_last):
+    exchange, mix, payload = after_steps(planned("ring"), is_last=is_last)
+    exchange.apply(mix, (payload,))
+    assert bool(exchange.copy_names) != is_last
+    with exchange.serving(OfferMerge(0)):
+        assert not exchange.copy_names
