@@ -192,7 +192,7 @@ class PlannedExchange(RoundExchange):
         decision = self._decide(await self._hear_conditions())
         self._barrier_s = trio.current_time() - began
 
-        is_last = self._number == self._job.training.rounds
+        is_last = self._number == self._last_round
         command = Encode(self._number, decision.bits, is_last, copy_in(decision.form))
         encoded, message = await self._learner.call(command, Encoded)
         if decision.is_joint:

@@ -71,7 +71,9 @@ class Patience:
         elif number - self._best_at >= self._rounds and not self._progress.ending.ends_at:
             pace_s = self._progress.results.pace_s
             rounds = math.ceil(NOTICE_SPREAD_S / pace_s) if pace_s else 0
-            self._propose(number + max(MIN_ROUNDS, rounds))
+            # A plan fixes each turn, and the overlap into it, before the turn ahead of it begins.
+            planned_rounds = 2 * (result.span - 1)
+            self._propose(number + max(MIN_ROUNDS, rounds) + planned_rounds)
         return Verdict()
 
     def _propose(self, last_round: int) -> None:

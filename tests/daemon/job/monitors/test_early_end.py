@@ -58,6 +58,16 @@ def test_patience_begins_anew_with_a_lower_loss():
     assert not progress.ending.ends_at
 
 
+def test_a_proposal_leaves_the_turns_whole_that_a_plan_has_fixed():
+    progress = Progress()
+    local = SimpleNamespace(progress=progress, touch=lambda: None)
+    patience = Patience(local, Training(patience=3), can_evaluate=True)
+    plan = {"bits": 2.0, "rounds": 3, "overlap": 29, "slowest": None}
+    for number in (3, 6):
+        patience.add(RoundResult(number, test_loss=0.5, plan=plan))
+    assert progress.ending.ends_at == 6 + 2 * 3  # the turn that has begun, and its overlap
+
+
 def halves(number, choosing, groups=40):
     """A round whose loss on all records falls, whatever it does on those that choose."""
     return RoundResult(number, test_loss=1 / number, choosing={"loss": choosing, "groups": groups})
