@@ -44,7 +44,8 @@ MIN_EXCHANGES = 25
 class Workload:
     """What a run exchanges: its `weights`, which take `whole_bytes` in a whole message, and the
     length of its `rounds`. If it `can_overlap`, a plan may have overlap, and if it also `can_span`,
-    several rounds between two exchanges."""
+    several rounds between two exchanges. Unless it `counts_steps`, the clock or the data end a
+    round, which may then have far more than `round_steps`."""
 
     weights: int
     whole_bytes: int
@@ -52,6 +53,7 @@ class Workload:
     rounds: int
     can_overlap: bool
     can_span: bool = True
+    counts_steps: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +87,7 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
     if is_quick or round_s < NO_STEPS_S or workload.whole_bytes < MIN_MESSAGE_BYTES:
         return Plan()
 
-    work_s = max(whole_work_s, *(owner.work_s for owner in owners))
+    work_s = max(owner.work_s or owner.whole_work_s for owner in owners)
     step_s = round_s / workload.round_steps
     # Bits a weight and second.
     speeds = [8 * owner.rate / workload.weights for owner in owners]
@@ -106,7 +108,7 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
             break
 
     wanted_s = max(free_s, min(longest_s, ENOUGH_BITS / min(speeds)))
-    transfer_s = _at_floors(wanted_s, speeds, steps)
+    transfer_s = _at_floors(wanted_s, speeds, steps if workload.counts_steps else math.inf)
     # A quick owner does not fill the wait for a slow one, whose line has to carry that too.
     fitting = (min(speed * transfer_s, max(ENOUGH_BITS, speed * free_s)) for speed in speeds)
     bits = tuple(round(min(MAX_BITS, own_bits), 2) for own_bits in fitting)
@@ -123,7 +125,7 @@ def last_bits(bits: float) -> float:
     return min(MAX_BITS, max(ENOUGH_BITS, 2 * bits))
 
 
-def _at_floors(transfer_s: float, speeds: Sequence[float], steps: int) -> float:
+def _at_floors(transfer_s: float, speeds: Sequence[float], steps: float) -> float:
     """Lengthen the time of a transfer until the bits for so many steps reach their floors."""
     own_floor = min(MIN_OWN_BITS * steps, ENOUGH_BITS)
     mean_floor = min(MIN_MEAN_BITS * steps, ENOUGH_BITS)

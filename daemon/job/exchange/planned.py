@@ -46,6 +46,7 @@ from daemon.job.exchange.inbox import Gathered, Unfit, check_fit
 from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
 from daemon.job.exchange.line_rates import KEPT, PROBE, LineRates
 from daemon.job.exchange.rounds import RoundExchange
+from daemon.job.exchange.work_time import WorkTime
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import Conditions, Note
 from daemon.job.state.trust import SIZE
@@ -85,7 +86,12 @@ class PlannedExchange(RoundExchange):
         self._learner = setup.learner
         self._has_plan = setup.has_plan
         self._workload = Workload(
-            setup.configured.fragment_values, size, training.local_steps, training.rounds, False
+            setup.configured.fragment_values,
+            size,
+            training.local_steps,
+            training.rounds,
+            can_overlap=False,
+            counts_steps=not (training.round_s or training.local_epochs),
         )
         self._rates = LineRates(setup.local.overlay, run=setup.run, message_bytes=size)
         self._number = 0  # of the exchange that the turn leads to
@@ -100,8 +106,8 @@ class PlannedExchange(RoundExchange):
         self._copy_names: Mapping[str, str] = {}
         self._follows_plan = False
         self._steps_s: deque[float] = deque(maxlen=KEPT)
-        self._work_s: deque[float] = deque(maxlen=KEPT)  # of exchanges with changes
-        self._whole_work_s: deque[float] = deque(maxlen=KEPT)
+        self._work = WorkTime()  # of exchanges with changes
+        self._whole_work = WorkTime()
         self._encode_s = 0.0
         self._barrier_s = 0.0
 
@@ -219,8 +225,13 @@ class PlannedExchange(RoundExchange):
             return await mix(self._with_forms(gathered), counts=counts)
 
         averaged = await super().average(trained, mix_in_form)
-        work_s = self._whole_work_s if self._form in (GOSSIP, WHOLE) else self._work_s
-        work_s.append(self._encode_s + averaged.mixed.seconds)
+        work_s = self._encode_s + averaged.mixed.seconds
+        if self._form in (GOSSIP, WHOLE):
+            self._whole_work.add(work_s)
+            self._work.on_unused()
+        else:
+            self._work.add(work_s)
+            self._whole_work.on_unused()
         self._base = averaged.mixed.base
         self._copy_names = averaged.mixed.copy_names
         return averaged
@@ -284,12 +295,12 @@ class PlannedExchange(RoundExchange):
             base,
             group_digest([me, *partners]),
             median_low(self._steps_s or [0.0]),
-            median_low(self._work_s or [0.0]),
+            self._work.seconds,
             {short(peer): rate for peer, rate in self._rates.of(partners).items()},
             self._follows_plan,
             {short(peer): name for peer, name in copies.items()},
             self._decision.wants_copies,
-            median_low(self._whole_work_s or [0.0]),
+            self._whole_work.seconds,
         )
         self._send_conditions(self._local.overlay.links)
 

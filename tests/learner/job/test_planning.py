@@ -1,7 +1,15 @@
 import pytest
 
 from learner.job.defaults import as_submitted
-from learner.job.planning import MAX_STEPS, MIN_OWN_BITS, Owner, Plan, Workload, plan_exchange
+from learner.job.planning import (
+    ENOUGH_BITS,
+    MAX_STEPS,
+    MIN_OWN_BITS,
+    Owner,
+    Plan,
+    Workload,
+    plan_exchange,
+)
 from learner.job.reading import job_from_json, job_from_table
 from learner.schema import SchemaError
 
@@ -67,6 +75,16 @@ def test_changes_stay_if_their_arithmetic_is_quicker_than_a_whole_exchange():
     plan, share = planned(100, 100, work_s=2.5, whole_s=0.5)
     assert (plan.bits, plan.rounds) == ((3.0, 3.0), 3)
     assert share > 0.85
+
+
+def test_a_slow_whole_exchange_does_not_count_as_the_time_for_changes():
+    usual = planned(100, 100, 100, 100, work_s=0.3, whole_s=0.2)
+    assert planned(100, 100, 100, 100, work_s=0.3, whole_s=3.0) == usual
+
+
+def test_rounds_of_an_unknown_number_of_steps_get_enough_bits():
+    workload = Workload(WEIGHTS, 5 * WEIGHTS, 10, 100, can_overlap=False, counts_steps=False)
+    assert plan_exchange(workload, [Owner(5.0, 0.3, 30 * MBIT)] * 4).bits == (ENOUGH_BITS,) * 4
 
 
 def test_a_short_run_keeps_its_exchanges_and_some_jobs_only_compress():
