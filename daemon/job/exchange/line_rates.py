@@ -5,13 +5,16 @@ Rules kept here:
   `rate` × t bytes takes about t, and a plan that follows the rates settles at that;
 - the median of the last transfers counts, so one hiccup changes no plan;
 - before a partner's first message, a *probe* of zeros stands in for it. A whole model could take
-  longer than a hundred steps.
+  longer than a hundred steps;
+- a limited line lets a short *burst* pass at once, so changes can make it look quick. If a whole
+  message has then shown that it is not, such transfers raise the rate only after ever longer waits.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
+from dataclasses import dataclass
 from statistics import median
 
 import trio
@@ -30,6 +33,14 @@ GROWTH = 4
 PROBE_S = 0.25
 MAX_PROBE_S = 5.0
 SHORTEST_S = 1e-4  # a clock may not tick during a transfer
+FIRST_IGNORED_BURSTS = 20  # a guess; it doubles after each wrong rate
+
+
+@dataclass(slots=True)
+class _Line:
+    rates: deque[float]
+    bursts: int = 0  # since the last whole message
+    ignored_bursts: int = 0  # so many of them do not count
 
 
 class LineRates:
@@ -39,27 +50,38 @@ class LineRates:
         """`message_bytes` is the size of a whole message."""
         self._overlay = overlay
         self._run = run
+        self._whole_bytes = message_bytes
         self._max_probe_bytes = min(message_bytes, MAX_PROBE_BYTES)
-        self._rates: dict[str, deque[float]] = {}
+        self._lines: dict[str, _Line] = {}
 
     def of(self, peers: Iterable[str]) -> dict[str, float]:
         """Return the rates of those peers that have one."""
-        return {peer: median(self._rates[peer]) for peer in peers if peer in self._rates}
+        return {peer: median(self._lines[peer].rates) for peer in peers if peer in self._lines}
 
     def add(self, peer: str, size_bytes: int, duration_s: float) -> None:
         """Record a transfer. A peer's first one counts for all that are kept."""
         rate = max(1.0, size_bytes / max(duration_s, SHORTEST_S))  # a message may be empty
-        self._rates.setdefault(peer, deque([rate] * KEPT, maxlen=KEPT)).append(rate)
+        line = self._lines.setdefault(peer, _Line(deque([rate] * KEPT, maxlen=KEPT)))
+        known_rate = median(line.rates)
+        if size_bytes >= self._whole_bytes:
+            if line.bursts > line.ignored_bursts and 2 * rate < known_rate:
+                line.ignored_bursts = 2 * line.ignored_bursts or FIRST_IGNORED_BURSTS
+            line.bursts = 0
+        elif duration_s < PROBE_S and rate > known_rate:
+            line.bursts += 1
+            if line.bursts <= line.ignored_bursts:
+                return
+        line.rates.append(rate)
 
     def forget(self, peer: str) -> None:
         """A neighbour has left. It may return over another line."""
-        self._rates.pop(peer, None)
+        self._lines.pop(peer, None)
 
     async def probe(self, peers: Iterable[str]) -> None:
         """Measure the peers that have no rate yet, all at the same time."""
         async with trio.open_nursery() as nursery:
             for peer in peers:
-                if peer not in self._rates:
+                if peer not in self._lines:
                     nursery.start_soon(self._probe, peer)
 
     def provide(self, stream: str) -> Blob:

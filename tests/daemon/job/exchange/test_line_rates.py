@@ -1,0 +1,29 @@
+"""The measured rates of the partners' lines."""
+
+from daemon.job.exchange.line_rates import LineRates
+
+WHOLE_BYTES = 130_000
+RATE = 100_000
+
+
+def rounds_with_whole_messages(duration_s):
+    """Send changes unless the measured rate carries a whole message in half a second."""
+    rates = LineRates(None, run="run", message_bytes=WHOLE_BYTES)
+    rates.add("b", WHOLE_BYTES, WHOLE_BYTES / RATE)
+    found = []
+    for number in range(100):
+        size = 10_000
+        if WHOLE_BYTES / rates.of("b")["b"] < 0.5:
+            size = WHOLE_BYTES
+            found.append(number)
+        rates.add("b", size, duration_s(size))
+    return found
+
+
+def test_bursts_of_a_limited_line_lead_to_whole_messages_ever_more_rarely():
+    found = rounds_with_whole_messages(lambda size: max(0.001, size / RATE - 0.1))
+    assert found == [2, 3, 26, 27, 70, 71]
+
+
+def test_a_line_that_has_become_quick_is_noticed_at_once():
+    assert rounds_with_whole_messages(lambda size: size / (100 * RATE)) == list(range(2, 100))
