@@ -94,10 +94,12 @@ class Script(Enum):
 
 @dataclass(frozen=True, slots=True)
 class TurnDone:
-    """The script has sent `done`. A turn without steps has nothing to offer."""
+    """The script has sent `done`. A turn without steps has nothing to offer. The next turn is
+    shorter by the `borrowed` steps, and so is the lag, whose steps belong to it."""
 
     has_steps: bool
     ends: bool = False
+    borrowed: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,7 +151,8 @@ def handle(state: State, event: Event, steps: int) -> Transition:
             phase = Phase.ENDING if event.ends else Phase.OFFERING
             if not event.has_steps:
                 phase = _AFTER_VERDICT[phase]
-            return replace(state, phase=phase, rounds_done=state.round), []
+            lag = max(0, state.lag - event.borrowed)
+            return replace(state, phase=phase, rounds_done=state.round, lag=lag), []
         case Received():
             model = event.model
             if model is None or model.version == state.model_version:

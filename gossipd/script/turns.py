@@ -249,7 +249,7 @@ class Turns:
             done = self.local.end_turn(self._attachment)
             self._connection.send("done", ends=ends, samples=samples, **done)
             has_steps = done["steps"] > 0
-        self._handle(TurnDone(has_steps, ends))
+        self._handle(TurnDone(has_steps, ends, self.steps.borrowed))
         self._wait_for_learner()
 
     def _wait_for_turn(self) -> bool:

@@ -74,6 +74,12 @@ def test_a_mixed_model_is_applied_when_the_lag_is_over(lag, steps, event, waits,
     assert state.held == (None if effects else event)
 
 
+@pytest.mark.parametrize(("lag", "borrowed", "left"), [(29, 0, 29), (29, 8, 21), (3, 8, 0)])
+def test_borrowed_steps_shorten_the_lag(lag, borrowed, left):
+    state, _ = handle(State(Phase.TRAINING, lag=lag), TurnDone(True, borrowed=borrowed), 0)
+    assert state.lag == left
+
+
 def test_a_script_that_stops_within_its_lag_gets_the_held_model():
     state, _ = handle(State(Phase.EXCHANGING, lag=2), MIXED, 1)
     state, _ = handle(state, Script.WAITS, 1)
