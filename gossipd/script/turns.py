@@ -368,7 +368,12 @@ class Turns:
         say(
             f"layers were unfrozen: all that is trained takes part from round {self._peer.round} on"
         )
+        # The turn begins anew. The steps of an overlap still count, or the run would get longer.
+        overlap_steps = self.steps.position_in_turn() if self._is_planned else 0
         self._handle(Script.GREW)
+        if self._is_attached:
+            self.steps.borrowed = overlap_steps
+            self._count_round()
 
     def _attach_again(self) -> None:
         """Without a daemon, train alone until the next attempt."""

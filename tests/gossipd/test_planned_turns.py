@@ -59,6 +59,35 @@ def test_a_script_that_follows_no_plan_keeps_its_count_of_steps(learner, script,
     one.ended()
 
 
+def test_the_steps_of_an_overlap_count_when_layers_are_unfrozen(learner, training, folder):
+    def train():
+        model = nn.Linear(1, 1)
+        model.bias.requires_grad_(False)
+        peer = gossipd.attach(model)
+        seen = []
+        while not peer.finished:
+            seen.append(peer.steps_done)
+            model.bias.requires_grad_(len(seen) > 4)
+            model.weight.data += 1
+            peer.step()
+        return seen
+
+    script = training(train)
+    options = {"local_steps": 4, "rounds": 2, "algorithm": "dpsgd", "guard": False}
+    learner.configure(**options)
+    planned_round(learner, 1, overlap=3)
+    assert isinstance(learner.ask(RunLocal(2, is_planned=True))[0], Failed)
+    assert learner.ask(AwaitScript())[0].kind == "anew"
+    following = LearnerThread(folder)
+    following.configure(resume=True, **options)
+    learner.close()
+    following.ask(AwaitScript())
+    planned_round(following, 2)
+    following.finish()
+    assert script.ended() == list(range(8))
+    following.close()
+
+
 def test_a_checkpoint_during_an_exchange_keeps_the_rounds_of_its_turn(learner, script, folder):
     one = script(steps=6)
     learner.configure(rounds=9, algorithm="dpsgd")
