@@ -21,12 +21,12 @@ from learner.programs import ProgramFailed
 from learner.questions import RepairCheckpoint
 
 NOT_SAVED = (
-    "the final model of run {run} is not stored here: the disk was full at its end, or the file is"
-    " damaged. {folder} has only an earlier state. {remedy}"
+    "the final model of run {run} is not in {folder}: the disk was full at its end, or the file is"
+    " damaged. {remedy}"
 )
 OF_CURRENT_RUN = "Start the daemon and the script again, which completes the run"
 OF_EARLIER_RUN = (
-    "No partner has given it. Export it at a partner, or train it anew with gossipd run --fresh"
+    "It could not be fetched. Export it at a partner, or train it anew with gossipd run --fresh"
 )
 
 

@@ -6,7 +6,7 @@ final model. It lies beside the checkpoints, as `gossipctl model export` would w
 Rules kept here:
 - it is the model after the first round that ends without an owner. Keeping the one before would
   take a copy in every round;
-- it is deleted when all train again, and when the run ends without a missing owner.
+- it is deleted at the end if no owner was missing, or if all have trained the last round.
 """
 
 from __future__ import annotations
@@ -49,8 +49,6 @@ class LastComplete:
             return
         were_all_training = self._were_all_training
         self._were_all_training = self._owners.are_all_training()
-        if self._were_all_training and not were_all_training:
-            self._delete()
         has_stopped = were_all_training and not self._were_all_training
         if has_stopped and number <= MIN_SHARE * self._job.training.rounds:
             try:
@@ -65,7 +63,7 @@ class LastComplete:
         table = self._local.run_table
         if (outcome := table.outcome_of(self._run)) is None:
             return
-        if not any(owner.missing for owner in outcome.owners):
+        if self._were_all_training or not outcome.absences:
             self._delete()
         with contextlib.suppress(OSError, ValueError, KeyError):  # there is no such model
             number = json.loads(read_metadata(self._path)[EXPORTED])["round"]

@@ -167,9 +167,9 @@ async def test_a_lost_final_checkpoint_is_fetched_from_a_partner_or_refused(peer
         assert (await exported(a, tmp_path, run=first)).tolist() == [94.0] * 4
         lose_final(a, second)
         lose_final(b, second)
-        with pytest.raises(RpcError, match="No partner has given it"):
+        with pytest.raises(RpcError, match="could not be fetched"):
             await exported(a, tmp_path, run=second)
-        with pytest.raises(RpcError, match="No partner has given it"):
+        with pytest.raises(RpcError, match="could not be fetched"):
             await a.call("script.fetch_model", name="fold1", max_bytes=16)
         assert not list(a.config.data_dir.glob("checkpoints/received*"))
 
