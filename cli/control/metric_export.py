@@ -22,8 +22,10 @@ if TYPE_CHECKING:
 PAGE = 5000  # rounds in one answer
 BATCH = 1000  # metrics in one request to MLflow, its limit; and 100 parameters
 MAX_PARAMETERS, MAX_VALUE = 100, 6000
-MAX_NAME = 250
+MAX_NAME = 250  # in MLflow, of a metric, a parameter or a run
 MAX_FOLDER = 100  # characters of ASCII
+# Windows takes a file with such a name for a device, whatever its ending.
+WINDOWS_DEVICE = re.compile(r"(?i)(?<![^/])(con|prn|aux|nul|com\d|lpt\d)(?= *(\.|/|$))")
 
 
 class MissingLibrary(Exception):
@@ -157,7 +159,7 @@ def to_mlflow(
         client = MlflowClient()
         known = client.get_experiment_by_name(experiment)
         where = known.experiment_id if known else client.create_experiment(experiment)
-        run = client.create_run(where, run_name=name, tags={"peer": peer}).info.run_id
+        run = client.create_run(where, run_name=name[:MAX_NAME], tags={"peer": peer}).info.run_id
         for start in range(0, len(parameters), MAX_PARAMETERS):
             client.log_batch(run, params=parameters[start : start + MAX_PARAMETERS])
         for start in range(0, len(metrics), BATCH):
@@ -169,26 +171,34 @@ def to_mlflow(
 
 
 def mlflow_names(names: Iterable[str]) -> dict[str, str]:
-    """How these names are written in MLflow, which accepts letters, digits, '/_-.: ' and normal
-    paths (mlflow.utils.validation). Different names stay different: of two that would become
-    equal, the one that MLflow accepts as it is keeps its name."""
-    written = {name: _accepted(name) for name in names}
-    taken = {name for name, accepted in written.items() if name == accepted}
-    for name, accepted in written.items():
+    """How these names are written in MLflow. They are the same on every system, because its server
+    may run on Windows, and keep each name as a file there.
+
+    Different names stay different, also if case is ignored. Of two that would become equal, the
+    one that MLflow accepts as it is keeps its name."""
+    accepted = {name: _accepted(name) for name in names}
+    written = {}
+    taken = set()
+    for name in sorted(accepted, key=lambda name: name != accepted[name]):
+        candidate = accepted[name]
         number = 1
-        while name != accepted and written[name] in taken:
+        while candidate.casefold() in taken:
             number += 1
-            written[name] = f"{accepted[: MAX_NAME - 10]}-{number}"
-        taken.add(written[name])
-    return written
+            candidate = f"{accepted[name][: MAX_NAME - 10]}-{number}"
+        taken.add(candidate.casefold())
+        written[name] = candidate
+    return {name: written[name] for name in accepted}
 
 
 def _accepted(name: str) -> str:
-    accepted = re.sub(r"[^/\w.\- :]", "_", name)[:MAX_NAME]
+    """On Windows, MLflow accepts letters, digits and '/_-. ' in normal paths, of which no part ends
+    with a space or a dot (mlflow.utils.validation)."""
+    accepted = re.sub(r"[^/\w.\- ]", "_", name)[:MAX_NAME]
     is_normal = accepted not in ("", ".") and posixpath.normpath(accepted) == accepted
-    if is_normal and not accepted.startswith(("/", "..")):
-        return accepted
-    return accepted.replace("/", "_").lstrip(".") or "_"
+    if not is_normal or accepted.startswith(("/", "..")):
+        accepted = accepted.replace("/", "_").lstrip(".") or "_"
+    accepted = WINDOWS_DEVICE.sub(r"\g<0>_", accepted)[:MAX_NAME]
+    return re.sub(r"[ ./]$|[ .](?=/)", "_", accepted)
 
 
 def _samples(rows: list[StoredRound]) -> Iterator[tuple[StoredRound, str, float]]:

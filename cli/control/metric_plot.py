@@ -31,6 +31,12 @@ PANEL_INCHES = (4.5, 3.2)
 LEGEND_LINE_INCHES = 0.22
 CHARACTER_INCHES = 0.085
 MAX_DOTS = 30  # a line with more points gets no markers
+MAX_PANELS = 12  # unless the user names the metrics
+# Longer texts are shortened. A label begins with its run's number, so it stays unique.
+MAX_LABEL = 64
+MAX_SETTING = 28  # one key of a label, with its value
+MAX_TITLE = 40
+MAX_LEGEND_LINES = 20
 
 
 def write_picture(histories: Sequence[History], path: Path, wanted: Sequence[str]) -> None:
@@ -55,19 +61,26 @@ def draw(histories: Sequence[History], wanted: Sequence[str] = ()) -> Figure:
         raise ControlError(USAGE, message)
 
     curves = [_curves(history) for history in histories]
-    names = _panels([name for curve in curves for name in curve], wanted)
-    labels = [_plain(history.label) for history in histories]
+    all_names = _panels([name for curve in curves for name in curve], wanted)
+    names = all_names if wanted else all_names[:MAX_PANELS]
+    labels = [_legend_label(history.label) for history in histories]
     columns = min(len(names), PANELS_IN_ROW)
     rows = math.ceil(len(names) / columns)
     label_inches = 1 + CHARACTER_INCHES * max(map(len, labels))
-    width = max(columns * PANEL_INCHES[0], label_inches)
-    legend_columns = min(int(width // label_inches), len(labels))
+    legend_columns = max(
+        math.ceil(len(labels) / MAX_LEGEND_LINES),
+        min(int(columns * PANEL_INCHES[0] // label_inches), len(labels)),
+    )
+    width = max(columns * PANEL_INCHES[0], legend_columns * label_inches)
     legend_inches = LEGEND_LINE_INCHES * (1 + math.ceil(len(labels) / legend_columns))
     figure = Figure(figsize=(width, rows * PANEL_INCHES[1] + legend_inches), layout="constrained")
+    if len(names) < len(all_names):
+        figure.suptitle(f"{len(names)} of {len(all_names)} metrics; choose others with --metric")
 
     for place, name in enumerate(names, start=1):
         axes = figure.add_subplot(rows, columns, place)
-        axes.set_title(_plain(TITLES.get(name, name.removeprefix(REPORTED))))
+        title = printable(TITLES.get(name, name.removeprefix(REPORTED)))
+        axes.set_title(_without_mathematics(_shortened(title, MAX_TITLE)))
         axes.set_xlabel("round")
         axes.xaxis.set_major_locator(MaxNLocator(nbins=6, integer=True))
         axes.grid(alpha=0.3)
@@ -116,6 +129,27 @@ def _panels(names: Sequence[str], wanted: Sequence[str]) -> list[str]:
     )
 
 
-def _plain(text: str) -> str:
-    """Escape control characters, and dollar signs, which matplotlib would read as mathematics."""
-    return printable(text).replace("$", r"\$")
+def _legend_label(label: str) -> str:
+    """Shorten a label's long settings, and leave out those that have no room."""
+    first, *settings = printable(label).split(", ")
+    text = _shortened(first, MAX_SETTING)
+    for setting in settings:
+        longer = f"{text}, {_shortened(setting, MAX_SETTING)}"
+        if len(longer) > MAX_LABEL:
+            text += ", …"
+            break
+        text = longer
+    return _without_mathematics(text)
+
+
+def _shortened(text: str, length: int) -> str:
+    """Leave out the middle, because paths and names of models often differ at their ends."""
+    if len(text) <= length:
+        return text
+    half = length // 2
+    return f"{text[:half]}…{text[1 - half :]}"
+
+
+def _without_mathematics(text: str) -> str:
+    """Escape dollar signs, between which matplotlib would read mathematics."""
+    return text.replace("$", r"\$")

@@ -91,7 +91,13 @@ def test_tensorboard_reads_what_was_written(tmp_path):
 
 def test_names_are_written_as_mlflow_accepts_them():
     names = ["loss", "reported.F1: größte/val", "reported.IoU@0.5", "a//b", "a/../b"]
-    written = ["loss", "reported.F1: größte/val", "reported.IoU_0.5", "a__b", "a_.._b"]
+    written = ["loss", "reported.F1_ größte/val", "reported.IoU_0.5", "a__b", "a_.._b"]
+    assert list(mlflow_names(names).values()) == written
+
+
+def test_names_in_mlflow_are_files_that_windows_can_tell_apart():
+    names = ["aux", "val/NUL.loss", "auxiliary", "a./b ", "k", "K"]
+    written = ["aux_", "val/NUL_.loss", "auxiliary", "a_/b_", "k", "K-2"]
     assert list(mlflow_names(names).values()) == written
 
 
@@ -106,13 +112,16 @@ def test_names_that_mlflow_would_take_for_one_stay_different(names):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", ["IoU@0.5", "a//b", "a/", "../a", "/a", ".", "", "%", "x" * 300])
-def test_mlflow_accepts_every_name(name):
+@pytest.mark.parametrize("is_windows", [False, True])
+def test_mlflow_accepts_every_name(is_windows, monkeypatch):
     validation = pytest.importorskip("mlflow.utils.validation")
-    for before in ("", "reported."):
-        (written,) = mlflow_names([before + name]).values()
+    monkeypatch.setattr(validation, "is_windows", lambda: is_windows)
+    names = ["IoU@0.5", "a//b", "a/", "../a", "/a", ".", "", "%", "x" * 300]
+    names += ["F1: val", "a.", "a /b", "a/.. ", "a\\b", "x" * 249 + ".y", "x" * 249 + "/y"]
+    for written in mlflow_names([*names, *(f"reported.{name}" for name in names)]).values():
         validation._validate_metric_name(written)
         validation._validate_param(written, "1")
+        assert not any(part.endswith((" ", ".")) for part in written.split("/"))
 
 
 @pytest.mark.long

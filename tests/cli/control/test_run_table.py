@@ -100,3 +100,18 @@ def test_runs_are_drawn_with_their_labels_as_plain_text(tmp_path):
     assert (tmp_path / "curves.png").read_bytes().startswith(b"\x89PNG")
     with pytest.raises(ControlError, match="no 'iou', but: loss"):
         metric_plot.draw(histories, ["iou"])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("count", "metrics"), [(2, 1), (metric_plot.MAX_RUNS, 30)])
+def test_a_large_config_leaves_the_picture_its_ordinary_size(count, metrics):
+    pytest.importorskip("matplotlib")
+    configs = [{f"key{key}": f"{'w' * 95}{row}" for key in range(48)} for row in range(count)]
+    listed = [described(row, "n" * 64, config=config) for row, config in enumerate(configs, 1)]
+    reported = {f"{'m' * 60}{number}": 1.0 for number in range(metrics)}
+    rounds = [{"round": 1, "at": 0, "reported": reported}]
+    figure = metric_plot.draw([History("", label, None, rounds) for label in labels(listed)])
+    assert max(figure.get_size_inches()) < 18
+    legend = [text.get_text() for text in figure.legends[0].texts]
+    assert legend[1] == "2: nnnnnnnnnnn…nnnnnnnnnnnnn, key0=wwwwwwwww…wwwwwwwwwwww1, …"
+    assert figure.get_suptitle().startswith("12 of 30 metrics") == (metrics == 30)
