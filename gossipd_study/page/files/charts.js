@@ -1,15 +1,15 @@
 // Quiet line charts, each with a table of the same figures for those who cannot see them.
 
 import { fillTable, h, table } from "./elements.js";
+import { colour, newPlot } from "./plots.js";
 
 const POINTS = 400;
 const ROWS = 50; // of a table
-const colour = (name) => getComputedStyle(document.documentElement).getPropertyValue(`--${name}`).trim();
 
 export class Chart {
   // `lines`: {name: label}; rows passed to `show` have these names, and `x`.
-  constructor(parent, { title, lines, x = "round", isTime = false }) {
-    Object.assign(this, { lines, x, isTime });
+  constructor(parent, { title, lines, x = "round", isTime = false, unit = "number" }) {
+    Object.assign(this, { lines, x, isTime, unit });
     const labels = Object.values(lines);
     const legend = h(".legend.quiet", labels.length > 1 && labels.map((label) => h("span", label)));
     this.table = h("details", { ontoggle: () => this.fill() }, h("summary", "Table"), table(title, [], []));
@@ -22,29 +22,13 @@ export class Chart {
     const { Plotting, ColumnDataSource } = window.Bokeh;
     const names = Object.keys(this.lines);
     this.source = new ColumnDataSource({ data: this.columns() });
-    const plot = Plotting.figure({
-      height: 170, sizing_mode: "stretch_width", tools: "", toolbar_location: null,
-      x_axis_type: this.isTime ? "datetime" : "linear",
-      background_fill_color: colour("card"), border_fill_color: colour("card"), outline_line_color: null,
-      min_border_left: 46, min_border_right: 6,
-    });
+    const plot = newPlot({ height: 170, x: this.isTime ? "time" : "count", y: this.unit });
     names.forEach((name, place) => {
       const line_color = colour(["first", "second"][place]);
       const style = { source: this.source, line_color, line_width: place ? 2.5 : 1.8 };
       if (this.isTime) plot.step({ field: "x" }, { field: name }, "after", style);
       else plot.line({ field: "x" }, { field: name }, style);
     });
-    for (const axis of [...plot.xaxes, ...plot.yaxes]) {
-      axis.axis_line_color = axis.minor_tick_line_color = axis.major_tick_line_color = null;
-      axis.major_label_text_color = colour("quiet");
-      axis.major_label_text_font_size = "11px";
-      if (axis.ticker) axis.ticker.desired_num_ticks = 4;
-    }
-    if (this.isTime) {
-      plot.yaxes[0].ticker.min_interval = 1; // members are counted
-      Object.assign(plot.xaxes[0].formatter, { milliseconds: "%T", seconds: "%T", minsec: "%T", minutes: "%H:%M", hours: "%H:%M" });
-    }
-    for (const grid of [...plot.xgrids, ...plot.ygrids]) grid.grid_line_color = colour("grid");
     Plotting.show(plot, this.figure.querySelector(".plot"));
   }
 

@@ -6,6 +6,7 @@ import { daemon } from "./daemon.js";
 import { ask, offerCopy } from "./dialogs.js";
 import { $, fillTable, h, setText } from "./elements.js";
 import { Overlay } from "./overlay.js";
+import { loadBokeh } from "./plots.js";
 import { regularly, startView } from "./shell.js";
 import { clock, duration, percent, plural, sentence, size } from "./words.js";
 
@@ -26,15 +27,6 @@ const askStatus = startView("Operations", { onStatus: showStatus, onOpen: begin,
 const askMembers = regularly(MEMBERS_MS, showMembers);
 const askPrivacy = regularly(1000, showPrivacy);
 const redraw = regularly(CHARTS_MS, async () => showCharts());
-
-// The charts' library is large, so it comes after the first drawing.
-async function loadBokeh() {
-  for (const src of window.Bokeh ? [] : ["bokeh.min.js", "bokeh-api.min.js"]) {
-    const script = Object.assign(document.createElement("script"), { src });
-    document.head.append(script);
-    await new Promise((done) => (script.onload = script.onerror = done));
-  }
-}
 
 async function begin() {
   $("actions").hidden = daemon.isReadOnly;
@@ -77,13 +69,12 @@ function follow(event) {
   showEvents();
 }
 
-const megabytes = (bytes) => (bytes == null ? null : bytes / 1e6);
 const point = (row) => ({
   ...row,
   x: row.round,
   rate: row.round_s ? 1 / row.round_s : null,
-  sent: megabytes(row.bytes_sent),
-  received: megabytes(row.bytes_received),
+  sent: row.bytes_sent,
+  received: row.bytes_received,
 });
 
 // How many members were here when, from the events of their coming and going and today's number.
@@ -210,8 +201,8 @@ function makeCharts() {
     loss: make("Training loss", { loss: "loss" }),
     distance: make("Distance to neighbours", { consensus_distance: "distance" }),
     rate: make("Rounds a second", { rate: "rounds a second" }),
-    bytes: make("Megabytes a round", { sent: "sent", received: "received" }),
-    live: make("Members here", { members: "members" }, { isTime: true, x: "time" }),
+    bytes: make("Bytes a round", { sent: "sent", received: "received" }, { unit: "bytes" }),
+    live: make("Members here", { members: "members" }, { isTime: true, x: "time", unit: "count" }),
   };
 }
 
