@@ -136,12 +136,21 @@ def _read(directory: Directory) -> Iterator[tuple[Target, NetworkStudies | None]
 
 
 def _reports(target: Target, study: StudySummary) -> list[OfferedReport]:
-    runs = call(_about(target, study), "job.runs")["runs"]
     return [
-        {"job": study["job"], "run": run["run"], "label": f"{study['title']}, run {run['number']}"}
+        {"job": study["job"], "run": run, "label": f"{study['title']}, run {number}"}
+        for run, number in _numbers_of_reports(target, study).items()
+    ]
+
+
+def _numbers_of_reports(target: Target, study: StudySummary) -> dict[str, int | str]:
+    """Return what the commands call each run that has a report, by its id."""
+    runs = call(_about(target, study), "job.runs")["runs"]
+    has_table = any("row" in run for run in runs)
+    return {
+        run["run"]: (run.get("row") or run["run"]) if has_table else run["number"]
         for run in runs
         if run["is_finished"] or run["has_model"]
-    ]
+    }
 
 
 def _about(target: Target, study: StudySummary) -> Target:
@@ -160,12 +169,12 @@ def report(directory: Directory, job: str, run: str) -> ExportedText:
         for study in call(target, "steps.studies")["studies"]:
             if study["job"] != job or not study["run"]:
                 continue
-            if any(offered["run"] == run for offered in _reports(target, study)):
+            if number := _numbers_of_reports(target, study).get(run):
                 flags = [f"--socket={target.socket_path}", f"--job={_about(target, study).job}"]
                 words = [*flags, f"--timeout={WORK_S}", "report", run, "--output=-"]
                 text = run_program("cli.gossipctl", words, failure="the report could not be made")
                 title = "-".join(re.findall(r"\w+", study["title"].lower()))
-                return {"name": f"report-{title:.60}-{run.partition('-')[0]}.html", "text": text}
+                return {"name": f"report-{title:.60}-{number}.html", "text": text}
     raise ControlError(REFUSED, "this run has no report")
 
 

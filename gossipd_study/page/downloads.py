@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import logging
 import os
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -31,6 +32,7 @@ NAMES = {"report": "report.html", "model": "model.safetensors", "predictions": "
 OTHER_TARGETS = ("GOSSIPD_URL", "GOSSIPD_JOB")
 # The inputs of the page's form for predictions that are flags of the same name.
 FLAGS = ("site", "keep", "decimal", "dates")
+LABEL = re.compile(r"[0-9a-f-]{1,40}")  # becomes part of a file's name
 
 
 class NotMade(NotAdmitted):
@@ -51,8 +53,10 @@ class Downloads:
 
     async def make(self, kind: str, query: Mapping[str, str], folder: Path) -> tuple[Path, str]:
         """A file in `folder`, and what the owner should know of it. `query` may name the `job`
-        and a `run`; for predictions it has the `upload`, and may have the FLAGS, a `sheet`, and
-        codes for `missing` values, separated by semicolons. Raises NotAdmitted, NoUpload."""
+        and a `run`, with the `label` by which the page calls it, and may ask for the
+        `last_complete` model. For predictions it has the `upload`, and may have the FLAGS, a
+        `sheet`, and codes for `missing` values, separated by semicolons. Raises NotAdmitted,
+        NoUpload."""
         if kind not in NAMES or "\0" in "".join(query.values()):
             raise NotAdmitted(404, f"the downloads are {', '.join(NAMES)}\n")
         file = folder / NAMES[kind]
@@ -62,12 +66,19 @@ class Downloads:
             if not is_run_name(run):
                 raise NotMade("There is no such run. Choose one from the study's list.")
             runs.append(run)
-            file = file.with_stem(f"{file.stem}-run-{run.partition('-')[0]}")
+            label = query.get("label", run.partition("-")[0])
+            if not LABEL.fullmatch(label):
+                raise NotMade("A run's label is its number or its id.")
+            file = file.with_stem(f"{file.stem}-run-{label}")
         if kind == "report":
             await self._run(job, folder, "report", *runs, f"--output={file}")
             return file, ""
+        flags = []
+        if query.get("last_complete") == "true":
+            flags.append("--last-complete")
+            file = file.with_stem(f"{file.stem}-last-complete")
         model = file if kind == "model" else folder / NAMES["model"]
-        await self._run(job, folder, "model", "export", str(model), *runs)
+        await self._run(job, folder, "model", "export", *flags, str(model), *runs)
         if kind == "model":
             return file, ""
         arguments = self._records_and_flags(query)

@@ -59,7 +59,9 @@ def report(facts: Facts, now: float) -> Document:
 
     study_settings = settings.get("study", {})
     title = study_settings.get("title") or f"{settings['name']}: report"
-    about = f"Run {facts.run}, as {facts.info['name']} saw it. Written {moment(now)}."
+    row = facts.described.get("row")
+    run = f"{row} (id {facts.run})" if row else facts.run
+    about = f"Run {run}, as {facts.info['name']} saw it. Written {moment(now)}."
     if study_settings.get("contact"):
         about += f" Contact: {study_settings['contact']}"
     return Document(title, about, [section for section in sections if section.blocks])

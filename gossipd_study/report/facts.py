@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from cli.control.jobs import job as toml_of
 from cli.control.privacy import epsilons
+from cli.control.run_names import find_run, listed_runs
 from cli.printable import printable, printable_answer
 from gossipd.api.releases import has_key
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from gossipd.api.models import ModelEvaluation
     from gossipd.api.node import NodeStatus
     from gossipd.api.record import Contributions, RunRecord
+    from gossipd.api.runs import DescribedRun
     from gossipd.api.sites import SiteTable
     from gossipd.api.study import StudyResults
     from gossipd.api.training import TrainStatus
@@ -61,6 +63,7 @@ class Facts:
     picked: dict[str, str] = field(default_factory=dict)  # how each compared model was tuned
     # job.results: the statistics and the evaluation over all sites, if the job asks for them.
     answer: StudyResults = field(default_factory=unknown)
+    described: DescribedRun = field(default_factory=unknown)  # job.runs, of a script's run
 
     @property
     def settings(self) -> dict[str, Any]:
@@ -193,6 +196,8 @@ def gather(target: Target, run: str = "") -> Facts:
         if _has_joint_results(job["job"])
         else unknown(),
     )
+    if facts.is_script and (described := find_run(listed_runs(target), facts.run)):
+        facts = replace(facts, described=described)
     # Names, reasons and settings come from other machines, so escape their control characters.
     names = [name for name in Facts.__slots__ if name != "toml"]
     return replace(facts, **{name: printable_answer(getattr(facts, name)) for name in names})

@@ -71,6 +71,8 @@ def opening(facts: Facts) -> list[Block]:
 
     if facts.trains:
         blocks += warnings(facts.contributions)
+    if missing := facts.described.get("missing"):
+        blocks.append(Paragraph(f"This run is incomplete: {missing}.", is_warning=True))
     blocks += [Paragraph(text, is_warning=True) for text in _warnings(facts)]
     return blocks
 

@@ -73,7 +73,8 @@ async function open(source) {
   if (isFile) address.searchParams.delete("run");
   history.replaceState(null, "", address);
 
-  const run = model.run && `Run ${model.run.split("-")[0]}`;
+  // A script's run is not called by its version, and the file lacks its number.
+  const run = model.run && `Run ${model.obstacle ? model.run : model.run.split("-")[0]}`;
   const lead = "Its answers are for research, not for decisions about patients.";
   fill(
     $("step"),

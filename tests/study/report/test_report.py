@@ -368,7 +368,12 @@ def test_a_training_script_has_its_own_figures(answers, report):
     figures = {"accuracy": None, "test_loss": None, "samples": 0, "figures": {"dice": 0.81}}
     answers.results["model.evaluate"] |= figures
     answers.results["model.sites"]["sites"] = []
-    found = sections(report())
+    described = {"run": RUN, "versions": [RUN], "row": 7, "missing": "south took no part"}
+    answers.results["job.runs"] = {"runs": [described]}
+    text = report()
+    found = sections(text)
+    assert f"Run 7 (id {RUN}), as north saw it" in text
+    assert "This run is incomplete: south took no part." in found["Question and answer"]
     assert "trained a model with their own training scripts" in found["Methods"]
     assert "| dice | 0.81 |" in found["The joint model"]
     assert "**dice**\n\n| round | dice |" in found["Over the rounds"]
