@@ -31,6 +31,7 @@ class StudyOutline(TypedDict):
     is_closed: NotRequired[Annotated[bool, "whether only the roster's sites take part"]]
     has_model: NotRequired[Annotated[bool, "whether it trains a model"]]
     has_totals: NotRequired[Annotated[bool, "whether it computes totals over its sites"]]
+    has_run_table: NotRequired[Annotated[bool, "whether its runs are scripts', with a `row` each"]]
 
 
 class PageSite(TypedDict):

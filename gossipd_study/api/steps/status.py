@@ -23,6 +23,7 @@ from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing, in_words, missing
+from daemon.job.state.run_table import is_in_table
 from daemon.node import Node
 from gossipd.api.previews import DataMatch, FilePreview, StudyDraft
 from gossipd.api.steps import (
@@ -292,6 +293,7 @@ def study_of(job: Job) -> StudyOutline:
         "is_closed": study.closed,
         "has_model": job.trains,
         "has_totals": has_totals(job),
+        "has_run_table": is_in_table(job),
     }
 
 

@@ -7,6 +7,7 @@ import { amendingNote } from "./amending.js";
 import { daemon } from "./daemon.js";
 import { $, fill, h, heading, live, progressBar } from "./elements.js";
 import { runsCard, updateRuns } from "./runs.js";
+import { ScriptRuns } from "./script-runs.js";
 import { startView } from "./shell.js";
 import { answerStep } from "./step-answer.js";
 import { approveStep } from "./step-approve.js";
@@ -15,6 +16,7 @@ import { dataStep } from "./step-data.js";
 import { matchStep } from "./step-match.js";
 import { outcomeStep } from "./step-outcome.js";
 import { planStep } from "./step-plan.js";
+import { isScriptStep, scriptStep } from "./step-script.js";
 import { sitesStep } from "./step-sites.js";
 import { startStep } from "./step-start.js";
 import { withdrawnStep } from "./step-withdrawn.js";
@@ -38,6 +40,7 @@ const stages = live(".stack", (role, step, hasPictures) => {
 // Work that began before the page was loaded.
 const busy = live(".stack", (text) => text && progressBar(`${text} …`));
 const amending = live(".stack", (isAmending) => isAmending && amendingNote());
+const scriptRuns = new ScriptRuns();
 let shown = null;
 let node = {};
 
@@ -47,14 +50,16 @@ function unpreparedStep() {
 
 function show(isEditedElsewhere) {
   const { step, role } = study.status;
-  const make = daemon.isReadOnly && step in EDITING ? unpreparedStep : STEPS[step];
-  const isNext = shown && (shown.make !== make || (step === "answer" && shown.run !== node.job?.run));
+  const hasRunTable = Boolean(study.status.study?.has_run_table);
+  const usual = isScriptStep(node.entry) ? scriptStep : STEPS[step];
+  const make = daemon.isReadOnly && step in EDITING ? unpreparedStep : usual;
+  const isNext = shown && (shown.make !== make || (make === answerStep && shown.run !== node.job?.run));
   if (!shown || isNext || isEditedElsewhere) {
     shown = { make, run: node.job?.run, ...make() };
     fill($("step"), shown.content);
   }
   shown.update?.(node);
-  stages.show(node.entry?.joined === false && step === "wait" ? "" : role, step, study.state?.file?.kind === "pictures" || study.status.study?.needs === "pictures");
+  stages.show(hasRunTable || (node.entry?.joined === false && step === "wait") ? "" : role, step, study.state?.file?.kind === "pictures" || study.status.study?.needs === "pictures");
   amending.show(study.status.is_amending && !daemon.isReadOnly);
   busy.show(study.status.busy);
   $("step").dataset.step = step;
@@ -67,13 +72,16 @@ function show(isEditedElsewhere) {
 }
 
 $("step").before(stages, amending, busy);
-$("step").after(runsCard);
+$("step").after(scriptRuns.element, runsCard);
 study.onChange = show;
 startView("Study", {
   async onStatus(status, entry) {
     node = { ...status, entry };
     await study.refresh();
     await study.save();
-    await updateRuns(status.job?.run, study.status.step);
+    const hasRunTable = Boolean(status.job && study.status.study?.has_run_table);
+    scriptRuns.element.hidden = !hasRunTable;
+    if (hasRunTable) await scriptRuns.update(status);
+    else await updateRuns(status.job?.run, study.status.step);
   },
 });

@@ -10,7 +10,7 @@ import { listed } from "./words.js";
 /**
  * @typedef {object} Run An entry of job.runs.
  * @property {string} run
- * @property {number} number
+ * @property {number | string} number What the run is called.
  * @property {number | null} at
  * @property {boolean} is_current
  * @property {boolean} is_finished
@@ -37,8 +37,20 @@ export async function updateRuns(run, step) {
   const wanted = `${run} ${step}`;
   if (wanted === shownFor) return;
   const { runs } = await daemon.call("job.runs");
+  // A job for scripts may have arrived since the status. The next one will say so.
+  if (runs.some((/** @type {Run} */ run) => "row" in run)) return;
   runsCard.show(runs, step === "answer");
   shownFor = wanted;
+}
+
+/**
+ * Show the runs from before the job was one for scripts. The numbers now mean the rows of its
+ * table, so these runs are called by their ids, as in the terminal.
+ * @param {Run[]} runs
+ */
+export function showRunsWithoutRow(runs) {
+  runsCard.show(runs.map((run) => ({ ...run, number: run.run })), false);
+  shownFor = "";
 }
 
 /**
@@ -50,7 +62,7 @@ function drawRuns(runs, hasAnswerAbove) {
   const isOnlyHere = (run) => !run.is_current || (run.is_finished && !hasAnswerAbove);
   if (!runs.some(isOnlyHere)) return null;
   const entries = runs.map((run) => drawRun(run, isOnlyHere(run)));
-  const gaps = runs[0].number > runs.length && h("p.quiet", GAPS);
+  const gaps = Number(runs[0].number) > runs.length && h("p.quiet", GAPS);
   return card("Runs of this study", h(".stack", { id: "runs" }, entries), gaps);
 }
 
@@ -92,7 +104,7 @@ function drawResults(run) {
   const button = (kind) => {
     const save = async () => {
       fill(saved);
-      const { name } = await download(kind, { run: run.run });
+      const { name } = await download(kind, { run: run.run, label: run.number });
       fill(saved, notes([`Saved as ${name} among your downloads`], "good"));
     };
     const properties = { id: `${kind}-${run.number}`, doing: `Writing the ${kind} …` };

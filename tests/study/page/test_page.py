@@ -2,12 +2,14 @@
 
 import contextlib
 import json
+import re
 import sys
 
 import pytest
 import trio
 import trio_websocket
 
+from cli.control.run_table import main_metrics
 from daemon.api.methods import declared
 from daemon.control import transfers
 from daemon.control.access import ONLY_READS, NotAdmitted, Right
@@ -21,8 +23,9 @@ from daemon.control.transfers import Transfers
 from daemon.events import EventLog
 from gossipd.system import names as file_names
 from gossipd.system.private import is_private
-from gossipd_study.page.app import DashboardApp, PageGate
-from gossipd_study.page.downloads import Downloads
+from gossipd.tasks.metrics import METRICS
+from gossipd_study.page.app import FILES, DashboardApp, PageGate
+from gossipd_study.page.downloads import Downloads, NotMade
 from gossipd_study.page.methods import PageService
 from gossipd_study.page.sessions import LINK_S, MAX_TOKENS, Sessions
 from gossipd_study.page.steps.state import Steps
@@ -384,3 +387,26 @@ def test_predictions_for_the_page_use_the_device_of_the_daemon(tmp_path):
     file.touch()
     downloads = Downloads(tmp_path, tmp_path / "control.sock", "cpu")
     assert "--device=cpu" in downloads._records_and_flags({"upload": UPLOAD})
+
+
+async def test_a_download_is_named_as_the_page_calls_its_run(tmp_path, monkeypatch):
+    commands = []
+
+    async def note(self, job, folder, *words):
+        commands.append(words)
+
+    monkeypatch.setattr(Downloads, "_run", note)
+    downloads = Downloads(tmp_path, tmp_path / "control.sock")
+    run = "6-0123456789abcdef"
+    query = {"run": run, "label": "3", "last_complete": "true"}
+    file, _ = await downloads.make("model", query, tmp_path)
+    assert file.name == "model-run-3-last-complete.safetensors"
+    assert commands == [("model", "export", "--last-complete", str(file), run)]
+    with pytest.raises(NotMade, match="label"):
+        await downloads.make("model", query | {"label": "../3"}, tmp_path)
+
+
+def test_the_page_omits_the_same_metrics_as_the_terminal():
+    source = (FILES / "script-record.js").read_text("utf-8")
+    listed = source.partition("LESSER_METRICS = [")[2].partition("]")[0]
+    assert set(re.findall(r"\w+", listed)) == METRICS.keys() - set(main_metrics(METRICS))

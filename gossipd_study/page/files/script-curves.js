@@ -1,0 +1,216 @@
+// @ts-check
+// One chart with the curves of the chosen runs, and a table of them for those who cannot see it.
+
+import { thinned } from "./charts.js";
+import { card, folded, h, live, notes, table } from "./elements.js";
+import { select } from "./forms.js";
+import { bokeh, colour, loadBokeh, newPlot } from "./plots.js";
+import { differingSettings, mainMetrics, scoreText, shortSettingText } from "./script-record.js";
+import { Rounds } from "./script-rounds.js";
+
+/**
+ * @typedef {import("./script-record.js").Run} Run
+ * @typedef {{ run: Run, colour: number }} Chosen
+ * @typedef {{ row: number, colour: number, points: [number, number][] }} Curve
+ */
+
+const HEIGHT_PX = 280;
+const MAX_DOTS = 30; // a curve with more points gets none
+const TABLE_ROWS = 50;
+const NO_CHOICE = "Choose runs in the table to see their curves.";
+const NO_METRIC = "These runs have no curves. A script gives them with peer.step(loss=…), " +
+  "peer.report or evaluate";
+const NO_LIBRARY = "The chart's library could not be loaded. The table below has the figures";
+
+export class Curves {
+  choice = live(".row", this.drawChoice.bind(this));
+  plot = h(".curves", { "aria-hidden": true, inert: true });
+  legend = live("ul.curve-legend", drawLegend);
+  remarks = live(".stack.close", drawRemarks);
+  figures = live(".stack", drawFigures);
+  folded = folded("Table", this.figures);
+  element = card(
+    "",
+    h(".row.apart", h("h2", "Curves"), this.choice),
+    this.remarks,
+    this.plot,
+    this.legend,
+    this.folded,
+  );
+  /** @type {Chosen[]} */
+  chosen = [];
+  /** @type {Map<number, Rounds>} Of the chosen runs, by their numbers. */
+  rounds = new Map();
+  wantedMetric = "";
+  /** @type {{ lines: any, dots: any, view: Promise<any> } | null} */
+  drawing = null;
+  drawn = "";
+
+  constructor() {
+    this.element.id = "curves";
+    this.folded.addEventListener("toggle", () => this.draw());
+    matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => {
+      this.drawing?.view.then((view) => view.remove());
+      this.drawing = null;
+      this.draw();
+    });
+  }
+
+  /** @param {Chosen[]} chosen */
+  async show(chosen) {
+    this.chosen = chosen;
+    const before = this.rounds;
+    this.rounds = new Map(chosen.map(({ run }) => [run.row, before.get(run.row) ?? new Rounds()]));
+    await Promise.all(chosen.map(({ run }) => this.roundsOf(run).update(run)));
+    await loadBokeh();
+    if (this.chosen === chosen) this.draw(); // otherwise a later call draws
+  }
+
+  /** @param {Run} run */
+  roundsOf(run) {
+    return /** @type {Rounds} */ (this.rounds.get(run.row));
+  }
+
+  draw() {
+    const names = this.metricNames();
+    const metric = names.includes(this.wantedMetric) ? this.wantedMetric : names[0];
+    const curves = this.chosen.map(({ run, colour }) => {
+      return { row: run.row, colour, points: this.roundsOf(run).points(metric) };
+    });
+    const canDraw = Boolean(bokeh()?.Plotting);
+    const problems = this.chosen.flatMap(({ run }) => {
+      const { problem } = this.roundsOf(run);
+      return problem ? [`The curves of run ${run.row} cannot be read: ${problem}`] : [];
+    });
+    if (this.chosen.length && !names.length && !problems.length) problems.push(NO_METRIC);
+    if (!canDraw) problems.push(NO_LIBRARY);
+
+    this.choice.show(names, metric);
+    this.remarks.show(problems, this.chosen.length ? "" : NO_CHOICE);
+    this.legend.show(names.length ? legendEntries(this.chosen, curves) : []);
+    this.plot.hidden = !names.length || !canDraw;
+    this.folded.hidden = !names.length;
+    if (this.folded.open) this.figures.show(curves);
+    if (!this.plot.hidden) this.drawLines(curves);
+  }
+
+  /** The metrics that the chosen runs have curves of, in the order of the table of runs. */
+  metricNames() {
+    const tables = [...this.rounds.values()].map(({ curves }) => {
+      return Object.fromEntries([...curves.keys()].map((name) => [name, 0]));
+    });
+    const known = tables.flatMap((metrics) => Object.keys(metrics));
+    const main = mainMetrics([...this.chosen.map(({ run }) => run.metrics), ...tables]);
+    return [...new Set([...main, ...known])].filter((name) => known.includes(name));
+  }
+
+  /**
+   * @param {string[]} names
+   * @param {string} metric
+   */
+  drawChoice(names, metric) {
+    if (!names.length) return null;
+    const onchange = () => {
+      this.wantedMetric = choice.value;
+      this.draw();
+    };
+    const choice = select({ id: "metric", value: metric, onchange }, names);
+    return [h("label", { htmlFor: "metric" }, "Metric"), choice];
+  }
+
+  /** @param {Curve[]} curves */
+  drawLines(curves) {
+    const wanted = JSON.stringify(curves);
+    if (this.drawing && wanted === this.drawn) return;
+    this.drawn = wanted;
+    const lines = {
+      xs: curves.map(({ points }) => points.map(([round]) => round)),
+      ys: curves.map(({ points }) => points.map(([, value]) => value)),
+      colour: curves.map((curve) => colour(`curve-${curve.colour}`)),
+    };
+    // Without a dot, a curve of one point could not be seen.
+    const dotted = [...curves.keys()].filter((place) => curves[place].points.length <= MAX_DOTS);
+    const dots = {
+      x: dotted.flatMap((place) => lines.xs[place]),
+      y: dotted.flatMap((place) => lines.ys[place]),
+      colour: dotted.flatMap((place) => lines.xs[place].map(() => lines.colour[place])),
+    };
+    if (this.drawing) {
+      this.drawing.lines.data = lines;
+      this.drawing.dots.data = dots;
+    } else {
+      this.drawing = newDrawing(this.plot, lines, dots);
+    }
+  }
+}
+
+/**
+ * @param {HTMLElement} parent
+ * @param {object} lineColumns
+ * @param {object} dotColumns
+ */
+function newDrawing(parent, lineColumns, dotColumns) {
+  const { ColumnDataSource, Plotting } = bokeh();
+  const lines = new ColumnDataSource({ data: lineColumns });
+  const dots = new ColumnDataSource({ data: dotColumns });
+  const plot = newPlot({ height: HEIGHT_PX, x: "count", y: "number", ticks: 6 });
+  plot.x_range.range_padding = 0.02;
+  plot.xaxes[0].setv({
+    axis_label: "round",
+    axis_label_text_color: colour("quiet"),
+    axis_label_text_font_size: "12px",
+    axis_label_text_font_style: "normal",
+  });
+  const color = { field: "colour" };
+  const lineStyle = { source: lines, line_color: color, line_width: 2 };
+  plot.multi_line({ field: "xs" }, { field: "ys" }, lineStyle);
+  plot.scatter({ field: "x" }, { field: "y" }, { source: dots, color, size: 4 });
+  return { lines, dots, view: Plotting.show(plot, parent) };
+}
+
+/**
+ * @param {string[]} problems
+ * @param {string} hint
+ */
+function drawRemarks(problems, hint) {
+  return [notes(problems, "attention"), hint && h("p.quiet", hint)];
+}
+
+/**
+ * Tell the runs apart by what differs between them, as `gossipctl metrics --plot` does.
+ * @param {Chosen[]} chosen
+ * @param {Curve[]} curves
+ */
+function legendEntries(chosen, curves) {
+  const differing = [...differingSettings(chosen.map(({ run }) => run))];
+  return chosen.map(({ run, colour }, place) => {
+    const words = run.name ? [run.name] : [];
+    for (const [key, values] of differing) {
+      if (values[place] != null) words.push(`${key}=${shortSettingText(values[place])}`);
+    }
+    const remarks = [run.missing && "incomplete", !curves[place].points.length && "no such curve"];
+    const remark = remarks.filter(Boolean).join(", ");
+    return { row: run.row, colour, remark, text: words.join(", ") };
+  });
+}
+
+/** @param {{ row: number, colour: number, remark: string, text: string }[]} entries */
+function drawLegend(entries) {
+  return entries.map(({ row, colour, remark, text }) => {
+    const name = h("strong", `Run ${row}`, remark && ` (${remark})`);
+    const entry = h("li", { title: text }, name, text && ` ${text}`);
+    entry.style.setProperty("--curve", `var(--curve-${colour})`);
+    return entry;
+  });
+}
+
+/** @param {Curve[]} curves */
+function drawFigures(curves) {
+  const columns = curves.map(({ points }) => new Map(points));
+  const rounds = [...new Set(columns.flatMap((values) => [...values.keys()]))];
+  rounds.sort((one, other) => one - other);
+  const rows = thinned(rounds, TABLE_ROWS).map((/** @type {number} */ round) => {
+    return [round, ...columns.map((values) => scoreText(values.get(round)))];
+  });
+  return table("Figures of the curves", ["Round", ...curves.map(({ row }) => `Run ${row}`)], rows);
+}
