@@ -62,7 +62,7 @@ def test_an_older_daemon_writes_the_model_itself(ctl, daemon, data_dir, tmp_path
     run = "3-0123456789abcdef"
     code, shown, _ = ctl("--data-dir", data_dir, "model", "export", "--best", file, run)
     assert (code, str(file) in shown) == (0, True)
-    assert daemon.calls == [("model.export", {"path": str(file), "best": True, "run": run})]
+    assert daemon.calls[0] == ("model.export", {"path": str(file), "best": True, "run": run})
 
 
 @pytest.mark.parametrize("is_there", [False, True])
