@@ -154,6 +154,8 @@ def attach(
     )
     if not peer.finished:
         remember(place, peer)
+        if ranks.is_first:
+            planner.name_ignored_steps(rounds=peer.rounds, run_steps=peer.steps)
     return peer
 
 

@@ -48,6 +48,7 @@ from gossipd.system.files import remove_tree
 from gossipd.system.names import is_name, portable
 from learner.job.byzantine.attacks import parse_attack
 from learner.job.edges import peer_names
+from learner.job.lengths import leaving_length_open
 from learner.job.reading import job_from_table
 from learner.job.settings import Job
 from learner.schema import Problem, SchemaError
@@ -292,8 +293,8 @@ def start(plan: Plan, folder: Path, stack: ExitStack, *, data_dir: str) -> list[
     peers = [first, *(future.result() for future in others)]
     wait_until(lambda: all_there(peers), 30 + len(peers), "all daemons know each other")
     has_no_file = plan.script is not None and plan.script.is_shown
-    table = _script_table(len(peers)) if has_no_file else json.loads(plan.job.to_json())
-    first.daemon.call("job.submit", job=table)
+    of_file = leaving_length_open(json.loads(plan.job.to_json()), plan.job)
+    first.daemon.call("job.submit", job=_script_table(len(peers)) if has_no_file else of_file)
     if plan.job.brings_code or plan.job.model.base:
         for peer in peers[1:]:
             peer.daemon.approve()

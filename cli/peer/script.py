@@ -74,7 +74,7 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
         daemon = running.daemon
         with _expecting_script(daemon.target):
             if not arguments.join:
-                submit_job(daemon, job, arguments.job)
+                submit_job(daemon, job)
             flags = _flag_variables(arguments, daemon)
             if signals:
                 raise Interrupted

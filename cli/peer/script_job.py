@@ -3,27 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from pathlib import Path
-from typing import Any
 
+from gossipd.api.approval import ShownJob
 from gossipd.daemon import Daemon
-from learner.job.defaults import (
-    WEIGHTING,
-    as_chosen_for,
-    as_submitted,
-    open_keys,
-)
-from learner.job.reading import default_script_job, job_from_table, read_table
+from learner.job.defaults import WEIGHTING, as_chosen_for, as_submitted, open_keys
+from learner.job.lengths import open_length_keys, with_length_of
+from learner.job.reading import default_script_job, job_from_table
 from learner.job.settings import Job
 
-# The keys of [training] that a script may decide (`gossipd.script.plan`).
-PLANNED = ("rounds", "local_steps")
 # The releases whose daemons refuse a [plan].
 WITHOUT_PLANS = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.")
 
 
-def submit_job(daemon: Daemon, job: Job | None, file: Path | None) -> None:
-    """Submit the job of the `file` unless it is the network's already. A founder without a job
+def submit_job(daemon: Daemon, job: Job | None) -> None:
+    """Submit the `job` of a file unless it is the network's already. A founder without a job
     submits the default one. Raises ControlError."""
     shown = daemon.call("job.show")
     if job is None:
@@ -32,32 +25,56 @@ def submit_job(daemon: Daemon, job: Job | None, file: Path | None) -> None:
         job = default_script_job()
     if daemon.call("node.info")["version"].startswith(WITHOUT_PLANS):
         job = replace(job, leaves_plan=False)
-    if shown["job"] is not None and file is not None:
-        current = job_from_table(shown["job"], source="the network's job", is_posted=True)
-        template = shown.get("template")
-        # The second is what 0.5.0 has stored of the same file.
-        if template in (as_submitted(job), as_submitted(replace(job, leaves_plan=False))):
-            return
-        if not (template and current.experiment.number):  # else each run is planned from the file
-            chosen_keys = shown.get("chosen_keys", [])  # a daemon of 0.4.0 chooses nothing
-            job = _as_planned(job, current, read_table(file), chosen_keys)
-            ends_plan = shown.get("has_plan") and not (job.leaves_plan or job.plan.is_named)
-            if _is_current(job, current, chosen_keys) and not ends_plan:
-                return
+    if shown["job"] is None:
+        daemon.call("job.submit", job=as_submitted(job))
+        return
+    template = shown.get("template")  # only of this peer's own job
+    length = shown.get("written_length")  # older daemons lack the key
+    if template == as_submitted(job):
+        return
+    is_file_known = template and length and not length["is_assumed"]
+    if not is_file_known and _may_be_file_of(shown, job):
+        if template and length:
+            daemon.call("job.submit", job=as_submitted(job), for_later_runs=True)
+        return
+    if not length and not _is_planned_from_template(shown):  # else the daemon keeps the plan
+        job = replace(_as_planned(job, shown), length_keys=None)
     daemon.call("job.submit", job=as_submitted(job))
 
 
-def _as_planned(job: Job, current: Job, written: dict[str, Any], chosen_keys: list[str]) -> Job:
-    """Return `job` with what a script has planned for the `current` job, unless it is `written`."""
-    training = written.get("training", {})
-    length = {key: getattr(current.training, key) for key in PLANNED if key not in training}
-    job = replace(job, training=replace(job.training, **length))
+def _may_be_file_of(shown: ShownJob, job: Job) -> bool:
+    """Whether the network's job may have been made from `job`, by another member or by an earlier
+    release. Its run must not be disturbed then."""
+    if shown.get("has_plan") and not (job.leaves_plan or job.plan.is_named):
+        return False
+    if (table := shown.get("template")) is not None:
+        template = job_from_table(table, source="the stored job")
+        if template == job and template.algorithm_keys == job.algorithm_keys:
+            return True
+    if _is_planned_from_template(shown):
+        return False
+    return _is_current(_as_planned(job, shown), _posted(shown), shown.get("chosen_keys", []))
+
+
+def _posted(shown: ShownJob) -> Job:
+    return job_from_table(shown["job"], source="the network's job", is_posted=True)
+
+
+def _is_planned_from_template(shown: ShownJob) -> bool:
+    """Whether the current run is of an experiment of this peer."""
+    return bool(shown.get("template") and _posted(shown).experiment.number)
+
+
+def _as_planned(job: Job, shown: ShownJob) -> Job:
+    """Return `job` with what a script has planned for the current job, unless it is written."""
+    current = _posted(shown)
+    job = with_length_of(job, current, open_length_keys(job))
     weighting = current.algorithm.weighting  # a client of Flower sets it
-    algorithm = written.get("algorithm")  # may be a name
-    is_written = isinstance(algorithm, dict) and WEIGHTING in algorithm
-    if is_written or WEIGHTING in chosen_keys or weighting == job.algorithm.weighting:
+    is_written = job.algorithm_keys is None or WEIGHTING in job.algorithm_keys
+    is_chosen = WEIGHTING in shown.get("chosen_keys", [])  # a daemon of 0.4.0 chooses nothing
+    if is_written or is_chosen or weighting == job.algorithm.weighting:
         return job
-    keys = None if job.algorithm_keys is None else (*job.algorithm_keys, WEIGHTING)
+    keys = (*(job.algorithm_keys or ()), WEIGHTING)
     return replace(job, algorithm=replace(job.algorithm, weighting=weighting), algorithm_keys=keys)
 
 

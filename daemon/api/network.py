@@ -101,7 +101,7 @@ async def _submit_again(node: Node, revoked: str) -> JobsOfRevoked:
     if first.board.unapproved or asked_threshold(first.posted.job):  # submitting would approve it
         return {"submitted": "", "warning": JOBLESS.format(error="that needs your approval")}
     try:
-        return {"submitted": (await first.spreader.submit(first.posted.job)).run}
+        return {"submitted": (await first.submit_again(first.posted)).run}
     except (NotAnAuthor, JobRejected, StoreFailed) as error:
         return {"submitted": "", "warning": JOBLESS.format(error=error)}
 

@@ -11,6 +11,7 @@ the owner's commands, and serves the blobs that neighbours request.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -43,9 +44,10 @@ from daemon.job.processes.kept_learner import StartLearner
 from daemon.job.round.modes import exchange_of
 from daemon.job.scripts.expected import ExpectedScript
 from daemon.job.scripts.experiments import Experiments
-from daemon.job.scripts.finding import RunFinder, template_of
+from daemon.job.scripts.finding import RunFinder
 from daemon.job.scripts.missed_runs import STREAM as EARLIER
 from daemon.job.scripts.missed_runs import MissedRuns
+from daemon.job.training.templates import Templates
 from daemon.job.state.gate import ANY_JOB, AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training import features
@@ -57,6 +59,7 @@ from daemon.job.training.supervisor import Supervisor
 from daemon.storage.sent import GRADIENT
 from gossipd.messages import Message, Remedy
 from learner.job.defaults import ScriptTraits
+from learner.job.lengths import written_length
 from learner.job.settings import Job
 from learner.job.wires import with_wire
 from overlay.transfer.data_link import Blob, FetchFailed
@@ -138,6 +141,7 @@ class LocalJob:
         self._early_end = EarlyEnd(local, self.notices)
         self.base = JobBase(local, self.board, config, bases)
         self.experiments = Experiments(local)
+        self.templates = Templates(local, self.board, self.defaults, self.experiments)
         self._supervisor = Supervisor(
             local,
             self.board,
@@ -163,7 +167,7 @@ class LocalJob:
             self.experiments,
             self.final_models,
             self.expected_script,
-            template=self.template,
+            template=self.templates.current,
             has_script=self._supervisor.has_script,
             is_stopped=lambda: self._supervisor.is_stopped,
             why_interrupted=self._supervisor.why_interrupted,
@@ -214,16 +218,12 @@ class LocalJob:
             return "this peer takes part in no job (learner.enabled)"
         return self._supervisor.why_not_run()
 
-    def template(self) -> Job:
-        """Return the job from which this peer's script makes a new run."""
-        choice = self.defaults.current()
-        return template_of(self.experiments.template(), self.posted, choice.keys if choice else ())
-
     async def restore(self) -> None:
         """Restore the state of the previous start of the daemon."""
         await self.local.trust.restore()
         self.notices.restore()
         await self.spreader.restore()
+        await self.templates.restore(self.config.peer_dir)
         await self._supervisor.restore()
 
     async def work(self) -> None:
@@ -276,26 +276,45 @@ class LocalJob:
         copy_of: str = "",
     ) -> PostedJob:
         """Make `job` the network's job. It gets a wire format and an algorithm if it leaves the
-        choice to gossipd. If this peer's training `script` submits it, and it comes out as the
-        current job, the run stays. A `copy_of` a run is rejected once another run has replaced that
-        one. Raises as `JobSpreader.submit`."""
+        choice to gossipd. If this peer's training `script` submits a plan for the current run, and
+        that changes nothing or comes too late, the run stays. A `copy_of` a run is rejected once
+        another run has replaced that one. Raises as `JobSpreader.submit`."""
         async with self._submitting:
             related = self.experiments.related_versions(job)
             runs = await trio.to_thread.run_sync(saved_runs, self.config.data_dir, related)
             if copy_of and copy_of != self.run:
                 raise JobRejected("another job was submitted meanwhile, and that one stays")
             is_by_script = script is not None or bool(copy_of)
-            template = self.template() if is_by_script else job
+            template = self.templates.after(job, is_by_script=is_by_script)
+            if not is_by_script:
+                job = self.templates.with_last_plan(job)
             job = with_wire(job, self.spreader.wire_for(job).wire)
             job, choice = self.defaults.choose(job, runs, script)
-            if script is not None and self.posted is not None and self.posted.job == job:
-                self.defaults.announce(self.posted, choice)
-                return self.posted
+            current = self.posted
+            if script is not None and current and current.run != self.run_finder.replaced_run:
+                if current.job == job:
+                    length = (self.defaults.current() or choice).length
+                    self.defaults.announce(current, replace(choice, length=length))
+                    return current
+                if self.templates.is_late_plan(job, runs):
+                    return current
             if reason := why_not_continued(job, runs):
                 raise JobRejected(reason)
-            posted = await self._post(job, choice, is_repeat=is_repeat)
-            self.experiments.on_submitted(posted, template)
+            choice = replace(choice, length=written_length(template))
+            posted = await self._post(replace(job, length_keys=None), choice, is_repeat=is_repeat)
+            self.templates.on_submitted(posted, template)
             return posted
+
+    async def submit_again(self, posted: PostedJob) -> PostedJob:
+        """Make another member's job this peer's own, with all that its author has left open.
+        Raises as `JobSpreader.submit`."""
+        template = self.templates.current()
+        choice = self.defaults.current()
+        posted = await self.spreader.submit(posted.job)
+        if choice is not None:
+            self.defaults.announce(posted, replace(choice, gives_way=False))
+        self.templates.on_submitted(posted, template)
+        return posted
 
     async def _post(self, job: Job, choice: Choice, *, is_repeat: bool = False) -> PostedJob:
         """Begin a run of `job`, which ends with one model unless the job says otherwise."""
@@ -444,7 +463,8 @@ class LocalJob:
             )
             if posted.job.experiment.number:
                 allowed_messages += AllowedMessages(streams=(EARLIER,))
-            self.experiments.on_posted(posted, leads=self.run_finder.leads(is_founder=False))
+            self.templates.on_posted(leads=self.run_finder.leads(is_founder=False))
+            self.experiments.on_posted(posted)
             self.missed_runs.on_posted(posted)
             local.gate.begin_run(posted.run, allowed_messages + self.extension.begin_run())
             choice = topology_of(posted.job.gossip, may_call=not posted.refused)

@@ -78,6 +78,14 @@ class SecureSums(SumGroup):
     last_failure: NotRequired[Annotated[str, "why it lost the last of them, or ''"]]
 
 
+class WrittenLength(TypedDict):
+    """What the submitter's job file says about the length of a script's run."""
+
+    rounds: Annotated[int | None, "null if it leaves training.rounds to the script"]
+    local_steps: Annotated[int | None, "null if it does not name training.local_steps"]
+    is_assumed: Annotated[bool, "whether an earlier release, which did not keep that, posted it"]
+
+
 class ShownJob(JobStanding):
     """A job with its settings, and what its owner reads before approving it."""
 
@@ -107,6 +115,7 @@ class ShownJob(JobStanding):
     template: Annotated[
         dict[str, Any] | None, "a script's job as this peer's owner has submitted it; else null"
     ]
+    written_length: Annotated[WrittenLength | None, "null unless it is a job for scripts"]
 
 
 class NoJob(TypedDict):

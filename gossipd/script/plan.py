@@ -6,8 +6,11 @@ FedAvg's weights.
 
 Rules kept here:
 - only the peer that has submitted the job changes it, and only before the first round;
-- a job with other `training.rounds` than the default keeps them. A job does not keep whether
-  its file named the default.
+- a plan is made from the job as its owner wrote it, never from the plan before. The planning
+  functions get that job as a table whose [training] lacks what the owner has left open;
+- a job that names `training.rounds` keeps them. Daemons before 0.6.0 do not say what a job names,
+  so there all values count as named except the defaults;
+- steps that do not decide the run's length are named, with the reason.
 """
 
 from __future__ import annotations
@@ -17,33 +20,66 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from gossipd.client import ControlError, Target, call
+from gossipd.printable import printable
+from gossipd.quantities import counted
+from gossipd.script.protocol import Refused
 from gossipd.script.terminal import say
 
 USUAL_ROUNDS = 100  # of a job that does not say training.rounds
-DEFAULT_STEPS = 10  # of a job that does not say training.local_steps
+DEFAULT_LENGTH = {"rounds": USUAL_ROUNDS, "local_steps": 10}  # keys of [training]
 IS_FLOWER = "a client of Flower shows no optimizer"
 IGNORES_SAMPLES = "this job does not weigh peers by their `samples`"
 HOW_TO_WEIGH = (
     '. For that, its submitter writes algorithm = {{{}weighting = "samples"}} at the top of the'
     " job; your partners then learn this number"
 )
+LEAVE_ROUNDS_OUT = (
+    ". To let the script decide, pass a job file without that key: gossipd run --job FILE"
+)
+OLD_FOR_SECOND_FRESH = "this daemon is too old for a second --fresh in a row; upgrade it"
 
 JobTable = dict[str, Any]
 
 
 @dataclass(frozen=True)
 class _ScriptJob:
-    """The network's job. `settings` is empty unless it is a job for scripts. `may_change`: this
-    peer may still change it. The other fields are those of job.show, and empty for a daemon of
-    0.4.0."""
+    """The network's job. `settings` is empty unless it is a job for scripts. The fields from `run`
+    on are those of job.show, and empty for a daemon that lacks them."""
 
-    settings: dict[str, Any] = field(default_factory=dict)
-    may_change: bool = False
+    settings: JobTable = field(default_factory=dict)
+    is_own: bool = False  # whether this peer has submitted it
+    has_rounds: bool = False  # at this peer or a neighbour, perhaps from an earlier version
     run: str = ""
+    author_name: str = ""
     chosen_keys: tuple[str, ...] = ()
     fallback: str = ""
+    written_length: Mapping[str, Any] | None = None
     # The parameters of job.submit that keep a copy from replacing a job that is newer.
     guard: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def knows_plans(self) -> bool:
+        """Whether the daemon keeps plans apart, and itself ignores one that comes too late."""
+        return self.written_length is not None
+
+    @property
+    def may_change(self) -> bool:
+        """Whether this peer may submit a plan for it. A run of an experiment has got its own."""
+        is_planned = bool(self.settings.get("experiment", {}).get("number"))
+        return self.is_own and not is_planned and (self.knows_plans or not self.has_rounds)
+
+    def as_written(self, job: JobTable) -> JobTable:
+        """Return a complete `job` with only those keys of the length that the owner has written."""
+        training = dict(job["training"])
+        for key, default in DEFAULT_LENGTH.items():
+            value = training.pop(key)
+            if self.written_length is not None:
+                value = self.written_length[key]
+            elif value == default:
+                value = None
+            if value is not None:
+                training[key] = value
+        return {**job, "training": training}
 
 
 class Planner:
@@ -59,10 +95,9 @@ class Planner:
         fit_job: Callable[[JobTable], JobTable] | None = None,
     ) -> None:
         """`steps` are the optimizer steps that the script plans, or 0. It `has_samples` also if a
-        Trainer's callback has counted them, but then `passes_samples` is false. `fit_job` makes
-        further changes to the job of a new run."""
+        Trainer's callback has counted them, but then `passes_samples` is false. `fit_job` plans in
+        place of `steps`: it gets the job as it was written."""
         self._fit_job = fit_job
-        self._has_found_job = False
         self._target = target
         self._steps = steps
         self._has_samples = has_samples
@@ -71,44 +106,98 @@ class Planner:
         self._explained: set[str] = set()
 
     def plan(self, uncorrected: str) -> None:
-        """Submit what the script decides, once for each run. Its steps count only for the job that
-        it finds at first. `uncorrected` says why its gradients cannot be corrected, or is ''."""
-        steps = 0 if self._has_found_job else self._steps
-        self._has_found_job = True
+        """Submit what the script decides about the current run, once for each run. `uncorrected`
+        says why its gradients cannot be corrected, or is ''."""
         job = _script_job(self._target)
         if not job.may_change or job.run == self._planned_run:
             return
         self._planned_run = job.run
-        training = job.settings["training"]
-        length = _planned_length(training, steps)
-        if not (length or job.chosen_keys):
+        written = job.as_written(job.settings)
+        planned = _with_length(job.settings, _length_of(self._planned(written)))
+        has_other_length = planned != job.settings
+        if not has_other_length and (job.has_rounds or not job.chosen_keys):
             return
-        params: dict[str, Any] = {"job": {**job.settings, "training": training | length}}
-        if job.chosen_keys:
+        params: dict[str, Any] = {"job": planned, **job.guard}
+        if job.chosen_keys or job.knows_plans:
             params |= {"uncorrected": uncorrected, "has_samples": self._has_samples}
-        params |= job.guard
         try:
             self._planned_run = call(self._target, "job.submit", params)["run"]
         except ControlError as error:
-            say(f"the run keeps the {'length' if length else 'algorithm'} of its job: {error}")
+            kept = "length" if has_other_length else "algorithm"
+            say(f"the run keeps the {kept} of its job: {error}")
             return
-        if length:
-            _announce_length(training | length)
+        is_too_late = job.knows_plans and self._planned_run == job.run
+        if has_other_length and not is_too_late:
+            self._announce_length(written, planned)
 
     def submit(self, job: JobTable, *, replaces: str, uncorrected: str) -> None:
         """Begin a new run of `job` with the script's plan, in place of the run `replaces`. Raises
-        ControlError."""
-        length = _planned_length(job["training"], self._steps)
-        planned = {**job, "training": job["training"] | length}
+        ControlError or Refused."""
+        current = _script_job(self._target)
+        written = current.as_written(job)
+        planned = self._planned(written)
         params = {
-            "job": planned if self._fit_job is None else self._fit_job(planned),
+            "job": planned,
             "uncorrected": uncorrected,
             "has_samples": self._has_samples,
             "copy_of": replaces,
         }
         self._planned_run = call(self._target, "job.submit", params)["run"]
-        if length:
-            _announce_length(planned["training"])
+        if self._planned_run != replaces:
+            self._announce_length(written, planned)
+        elif current.settings and not current.knows_plans:
+            raise Refused(OLD_FOR_SECOND_FRESH)
+
+    def _planned(self, written: JobTable) -> JobTable:
+        """Return a job as it was written with this script's plan, and all keys of the length."""
+        if self._fit_job is not None:
+            return self._fit_job(written)
+        length = _length_of(written)
+        if self._steps and "rounds" not in written["training"]:
+            local_steps = min(length["local_steps"], self._steps)
+            length = {"rounds": self._steps // local_steps, "local_steps": local_steps}
+        return _with_length(written, length)
+
+    def _announce_length(self, written: JobTable, planned: JobTable) -> None:
+        """Say what length the script's steps have given a run, and what that leaves out."""
+        if not self._steps or "rounds" in written["training"]:
+            return
+        training = planned["training"]
+        local_steps = training["local_steps"]
+        text = f"this run has {_length_in_words(training)}"
+        if training.get("round_s"):
+            text += (
+                f", one for each {local_steps} steps that the script plans. For another length,"
+                " set training.rounds in the job"
+            )
+        else:
+            text += ", as the script plans"
+            if rest := self._steps % local_steps:
+                text += f"; the last {rest} of its {self._steps} steps fill no round"
+        if (named := written["training"].get("local_steps", local_steps)) != local_steps:
+            text += f"; the job's training.local_steps = {named} is more than that, and ignored"
+        say(text)
+
+    def name_ignored_steps(self, *, rounds: int, run_steps: int) -> None:
+        """Say why a run that has so many `rounds` and steps is not as long as the script plans."""
+        if not (self._steps and rounds) or 0 <= self._steps - run_steps < run_steps // rounds:
+            return
+        job = _script_job(self._target)
+        if not job.settings:
+            return
+        text = (
+            f"this script's steps={self._steps} is ignored: the run has"
+            f" {_length_in_words(job.settings['training'])}"
+        )
+        if "rounds" in job.as_written(job.settings)["training"]:
+            text += f", because the job has training.rounds = {rounds}"
+            if job.is_own:
+                text += LEAVE_ROUNDS_OUT
+        elif job.is_own:
+            text += ", with which it has begun. To begin anew: gossipd run --fresh"
+        else:
+            text += f", which {printable(job.author_name) or 'the submitter'} decides"
+        say(text)
 
     def explain(self) -> None:
         """Say once why the job has not the default algorithm, and if it ignores `samples`."""
@@ -122,24 +211,18 @@ class Planner:
                 say(line)
 
 
-def _planned_length(training: Mapping[str, Any], steps: int) -> dict[str, int]:
-    """Return the keys of [training] that give a run so many steps; none if the job decides."""
-    if not steps or training["rounds"] != USUAL_ROUNDS:
-        return {}
-    local_steps = min(training["local_steps"], steps)
-    return {"local_steps": local_steps, "rounds": steps // local_steps}
+def _length_of(job: JobTable) -> dict[str, int]:
+    return {key: job["training"].get(key, default) for key, default in DEFAULT_LENGTH.items()}
 
 
-def _announce_length(training: Mapping[str, Any]) -> None:
-    rounds = training["rounds"]
-    local_steps = training["local_steps"]
-    if round_s := training.get("round_s"):
-        say(
-            f"this run has {rounds} rounds of {round_s:g} s, one for each {local_steps}"
-            " steps that the script plans. For another length, set training.rounds in the job"
-        )
-    else:
-        say(f"this run has {rounds} rounds of {local_steps} steps, as the script plans")
+def _with_length(job: JobTable, length: dict[str, int]) -> JobTable:
+    return {**job, "training": job["training"] | length}
+
+
+def _length_in_words(training: dict[str, Any]) -> str:
+    round_s = training.get("round_s")
+    each = f"{round_s:g} s" if round_s else counted(training["local_steps"], "step")
+    return f"{counted(training['rounds'], 'round')} of {each}"
 
 
 def _ignored_samples_warning(job: _ScriptJob) -> str:
@@ -163,23 +246,23 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
         return
     job = current.settings
     script_params = dict(current.guard)
-    if current.chosen_keys:
+    if current.chosen_keys or current.knows_plans:
         script_params["uncorrected"] = IS_FLOWER
-    planned = _with_whole_turns(job, rounds)
+    planned = _with_whole_turns(current.as_written(job), rounds)
     training = planned["training"]
     if weighted and job["algorithm"]["weighting"] == "equal":
         algorithm = job["algorithm"] | {"weighting": "samples"}
+        params = {"job": {**planned, "algorithm": algorithm}, **script_params}
         try:
-            call(
-                target, "job.submit", {"job": {**planned, "algorithm": algorithm}, **script_params}
-            )
+            run = call(target, "job.submit", params)["run"]
         except ControlError as error:  # such as a private job
             say(f"the job keeps its weighting: {error}")
         else:
-            say(
-                f"this run has {training['rounds']} rounds. Peers tell each other their numbers of"
-                " examples, which are their weights; weighted=False prevents that"
-            )
+            if run != current.run:  # else it has begun
+                say(
+                    f"this run has {training['rounds']} rounds. Peers tell each other their numbers"
+                    " of examples, which are their weights; weighted=False prevents that"
+                )
             return
     if planned != job:
         try:
@@ -188,17 +271,18 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
             say(f"the run keeps the length of its job: {error}")
 
 
-def _with_whole_turns(job: JobTable, rounds: int) -> JobTable:
-    training = dict(job["training"])
-    if rounds and training["rounds"] == USUAL_ROUNDS:
-        training["rounds"] = rounds
-    if training["local_steps"] == DEFAULT_STEPS and not training["delay"]:
-        training["local_steps"] = 1
-    return {**job, "training": training}
+def _with_whole_turns(written: JobTable, rounds: int) -> JobTable:
+    training = written["training"]
+    length = _length_of(written)
+    if rounds and "rounds" not in training:
+        length["rounds"] = rounds
+    if "local_steps" not in training and not training["delay"]:
+        length["local_steps"] = 1
+    return _with_length(written, length)
 
 
 def for_flower(job: JobTable, *, rounds: int, weighted: bool) -> JobTable:
-    """Return the job of a new run as `plan_fits` would leave it."""
+    """Return a `job` as it was written, with the plan that `plan_fits` would give it."""
     planned = _with_whole_turns(job, rounds)
     algorithm = job.get("algorithm", {})
     is_equal = algorithm.get("weighting", "equal") == "equal"
@@ -237,13 +321,14 @@ def _script_job(target: Target) -> _ScriptJob:
     neighbours = status["neighbour_states"].values()
     # A neighbour may still be in the run before; older daemons do not say in which it is.
     rounds = [peer["round"] for peer in neighbours if peer.get("run", run) == run]
-    is_own = job_reply["author"] in (None, own_id)
-    is_planned = bool(job_reply["job"].get("experiment", {}).get("number"))  # by `Planner.submit`
     return _ScriptJob(
         job_reply["job"],
-        may_change=is_own and not is_planned and not any((status["round"], *rounds)),
+        is_own=job_reply["author"] in (None, own_id),
+        has_rounds=any((status["round"], *rounds)),
         run=run,
+        author_name=job_reply.get("author_name") or "",
         chosen_keys=tuple(job_reply.get("chosen_keys", ())),
         fallback=job_reply.get("fallback", ""),
+        written_length=job_reply.get("written_length"),
         guard={"copy_of": run} if "chosen_keys" in job_reply else {},
     )

@@ -25,6 +25,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from learner.job.algorithms import QUASI_GLOBAL, SCAFFOLD
+from learner.job.lengths import leaving_length_open
 from learner.job.reading import problems_of
 from learner.job.sections.experiment import EXPERIMENTS_SINCE
 from learner.job.settings import Job
@@ -61,6 +62,7 @@ def as_submitted(job: Job) -> dict[str, Any]:
     table = table_without(
         job, lambda setting, value: setting.since >= EXPERIMENTS_SINCE and value == setting.default
     )
+    table = leaving_length_open(table, job)
     if job.algorithm_keys is not None:
         algorithm = table.pop("algorithm")
         if job.algorithm_keys:

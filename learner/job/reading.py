@@ -39,6 +39,7 @@ from learner.job.combinations import (
 )
 from learner.job.data_sources import OWN, SOURCES, check_source
 from learner.job.edges import FORM, check_edges, edges_of
+from learner.job.lengths import LENGTH_KEYS
 from learner.job.plans import check_plan
 from learner.job.references import is_code_reference
 from learner.job.sections.experiment import check_experiment
@@ -114,11 +115,18 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
             algorithm_keys = None if _is_complete(algorithm) else tuple(algorithm)
     if isinstance(data := table.get("data"), dict) and data.get("columns"):
         table = {**table, "data": {"source": OWN, **target_given_by(data["columns"]), **data}}
+    written_training = table.get("training", {})
     table = with_defaults(table)
     job = parse(Job, table, source=source, check=_check_posted if is_posted else _check_new)
     leaves_name = algorithm_keys is not None and "name" not in algorithm_keys
+    length_keys = None
+    if job.trains_script and not is_posted:
+        length_keys = tuple(key for key in LENGTH_KEYS if key in written_training)
     return replace(
-        job, algorithm_keys=algorithm_keys, leaves_plan=leaves_name and _leaves_plan(table)
+        job,
+        algorithm_keys=algorithm_keys,
+        leaves_plan=leaves_name and _leaves_plan(table),
+        length_keys=length_keys,
     )
 
 

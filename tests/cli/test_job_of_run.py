@@ -46,7 +46,7 @@ def test_what_a_file_leaves_open_is_no_change(tmp_path, text, current, chosen_ke
     file = tmp_path / "job.toml"
     file.write_text(f"{text}\n[model]\nname = 'script'\n")
     daemon = Daemon(current, chosen_keys)
-    submit_job(daemon, job_from_file(file), file)
+    submit_job(daemon, job_from_file(file))
     assert daemon.submitted == submitted
 
 
@@ -58,5 +58,5 @@ def test_a_file_can_switch_off_the_default_plan(tmp_path, text, count):
     file.write_text(f"{text}\n[model]\nname = 'script'\n")
     daemon = Daemon(WEIGHTED, BOTH)
     daemon.shown["has_plan"] = True
-    submit_job(daemon, job_from_file(file), file)
+    submit_job(daemon, job_from_file(file))
     assert len(daemon.submitted) == count

@@ -32,7 +32,7 @@ from daemon.job.training.defaults import MAX_REASON, has_plan, in_words
 from daemon.job_commands import text_with_job
 from daemon.node import Node
 from daemon.results.stored_runs import StoredRuns
-from gossipd.api.approval import Approval, BroughtCode, NoJob, ShownJob
+from gossipd.api.approval import Approval, BroughtCode, NoJob, ShownJob, WrittenLength
 from gossipd.api.jobs import JobOrder, SubmittedJob
 from gossipd.api.parameters import JobTable, JobToml, RunName
 from gossipd.messages import Message, Remedy
@@ -40,6 +40,7 @@ from learner.job.analysis import why_too_many_terms
 from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness
 from learner.job.defaults import ScriptTraits, as_submitted
+from learner.job.lengths import written_length
 from learner.job.reading import job_from_table, job_from_toml
 from learner.job.references import is_code_reference
 from learner.job.secure_sums import MIN_MEMBERS
@@ -63,6 +64,10 @@ NOT_COMPARED = (
     "Your records are not compared with the earlier ones yet. If fewer than {} differ, the run may"
     " wait for your approval; see: gossipctl status"
 )
+NO_TEMPLATE = (
+    "for_later_runs is for the file of a job for scripts that this peer has submitted with an"
+    " earlier release; leave it out"
+)
 COMPARISON_S = 20.0  # less than gossipctl waits
 MIN_HASH = 16  # digits
 CHECK_S = 20.0  # less than gossipctl waits
@@ -82,7 +87,8 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
     author = posted.brief()["author"]
     changes = board.changes
     choice = job.defaults.current()
-    template = job.experiments.template() if posted.run == board.own_run else None
+    template = job.templates.current() if posted.job.trains_script else None
+    own_template = template if posted.run == board.own_run else None
     return {
         **posted.brief(),
         "unapproved": board.unapproved,
@@ -108,8 +114,18 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
         "chosen_keys": list(choice.keys) if choice else [],
         "has_plan": has_plan(job.notices, posted),
         "fallback": in_words(posted.job, choice),
-        "template": None if template is None else as_submitted(template),
+        "template": None if own_template is None else as_submitted(own_template),
+        "written_length": None if template is None else _written_length(job, template),
         "job": as_table(posted.job),
+    }
+
+
+def _written_length(job: LocalJob, template: Job) -> WrittenLength:
+    length = written_length(template)
+    return {
+        "rounds": length.get("rounds"),
+        "local_steps": length.get("local_steps"),
+        "is_assumed": job.templates.is_assumed(),
     }
 
 
@@ -160,6 +176,7 @@ def unposted(settings: Job, config: Config) -> ShownJob:
         "has_plan": settings.plan.is_named,
         "fallback": "",
         "template": None,
+        "written_length": None,
         "code": None,
         "base": described(settings.base, config),
         "sums": None,
@@ -272,7 +289,7 @@ def _named(job: LocalJob, members: list[str] | None) -> frozenset[str]:
 
 
 @method(
-    "job.submit", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED], audit=Audit(shows=("fresh",))
+    "job.submit", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED], audit=Audit(shows=("fresh", "for_later_runs"))
 )
 async def submit(
     current: LocalJob,
@@ -283,21 +300,38 @@ async def submit(
     uncorrected: Annotated[
         str | None,
         "from a training script that submits a copy of the job: why it cannot correct its"
-        " gradients, or ''. If the job then stays the same, so does its run",
+        " gradients, or ''. The run stays if the job does, or if the copy only has another plan"
+        " for a run that has begun",
     ] = None,
     has_samples: Annotated[bool, "with `uncorrected`: whether it passes `samples`"] = False,
     copy_of: Annotated[
         str, "the `run` whose job this is a changed copy of; refused if it is no longer the current"
     ] = "",
+    for_later_runs: Annotated[
+        bool, "keep the current run, and only replace a `template` of job.show that is assumed"
+    ] = False,
 ) -> SubmittedJob:
     """Make a job (as an object, or as TOML text) the network's job."""
     parsed = await checked_job(current.config, job, toml)
+    if for_later_runs:
+        return _correct_template(current, parsed)
     if fresh:
         training = dataclasses.replace(parsed.training, start="fresh")
         parsed = dataclasses.replace(parsed, training=training)
     script = None if uncorrected is None else ScriptTraits(uncorrected[:MAX_REASON], has_samples)
     has_table = bool(parsed.data.columns)
     return await post(current, parsed, script=script, copy_of=copy_of, awaits_comparison=has_table)
+
+
+def _correct_template(job: LocalJob, template: Job) -> SubmittedJob:
+    """Raises RpcError unless the current job is this peer's, from an earlier release."""
+    posted = job.posted
+    if posted is None or posted.run != job.board.own_run or not job.templates.is_assumed():
+        raise job_invalid(NO_TEMPLATE)
+    if not (posted.job.trains_script and template.trains_script) or template.experiment.number:
+        raise job_invalid(NO_TEMPLATE)
+    job.templates.correct(template)
+    return {"version": posted.version, "digest": posted.digest, "run": posted.run}
 
 
 async def post(

@@ -122,7 +122,7 @@ async def repeat(
     if settings.experiment.number:  # all its runs begin anew, when the script is started again
         if continues:
             raise refused(NO_LAST_MODEL)
-        settings = replace(job.template(), study=study)
+        settings = replace(job.templates.current(), study=study)
     roster = local.progress.start.roster
     if (without or add) and not study.sites:
         raise job_invalid(NO_ROSTER)

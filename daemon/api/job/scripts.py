@@ -81,6 +81,8 @@ async def find_run(
     answer = await job.run_finder.find(request, is_founder=node.credentials.is_founder)
     if answer.action is Action.WAIT and answer.version:
         answer = _with_missed_run(job, request, answer)
+    # Scripts of 0.5.0 expect all keys of the length.
+    complete = None if answer.job is None else replace(answer.job, length_keys=None)
     return {
         "action": answer.action.value,
         "reason": answer.reason,
@@ -89,7 +91,7 @@ async def find_run(
         "is_finished": answer.is_finished,
         "is_idle": answer.is_idle,
         "is_leader_starting": job.expected_script.is_starting_at_leader(),
-        "job": None if answer.job is None else as_submitted(answer.job),
+        "job": None if complete is None else as_submitted(complete),
     }
 
 

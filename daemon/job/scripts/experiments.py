@@ -1,15 +1,12 @@
-"""Remember which versions of the job belong to which experiment, and the leader's template.
+"""Remember which versions of the job belong to which experiment.
 
-Rules kept here:
-- the template is the last job that this peer's owner has submitted. What a script has planned for
-  a run is never in it, so no run takes the plan of the one before;
-- an experiment is known by its config and by its template, as far as that decides the training.
+An experiment is known by its config and by its template (`daemon.job.training.templates`), as far
+as that decides the training.
 """
 
 from __future__ import annotations
 
 import json
-from dataclasses import replace
 from typing import Any
 
 import msgspec
@@ -18,14 +15,11 @@ from daemon.job.posting.posted_job import PostedJob, digest_of
 from daemon.job.state.contribution import read_tally
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.script.config_values import Config, are_equal
-from learner.job.defaults import as_submitted
-from learner.job.reading import job_from_table
+from learner.job.lengths import DEFAULTS, written_length
 from learner.job.settings import Experiment, Job
 from learner.schema import table_without
 
-# In the store.
-EXPERIMENTS_KEY = "experiments"
-TEMPLATE_KEY = "script template"
+EXPERIMENTS_KEY = "experiments"  # in the store
 
 
 class KnownExperiment(msgspec.Struct):
@@ -44,41 +38,22 @@ class Experiments:
         stored = local.store.get(EXPERIMENTS_KEY, "{}")
         self._known = msgspec.json.decode(stored, type=dict[int, KnownExperiment])
 
-    # The template.
-
-    def template(self) -> Job | None:
-        """Return the template; None if the owner has submitted no job for scripts."""
-        text = self._local.store.get(TEMPLATE_KEY)
-        return job_from_table(json.loads(text), source="the stored job") if text else None
-
-    def on_submitted(self, posted: PostedJob, job: Job) -> None:
-        """This peer has submitted a version: its owner as `job`, or its script from the template
-        `job`. A copy of a script's run, as from `job.repeat`, changes only the template's sites.
-        All runs keep the smallest group that the version has got."""
-        template = self.template() if job.experiment.number else None
-        if template is None:
-            template = replace(job, experiment=Experiment())
-        else:
-            template = replace(template, study=job.study)
-        training = replace(template.training, min_peers=posted.job.training.min_peers)
-        template = replace(template, training=training)
-        text = json.dumps(as_submitted(template)) if job.trains_script else ""
-        self._store_template(text)
-        known = self._known.get(posted.job.experiment.number)
+    def on_led(self, number: int, template: Job) -> None:
+        """This peer has submitted a run of an experiment, from this template."""
+        known = self._known.get(number)
         if known is not None and known.template_digest != (digest := template_digest(template)):
             known.template_digest = digest
             self._save()
 
-    def _store_template(self, text: str) -> None:
-        if text != self._local.store.get(TEMPLATE_KEY):
-            self._local.remember({TEMPLATE_KEY: text})
+    def on_corrected(self, assumed: Job, template: Job) -> None:
+        """The experiments that this peer has led from the `assumed` template had this one."""
+        digest = template_digest(assumed)
+        for number, known in self._known.items():
+            if known.template_digest == digest:
+                self.on_led(number, template)
 
-    # The runs.
-
-    def on_posted(self, posted: PostedJob, *, leads: bool) -> None:
-        """Enter a version of the job. That of another member outdates this peer's template."""
-        if not leads:
-            self._store_template("")
+    def on_posted(self, posted: PostedJob) -> None:
+        """Enter a version of the job."""
         experiment = posted.job.experiment
         if not experiment.number or posted.run in self.versions(experiment):
             return
@@ -144,4 +119,6 @@ def template_digest(template: Job) -> str:
         template, lambda setting, value: setting.continues or value == setting.default
     )
     decisive = [table, template.training.rounds, template.algorithm_keys]
+    if written_length(template).get("rounds") == DEFAULTS["rounds"]:
+        decisive.append("no script plans the rounds")
     return digest_of(json.dumps(decisive, sort_keys=True))

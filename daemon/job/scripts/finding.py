@@ -31,7 +31,6 @@ from daemon.job.scripts.expected import ExpectedScript
 from daemon.job.scripts.experiments import Experiments
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.script.config_values import Config, are_equal, config_in_words, run_in_words
-from learner.job.reading import default_script_job
 from learner.job.settings import Experiment, Job
 
 MAX_ENDING_S = 120.0  # a guess at how much longer than this peer others evaluate and save a model
@@ -119,6 +118,8 @@ class RunFinder:
         self._is_stopped = is_stopped
         self._why_interrupted = why_interrupted
         self._ending_since = ("", 0.0)  # a version, and the Trio time since which the next waits
+        self.replaced_run = ""
+        """The run in whose place a script was told to submit a new one, even with an equal job."""
 
     def leads(self, *, is_founder: bool) -> bool:
         """Whether this peer's script submits the runs."""
@@ -190,7 +191,11 @@ class RunFinder:
 
     async def find(self, request: Request, *, is_founder: bool) -> Answer:
         """Say what a script does next."""
-        leads = self.leads(is_founder=is_founder)
+        answer = await self._find(request, leads=self.leads(is_founder=is_founder))
+        self.replaced_run = answer.version if answer.action is Action.SUBMIT else ""
+        return answer
+
+    async def _find(self, request: Request, *, leads: bool) -> Answer:
         if request.is_plain:
             return await self._find_plain(request, leads=leads)
         if reason := self.why_no_experiments():
@@ -345,17 +350,3 @@ class RunFinder:
 def _asks_for_fresh_start(job: Job) -> bool:
     """Whether an owner has submitted `job` with --fresh, and no experiment has begun since."""
     return job.training.start == "fresh" and not job.experiment.number
-
-
-def template_of(stored: Job | None, posted: PostedJob | None, chosen_keys: tuple[str, ...]) -> Job:
-    """Return the `stored` template. An earlier release has stored none: then it is the current job,
-    in whose [algorithm] gossipd has chosen these keys. Without a job it is the default one."""
-    if stored is not None:
-        return stored
-    if posted is None:
-        return default_script_job()
-    job = replace(posted.job, experiment=Experiment())
-    if not chosen_keys:
-        return job
-    written = () if "weighting" in chosen_keys else ("weighting",)
-    return replace(job, algorithm_keys=written)

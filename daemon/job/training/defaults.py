@@ -5,7 +5,8 @@ says nothing about its exchange either gets a plan (`daemon.job.exchange.planned
 
 `learner.job.defaults` has the rule. A posted job always names its algorithm, so that a member with
 an older release can read it once it has dpsgd. What was left open, and why the job does not use
-scaffold, is in a notice of the job's author on the topic DEFAULTS. So is whether it has a plan.
+scaffold, is in a notice of the job's author on the topic DEFAULTS. So is whether it has a plan,
+and what the author's file says about a run's length (`daemon.job.training.templates`).
 
 Rules kept here:
 - a copy of the current job leaves open what that did, unless it changes the value. Scripts and
@@ -23,6 +24,7 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
+from typing import Any
 
 import trio
 
@@ -48,6 +50,7 @@ from learner.job.defaults import (
     open_keys,
     without_correction,
 )
+from learner.job.lengths import LENGTH_KEYS, WrittenLength
 from learner.job.plans import may_have_plan
 from learner.job.settings import Job
 from learner.metadata.totals import has_totals
@@ -66,13 +69,28 @@ class Choice:
 
     `keys` are the chosen settings of [algorithm]. `reason` says why the run does not use scaffold.
     `script` is what the submitter's script has reported. `gives_way` is true if the run is about to
-    be replaced by one with dpsgd. If it `plans`, its exchanges are as with `plan.auto`."""
+    be replaced by one with dpsgd. If it `plans`, its exchanges are as with `plan.auto`.
+    `length` is what the author's file says about a run's length; 0.5.0 does not tell that."""
 
     keys: tuple[str, ...] = ()
     reason: str = ""
     script: ScriptTraits = field(default_factory=ScriptTraits)
     gives_way: bool = False
     plans: bool = False
+    length: WrittenLength | None = None
+
+
+def _encode(choice: Choice) -> str:
+    return json.dumps({key: value for key, value in asdict(choice).items() if value is not None})
+
+
+def _decode_length(table: Any) -> WrittenLength | None:
+    if table is None:
+        return None
+    length = {key: table[key] for key in LENGTH_KEYS if key in table}
+    if not all(type(value) is int and value > 0 for value in length.values()):
+        raise ValueError("no possible length of a run")
+    return length
 
 
 def _decode(text: str) -> Choice:
@@ -85,12 +103,13 @@ def _decode(text: str) -> Choice:
             ScriptTraits(str(script["uncorrected"]), bool(script["has_samples"])),
             bool(table["gives_way"]),
             bool(table.get("plans")),  # 0.5.0 has none
+            _decode_length(table.get("length")),
         )
     except (KeyError, TypeError) as error:
         raise ValueError(f"no choice of defaults: {error}") from None
 
 
-DEFAULTS = topics.DEFAULTS.with_codec(Codec(lambda choice: json.dumps(asdict(choice)), _decode))
+DEFAULTS = topics.DEFAULTS.with_codec(Codec(_encode, _decode))
 Post = Callable[[Job, Choice], Awaitable[PostedJob]]
 
 

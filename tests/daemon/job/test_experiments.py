@@ -10,9 +10,10 @@ from daemon.job.posting.consent import Approval
 from daemon.job.posting.older_peers import unknown_to
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.scripts.experiments import template_digest
-from daemon.job.scripts.finding import template_of
 from daemon.job.state.messages import Proof
 from daemon.job.training.checkpoint_folders import SavedRun, earlier_runs
+from daemon.job.training.defaults import Choice
+from daemon.job.training.templates import template_of
 from learner.job import reasons
 from learner.job.defaults import as_submitted
 from learner.job.reading import job_from_table
@@ -95,6 +96,7 @@ def test_only_a_job_with_an_experiment_needs_new_partners():
     [
         ({"training": {"min_peers": 3, "checkpoint_every": 1}}, True),
         ({"training": {"rounds": 7}}, False),
+        ({"training": {"rounds": 100}}, False),  # which no script plans
         ({"training": {"local_steps": 7}}, False),
         ({"algorithm": "dpsgd"}, False),
     ],
@@ -105,10 +107,8 @@ def test_a_job_that_trains_otherwise_makes_another_experiment(table, is_same):
 
 def test_a_job_of_an_earlier_release_is_a_template_with_its_open_keys():
     current = replace(script_job(algorithm="scaffold"), algorithm_keys=None)
-    assert "algorithm" not in as_submitted(
-        template_of(None, posted(current), ("name", "weighting"))
-    )
-    assert as_submitted(template_of(None, posted(current), ()))["algorithm"]["name"] == "scaffold"
+    assert "algorithm" not in as_submitted(template_of(current, Choice(("name", "weighting"))))
+    assert as_submitted(template_of(current, Choice()))["algorithm"]["name"] == "scaffold"
 
 
 @pytest.mark.parametrize(

@@ -61,7 +61,7 @@ class Daemon:
 def test_the_founder_s_script_decides(monkeypatch, capsys, steps, rounds_and_local_steps):
     assert Daemon(min_peers=2).planned(monkeypatch, steps) == rounds_and_local_steps
     rounds, local_steps = rounds_and_local_steps
-    assert f"{rounds} rounds of {local_steps} steps" in capsys.readouterr().err
+    assert re.search(f"{rounds} rounds? of {local_steps} steps", capsys.readouterr().err)
 
 
 def test_neighbours_may_still_be_in_the_run_before(monkeypatch):

@@ -1,0 +1,190 @@
+"""Keep the job as its owner wrote it (the *template*) apart from what a script has planned.
+
+The leader stores its template. Every other member derives one from the posted job and from its
+author's notice on what was left open (`daemon.job.training.defaults`). So a member that takes over
+also plans each run anew.
+
+Rules kept here:
+- only a job from an owner's file or table becomes the template. A copy of the posted job, as from a
+  script or from `job.repeat`, changes only its sites and its smallest group;
+- a changed file that goes on with the same training keeps the last plan, until a script plans anew;
+- a script's plan changes a version only until that has trained a round of its own;
+- earlier releases did not say whose a length is. It then counts as the owner's, unless it is the
+  default, or the audit log shows that it has replaced the default before any round.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from daemon.job.posting.board import JobBoard
+from daemon.job.posting.posted_job import PostedJob, run_name
+from daemon.job.scripts.experiments import Experiments
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.training.checkpoint_folders import SavedRun, earlier_runs
+from daemon.job.training.defaults import Choice, Defaults
+from daemon.storage import audit
+from learner.job.defaults import WEIGHTING, as_submitted
+from learner.job.lengths import (
+    DEFAULTS,
+    as_written,
+    open_length_keys,
+    with_length_of,
+    written_length,
+)
+from learner.job.reading import default_script_job, job_from_table
+from learner.job.settings import Experiment, Job
+
+# In the store. The second is that of 0.5.0, whose template has all keys of the length.
+TEMPLATE_KEY = "script job as written"
+OLD_TEMPLATE_KEY = "script template"
+
+
+class Templates:
+    """The template of one job at this peer."""
+
+    def __init__(
+        self, local: LocalPeer, board: JobBoard, defaults: Defaults, experiments: Experiments
+    ) -> None:
+        self._local = local
+        self._board = board
+        self._defaults = defaults
+        self._experiments = experiments
+        self._planned_run = ""  # one of an earlier release, whose rounds a script has planned
+
+    async def restore(self, peer_dir: Path) -> None:
+        """Find out whether a script has planned the rounds of a job of an earlier release."""
+        posted = self._board.posted
+        if posted is None or not posted.job.trains_script or not self.is_assumed():
+            return
+        training = replace(posted.job.training, rounds=DEFAULTS["rounds"])
+        unplanned = run_name(posted.version - 1, replace(posted.job, training=training).to_json())
+        store = self._local.store
+        with contextlib.suppress(OSError):  # the script then names the length that it finds
+            was_posted = await store.in_thread(audit.about_run, peer_dir, unplanned)
+            if was_posted and unplanned not in await store.in_thread(store.runs):
+                self._planned_run = posted.run
+
+    def current(self) -> Job:
+        """Return the job from which this peer's script makes a new run."""
+        if (stored := self._stored()) is not None:
+            return stored
+        posted = self._board.posted
+        if posted is None:
+            return default_script_job()
+        template = template_of(posted.job, self._defaults.current() or Choice())
+        if posted.run != self._planned_run:
+            return template
+        length = dict(written_length(template))
+        length.pop("rounds", None)
+        return as_written(template, length)
+
+    def is_assumed(self) -> bool:
+        """Whether the job's author has not said what it wrote, because its release is older."""
+        choice = self._defaults.current()
+        return choice is None or choice.length is None
+
+    def _stored(self) -> Job | None:
+        store = self._local.store
+        if text := store.get(TEMPLATE_KEY):
+            return job_from_table(json.loads(text), source="the stored job")
+        if text := store.get(OLD_TEMPLATE_KEY):
+            job = job_from_table(json.loads(text), source="the stored job")
+            return as_written(job, written_length(replace(job, length_keys=None)))
+        return None
+
+    def _store(self, template: Job | None) -> None:
+        text = "" if template is None else json.dumps(as_submitted(template))
+        store = self._local.store
+        if text != store.get(TEMPLATE_KEY) or store.get(OLD_TEMPLATE_KEY):
+            self._local.remember({TEMPLATE_KEY: text, OLD_TEMPLATE_KEY: ""})
+
+    # A submission.
+
+    def after(self, job: Job, *, is_by_script: bool) -> Job:
+        """Return what the template will be once this peer has submitted `job`."""
+        is_copy = is_by_script or job.length_keys is None or job.experiment.number > 0
+        if is_copy and job.trains_script and (template := self.current()).trains_script:
+            return replace(template, study=job.study)
+        return as_written(replace(job, experiment=Experiment()), written_length(job))
+
+    def with_last_plan(self, job: Job) -> Job:
+        """Return an owner's `job` with the current run's plan, if it goes on with that run.
+        Otherwise the partners would train on to the default length, or begin at round 0."""
+        posted = self._board.posted
+        if posted is None or posted.job.experiment.number or job.length_keys is None:
+            return job
+        template = self.current()
+        if job.training.start == "fresh" or not job.is_same_training(template):
+            return job
+        still_open = set(open_length_keys(job)) & set(open_length_keys(template))
+        job = with_length_of(job, posted.job, tuple(still_open))
+        weighting = posted.job.algorithm.weighting  # a client of Flower sets it
+        choice = self._defaults.current() or Choice()
+        if WEIGHTING in choice.keys or weighting == job.algorithm.weighting:
+            return job
+        keys = None if job.algorithm_keys is None else (*job.algorithm_keys, WEIGHTING)
+        algorithm = replace(job.algorithm, weighting=weighting)
+        return replace(job, algorithm=algorithm, algorithm_keys=keys)
+
+    def is_late_plan(self, job: Job, runs: Sequence[SavedRun]) -> bool:
+        """Whether a script's `job` is another plan for a version that has trained already. `runs`
+        are the saved ones, the newest first."""
+        posted = self._board.posted
+        if posted is None:
+            return False
+        unplanned = replace(with_length_of(job, posted.job), algorithm=posted.job.algorithm)
+        if unplanned != posted.job:
+            return False
+        states = (self._local.train_state(), *self._local.view.states().values())
+        rounds = [state.round for state in states if state.run == posted.run]
+        rounds += [_round_of(saved) for saved in runs if saved.run == posted.run]
+        return max(rounds, default=0) > _continued_round(posted, runs)
+
+    def on_submitted(self, posted: PostedJob, template: Job) -> None:
+        """This peer has submitted a version with the `template` from `after`. All runs keep the
+        smallest group that the version has got."""
+        training = replace(template.training, min_peers=posted.job.training.min_peers)
+        template = replace(template, training=training)
+        self._store(template if template.trains_script else None)
+        self._experiments.on_led(posted.job.experiment.number, template)
+
+    def on_posted(self, *, leads: bool) -> None:
+        """Another member's version outdates this peer's template."""
+        if not leads:
+            self._store(None)
+
+    def correct(self, job: Job) -> None:
+        """Take the file `job` from which the current version was made, in place of the template
+        that was assumed. The experiments stay the same."""
+        self._experiments.on_corrected(self.current(), job)
+        self._store(job)
+
+
+def template_of(posted: Job, choice: Choice) -> Job:
+    """Return a `posted` job without the run that it is, and without what its author has left to a
+    script or to gossipd."""
+    length = written_length(posted) if choice.length is None else choice.length
+    job = as_written(replace(posted, experiment=Experiment()), length)
+    if not choice.keys:
+        return job
+    written = () if WEIGHTING in choice.keys else (WEIGHTING,)
+    return replace(job, algorithm_keys=written, leaves_plan=choice.plans)
+
+
+def _round_of(saved: SavedRun) -> int:
+    return 0 if saved.metadata is None else saved.metadata.round
+
+
+def _continued_round(posted: PostedJob, runs: Sequence[SavedRun]) -> int:
+    """Return the round of an earlier version at which `posted` goes on; 0 if it begins anew."""
+    candidates = earlier_runs(posted.job, runs, run=posted.run)
+    if not candidates:
+        return 0
+    folder, _, is_same_training = candidates[0]
+    continued = next(saved for saved in runs if str(saved.folder) == folder)
+    return _round_of(continued) if is_same_training else 0

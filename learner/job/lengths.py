@@ -1,0 +1,55 @@
+"""The length of a script's run: what the job's owner has written, and what a script may plan.
+
+A script plans the keys of LENGTH_KEYS that the job's file leaves out (`gossipd.script.plan`). A
+posted job has values for all of them, so it does not show whose they are. No torch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from learner.job.sections.training import Training
+from learner.job.settings import Job
+
+LENGTH_KEYS = ("rounds", "local_steps")  # of [training]
+DEFAULTS: dict[str, int] = {key: getattr(Training(), key) for key in LENGTH_KEYS}
+
+WrittenLength = Mapping[str, int]
+"""The keys of LENGTH_KEYS that a job's file has, with their values."""
+
+
+def written_length(job: Job) -> WrittenLength:
+    """Return what the file of `job` says. Of a posted job, that is assumed of all values other
+    than the defaults, as releases before 0.6.0 did."""
+    values = {key: getattr(job.training, key) for key in LENGTH_KEYS}
+    if job.length_keys is None:
+        return {key: value for key, value in values.items() if value != DEFAULTS[key]}
+    return {key: values[key] for key in job.length_keys}
+
+
+def as_written(job: Job, length: WrittenLength) -> Job:
+    """Return `job` as from a file with this `length`, and so without any script's plan."""
+    values: dict[str, Any] = {**DEFAULTS, **length}
+    keys = tuple(key for key in LENGTH_KEYS if key in length)
+    return replace(job, training=replace(job.training, **values), length_keys=keys)
+
+
+def open_length_keys(job: Job) -> tuple[str, ...]:
+    """Return the keys that the file of `job` leaves to a script; none of a posted job."""
+    written = LENGTH_KEYS if job.length_keys is None else job.length_keys
+    return tuple(key for key in LENGTH_KEYS if key not in written)
+
+
+def with_length_of(job: Job, other: Job, keys: tuple[str, ...] = LENGTH_KEYS) -> Job:
+    """Return `job` with the values that `other` has for these keys."""
+    values = {key: getattr(other.training, key) for key in keys}
+    return replace(job, training=replace(job.training, **values))
+
+
+def leaving_length_open(table: dict[str, Any], job: Job) -> dict[str, Any]:
+    """Return a complete `table` of `job` without the keys that its file leaves to a script."""
+    open_keys = open_length_keys(job)
+    training = {key: value for key, value in table["training"].items() if key not in open_keys}
+    return {**table, "training": training}

@@ -1,0 +1,262 @@
+"""Every new run is planned from the job as its owner wrote it, whoever begins it."""
+
+import json
+import queue
+import threading
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+import torch
+
+from cli.peer.script_job import submit_job
+from daemon.control.errors import RpcError
+from daemon.job.training.templates import OLD_TEMPLATE_KEY
+from daemon.storage import audit
+from daemon.version import VERSION
+from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target
+from gossipd.script import plan, runs
+from gossipd.script.config_values import FRESH
+from gossipd.script.handshake import Hello
+from gossipd.script.ranks import current_ranks
+from learner.job.defaults import as_submitted
+from learner.job.reading import job_from_json, job_from_table
+from tests.gossipd.conftest import LIMIT_S, Script
+
+NO_LEARNER = {"learner": {"enabled": False}}
+_thread = threading.local()
+
+
+def call(target, method, params=None):
+    """Call the peer in memory that `beside` has given this thread."""
+    if method == "node.info":
+        return {"peer": getattr(_thread, "peer_id", ""), "version": VERSION}
+    if not hasattr(_thread, "requests"):
+        raise ControlError(UNREACHABLE, "no daemon")
+    _thread.requests.put((method, json.loads(json.dumps(params or {}))))
+    answer = _thread.answers.get(timeout=LIMIT_S)
+    if isinstance(answer, RpcError):
+        raise ControlError(REFUSED, str(answer))
+    return json.loads(json.dumps(answer))
+
+
+@pytest.fixture(autouse=True)
+def calls_in_memory(monkeypatch):
+    monkeypatch.setattr(plan, "call", call)
+    monkeypatch.setattr(runs, "call", call)
+    monkeypatch.setattr("gossipd.script.config.NEXT_EXPERIMENT_S", 0.0)
+    monkeypatch.setattr("gossipd.script.config._gives_up_at", {})
+
+
+async def beside(peer, program):
+    """Run a blocking `program` that calls a peer. The two take turns, so no time passes."""
+    requests, answers = queue.Queue(), queue.Queue()
+
+    def run():
+        _thread.requests, _thread.answers, _thread.peer_id = requests, answers, peer.id
+        try:
+            program()
+        finally:
+            requests.put(None)
+
+    threading.Thread(target=run, daemon=True).start()
+    while (request := requests.get(timeout=LIMIT_S)) is not None:
+        try:
+            answers.put(await peer.call(request[0], **request[1]))
+        except RpcError as error:
+            answers.put(error)
+
+
+def script_job(**training):
+    return job_from_table({"model": {"name": "script"}, "training": training}, source="test")
+
+
+async def with_file(peer, **training):
+    """Do what `gossipd run --job` does with a file that has this [training]."""
+    daemon = SimpleNamespace(call=lambda method, **params: call(None, method, params))
+    await beside(peer, lambda: submit_job(daemon, script_job(**training)))
+
+
+def length_at(peer):
+    training = peer.job.posted.job.training
+    return training.rounds, training.local_steps
+
+
+async def planned(peer, steps, *, run="", fresh=False, fit_job=None):
+    """Do what `attach` does with the daemon. Returns the length of the run that it gets."""
+    locations = []
+
+    def attach():
+        target = Target(peer.config.control_socket)
+        traits = {"has_samples": False, "passes_samples": False}
+        planner = plan.Planner(target, steps=steps, fit_job=fit_job, **traits)
+        request = runs.RunRequest(target, run, planner, current_ranks())
+        while len(locations) < 2 and (not locations or locations[-1].reason):
+            locations.append(request.locate(Hello(parameters=[], why_uncorrected="")))
+        rounds, local_steps = length_at(peer)
+        planner.name_ignored_steps(rounds=rounds, run_steps=rounds * local_steps)
+
+    with pytest.MonkeyPatch.context() as patch:
+        if fresh:
+            patch.setenv(FRESH, str(peer.job.posted.version))
+        await beside(peer, attach)
+    assert not locations[-1].reason
+    return length_at(peer)
+
+
+async def train(peer):
+    """Train the current run of a stopped peer to its end, and stop it again."""
+    script = Script(peer.config.data_dir, {"w": torch.zeros(2)})
+    await peer.job.stop(False)
+    await peer.until_state("finished")
+    assert script.ended().error is None
+    await peer.job.stop(True)
+
+
+async def test_a_run_that_has_not_begun_takes_each_new_plan(peers, capsys):
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        await with_file(ann)
+        assert await planned(ann, 7) == (1, 7)
+        assert await planned(ann, 205) == (20, 10)
+        assert "the last 5 of its 205 steps fill no round" in capsys.readouterr().err
+        assert await planned(ann, 0) == (100, 10)
+
+
+@pytest.mark.parametrize("run", ["", "fold0"])
+async def test_each_fresh_start_is_a_new_version_with_its_own_plan(peers, run):
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        await with_file(ann)
+        for steps in (20, 20, 20, 50):
+            before = ann.job.posted.version
+            assert await planned(ann, steps, run=run, fresh=True) == (steps // 10, 10)
+            assert ann.job.posted.version == before + 1
+
+
+@pytest.mark.parametrize(("run", "rounds"), [("", 100), ("fold0", 100), ("", 3)])
+async def test_steps_beside_written_rounds_are_named(peers, capsys, run, rounds):
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        await with_file(ann, rounds=rounds)
+        assert await planned(ann, 20, run=run) == (rounds, 10)
+        said = capsys.readouterr().err
+        assert "steps=20 is ignored" in said
+        assert f"training.rounds = {rounds}" in said
+        await with_file(ann)
+        assert await planned(ann, 20, run=run) == (2, 10)
+        assert "ignored" not in capsys.readouterr().err
+
+
+async def test_written_local_steps_that_a_plan_lowers_are_named(peers, capsys):
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        await with_file(ann, local_steps=50)
+        assert await planned(ann, 20) == (1, 20)
+        assert "training.local_steps = 50" in capsys.readouterr().err
+        assert await planned(ann, 100) == (2, 50)
+
+
+async def test_a_trained_run_keeps_its_plan_until_a_new_version_goes_on_with_it(peers, capsys):
+    async with peers() as start:
+        ann = await start("ann")
+        await ann.job.stop(True)
+        await with_file(ann, local_steps=2)
+        assert await planned(ann, 4) == (2, 2)
+        await train(ann)
+        run = ann.job.run
+        assert await planned(ann, 8) == (2, 2)
+        assert "with which it has begun. To begin anew" in capsys.readouterr().err
+        await with_file(ann, local_steps=2)
+        assert ann.job.run == run
+
+        await with_file(ann, local_steps=2, checkpoint_every=7)
+        assert length_at(ann) == (2, 2)  # so that no partner trains on to round 100
+        await train(ann)  # which takes no step
+        assert await planned(ann, 8) == (4, 2)
+
+
+@pytest.mark.parametrize("run", ["", "fold0"])
+@pytest.mark.parametrize("how", ["own repeat", "repeat", "revocation"])
+async def test_a_copy_of_the_job_keeps_what_its_owner_has_left_open(peers, capsys, run, how):
+    async with peers(certified=True) as start:
+        ann = await start("ann", **NO_LEARNER)
+        ticket = (await ann.call("network.invite", role="issuer"))["ticket"]
+        bob = await start("bob", ticket=ticket, **NO_LEARNER)
+        await with_file(ann)
+        await planned(ann, 20, run=run)
+        await bob.until(lambda: bob.job.run == ann.job.run and bob.job.defaults.current())
+        assert await planned(bob, 50, run=run) == (2, 10)
+        assert "which ann decides" in capsys.readouterr().err
+        leader = ann if how == "own repeat" else bob
+        if how == "revocation":
+            await bob.job.submit_again(bob.job.posted)
+        else:
+            await leader.call("job.repeat")
+        assert await planned(leader, 50, run=run, fresh=how == "revocation") == (5, 10)
+        assert await planned(leader, 70, run=run, fresh=True) == (7, 10)
+        assert (await leader.call("job.show"))["has_plan"]
+
+
+async def test_a_file_without_its_local_steps_switches_the_plan_on(peers):
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        for training, has_plan in (({"local_steps": 10}, False), ({}, True), ({"delay": 0}, False)):
+            await with_file(ann, **training)
+            await planned(ann, 20)
+            assert (await ann.call("job.show"))["has_plan"] is has_plan
+
+
+async def test_a_client_of_flower_plans_anew_and_keeps_what_is_written(peers):
+    async def fitted(rounds):
+        def fit_job(job):
+            return plan.for_flower(job, rounds=rounds, weighted=True)
+
+        await beside(ann, lambda: plan.plan_fits(Target(None), rounds, weighted=True))
+        return await planned(ann, 0, fit_job=fit_job)
+
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        await with_file(ann)
+        assert [await fitted(3), await fitted(5)] == [(3, 1), (5, 1)]
+        await with_file(ann, rounds=100, local_steps=10)
+        assert await fitted(5) == (100, 10)
+
+
+async def post_as_older_release(peer, *rounds):
+    """Post a version for each number of rounds, without saying whose they are, and restart."""
+    for count in rounds:
+        job = job_from_json(script_job(rounds=count).to_json(), source="test")
+        posted = await peer.job.spreader.submit(job)
+        audit.note(peer.config.peer_dir, "submitted", job=f"script {posted.run}")
+    await peer.job.templates.restore(peer.config.peer_dir)
+
+
+@pytest.mark.parametrize(("versions", "rounds"), [((100, 2), 20), ((2,), 2), ((5, 2), 2)])
+async def test_the_rounds_of_0_4_are_a_plan_only_on_evidence(peers, capsys, versions, rounds):
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        await post_as_older_release(ann, *versions)
+        assert await planned(ann, 200, run="fold0") == (rounds, 10)
+        assert ("training.rounds = 2" in capsys.readouterr().err) is (rounds == 2)
+
+
+async def test_the_file_of_an_older_job_counts_for_later_runs_and_leaves_the_current_one(peers):
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        await post_as_older_release(ann, 2)
+        run = ann.job.run
+        await with_file(ann)
+        assert ann.job.run == run
+        assert await planned(ann, 200, fresh=True) == (20, 10)
+        with pytest.raises(RpcError, match="for_later_runs"):
+            await ann.call("job.submit", job=as_submitted(script_job()), for_later_runs=True)
+
+
+async def test_the_template_of_0_5_leaves_the_default_rounds_to_the_script(peers):
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        await post_as_older_release(ann, 2)
+        stored = as_submitted(replace(script_job(), length_keys=None, leaves_plan=False))
+        ann.local.remember({OLD_TEMPLATE_KEY: json.dumps(stored)})
+        assert await planned(ann, 200, run="fold0") == (20, 10)
