@@ -34,6 +34,7 @@ Lines = list[tuple[str, str | None]]  # labels and texts; one without a text is 
 
 SHORT = 8  # characters of an id
 GRADIENTS = "with it, the mean gradient of your records in that round, which tells at least as much"
+OPTIMIZER = "the settings in which your optimizer differs from the submitter's, if there are any"
 ASKS_JOB, ASKS_MEMBERS = "Train this job on your data?", "Let these members count?"
 LATER_VERSIONS = "later versions with the same model, columns and privacy, even with new records"
 CODE = (
@@ -197,6 +198,7 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
             ("sends", sends),
             ("and", GRADIENTS if sends_gradients(job) else None),
             ("tells", None if has_no_model else _told(job)),
+            ("names", OPTIMIZER if job["model"]["name"] == "script" and not has_no_model else None),
             ("shows", BASE_RATE if job["model"].get("site_intercepts") else None),
         ],
         "How your records are protected": [

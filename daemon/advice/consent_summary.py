@@ -91,6 +91,7 @@ def summary(answer: ShownJob) -> list[str]:
         *_of_sums(answer.get("sums")),
         _totals(answer),
         _figures_of_site(answer["job"]),
+        _optimizer(answer["job"]),
         _budget(answer),
         _experiment(answer["job"]),
         *_changes(answer),
@@ -105,6 +106,16 @@ def _experiment(job: dict[str, Any]) -> str:
     """Give all values that the owner's script would get: a list of changes may be shortened."""
     config = job.get("experiment", {}).get("config")
     return f"Your script gets these values: {config_in_words(config)}." if config else ""
+
+
+def _optimizer(job: dict[str, Any]) -> str:
+    """Say what `daemon.job.scripts.optimizers` sends."""
+    if job["model"]["name"] != "script" or not _trains(job):
+        return ""
+    learnt = "their values" if job["privacy"]["mechanism"] == "none" else "their names"
+    return (
+        f"If settings of your optimizer differ from the submitter's, the recipients get {learnt}."
+    )
 
 
 def _trains(job: dict[str, Any]) -> bool:

@@ -105,13 +105,11 @@ class Optimizers:
 
     def settings(self) -> dict[str, str]:
         """Describe the optimizers: their classes, and each hyperparameter that is a number or a
-        truth value. A learning rate is given as it was before its schedule."""
+        truth value, as it was before any schedule (`_first_settings`)."""
         values: dict[str, list[str]] = {"optimizer": [type(each).__name__ for each in self.all]}
-        for group in (group for optimizer in self.all for group in optimizer.param_groups):
-            for name, value in (group | {"lr": group.get("initial_lr", group.get("lr"))}).items():
-                numbers = value if isinstance(value, tuple) else (value,)
-                if name != "initial_lr" and all(isinstance(n, int | float) for n in numbers):
-                    values.setdefault(name, []).append(str(value))
+        for optimizer in self.all:
+            for name, texts in _first_settings(optimizer).items():
+                values.setdefault(name, []).extend(texts)
         return {name: ", ".join(dict.fromkeys(texts)) for name, texts in values.items()}
 
     def on_step(self, callback: Callable[[int], None]) -> None:
@@ -208,6 +206,36 @@ class Optimizers:
             self._streaks.clear()
             self._has_streaks = False
         self._callback(steps)
+
+
+def _first_settings(optimizer: Any) -> dict[str, list[str]]:
+    """Return each hyperparameter with its value in each group, as far as it is the first one.
+
+    Most schedulers keep the first rate as `initial_lr`. Others, and an optimizer's own counters,
+    leave no such trace. So of an optimizer that has stepped, such as one from a checkpoint, a
+    setting counts only if a group still has the constructor's value."""
+    groups = optimizer.param_groups
+    has_stepped = any(isinstance(state, dict) and state for state in optimizer.state.values())
+    settings = {}
+    for name in dict.fromkeys(name for group in groups for name in group):
+        is_cycled = name in ("momentum", "betas") and "base_momentum" in groups[0]
+        if name in ("params", "initial_lr") or is_cycled:
+            continue
+        is_kept = name == "lr" and "initial_lr" in groups[0]
+        texts = [_text_of(group.get("initial_lr" if is_kept else name)) for group in groups]
+        if is_kept or not has_stepped or _text_of(optimizer.defaults.get(name)) in texts:
+            settings[name] = [text for text in texts if text]
+    return {name: texts for name, texts in settings.items() if texts}
+
+
+def _text_of(setting: Any) -> str:
+    """Write a number, a truth value, or a sequence of these; '' for all other settings."""
+    if isinstance(setting, tuple | list):
+        texts = [_text_of(part) for part in setting]
+        return f"({', '.join(texts)})" if texts and all(texts) else ""
+    if getattr(setting, "ndim", None) == 0:  # a tensor, for compiled steps, or NumPy's number
+        setting = setting.item()
+    return str(setting) if isinstance(setting, int | float) else ""
 
 
 def nest_of(outermost: Any) -> list[Any]:

@@ -42,6 +42,7 @@ KINDS = {
     "end": "the round in which training could end, for all members",
     "records": "the number of training records, for all members",
     "statement": "this site's signed part in the run: its rounds and records, for all members",
+    "optimizer": "settings of the script's optimizer, for all members",
     "job": "the job, with any figures of its columns",
     "base": "the job's pretrained model, as the job pins it",
     "columns": "the job's columns, with their figures",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +30,8 @@ class TellScript:
 
 @dataclass(frozen=True, slots=True)
 class ScriptTold:
-    """The script has been told. After the word '', `is_attached` says whether there is one."""
+    """The script has been told. After the word '', `is_attached` says whether there is one, and
+    `optimizer` has the settings of its optimizers."""
 
     is_attached: bool = False
+    optimizer: dict[str, str] = field(default_factory=dict)

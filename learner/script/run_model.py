@@ -73,7 +73,7 @@ class RunModel:
         self.frozen_hashes: tuple[str, ...] = ()
         """The hashes of its frozen weights (`gossipd.script.frozen`)."""
         self.optimizer: dict[str, str] = {}
-        """The settings of its optimizers. They stay at this peer."""
+        """The settings of its optimizers."""
         self.has_weights = False
         self.is_joint = job.privacy.secure_aggregation
         self.growth: Growth | None = None

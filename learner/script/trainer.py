@@ -141,6 +141,11 @@ class ScriptTrainer:
         """Whether the script has given `attach` a function that evaluates."""
         return self._script.hello.evaluates
 
+    @property
+    def optimizer_settings(self) -> dict[str, str]:
+        """Those of the script's optimizers, when it attached."""
+        return self._script.hello.optimizer
+
     def _reset_guard(self) -> None:
         self._checked_norm = None
         if self.guard is not None:

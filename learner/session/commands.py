@@ -414,7 +414,8 @@ class Session:
         if self._script is None:
             return messages.ScriptTold(), NO_PAYLOAD
         if not command.word:
-            return messages.ScriptTold(self._script.has_script()), NO_PAYLOAD
+            is_attached = self._script.has_script()
+            return messages.ScriptTold(is_attached, self._script.optimizer_settings), NO_PAYLOAD
         self._script.tell(command.word, command.reason)
         return messages.ScriptTold(), NO_PAYLOAD
 

@@ -38,6 +38,7 @@ from daemon.job.round.counter import RoundCounter
 from daemon.job.round.paces import Paces
 from daemon.job.round.rounds import Rounds
 from daemon.job.round.work import Work
+from daemon.job.scripts.optimizers import ASK_S, OptimizerCheck
 from daemon.job.state.round_result import RoundResult
 from daemon.job.training import preparation
 from daemon.job.training.bootstrap import (
@@ -59,7 +60,9 @@ from learner.protocol.messages import (
 
 # Rounds without a partner after which a training script's layers are compared with the others'.
 MISSED_ROUNDS = 2
-PREPARATION = "preparation"  # a kind of warning
+# Kinds of warnings.
+PREPARATION = "preparation"
+OPTIMIZERS = "optimizers"
 OTHER_LAYERS = (
     "this peer's script trains other layers than that of {}, so their models are not mixed."
     " Unfreeze the same layers in the same round at all peers, for example by peer.steps_done"
@@ -95,6 +98,7 @@ class Loop:
         ledger: Ledger,
         paces: Paces,
         final_models: FinalModels,
+        optimizers: OptimizerCheck,
         round_lock: trio.Lock,
     ) -> None:
         """`round_lock` is held during each round and during the merge."""
@@ -111,6 +115,7 @@ class Loop:
         self._merging = merging
         self._checkpoints = checkpoints
         self._ledger = ledger
+        self._optimizers = optimizers
         self._round_lock = round_lock
         self._stage = start.stage
         self._await_script = start.await_script
@@ -236,7 +241,9 @@ class Loop:
         wanted = self._job.peers_needed
         is_evaluated = not position.round + position.earlier  # an untrained model needs no metrics
         while True:
-            unsure = await self._ledger.unsure()  # first, because changes meanwhile would be missed
+            # These come first, because changes meanwhile would be missed.
+            await self._compare_optimizers()
+            unsure = await self._ledger.unsure()
             ready = local.ready_trainers() if wanted > 1 else 1
             if not is_evaluated and (local.pause or self._first_round.sites() or ready < wanted):
                 await evaluate_last(local, self._learner)
@@ -295,7 +302,9 @@ class Loop:
         else:
             self._stage.change(Activity(wait.state, wait.reason))
         local.progress.waits.wait_for(wait.peers, trio.current_time())
-        with trio.move_on_at(wait.until):
+        # The owner may start another script meanwhile, which is no change here.
+        look_at = trio.current_time() + ASK_S if self._job.trains_script else math.inf
+        with trio.move_on_at(min(wait.until, look_at)):
             await local.changed()
         local.progress.waits.wait_for((), trio.current_time())
 
@@ -324,6 +333,15 @@ class Loop:
                 other := of_other_layout(local.view, own_state, self._first.goes_first)
             ) is not None:
                 await self._work.warn("layers", OTHER_LAYERS.format(local.name_of(other)))
+
+    async def _compare_optimizers(self) -> None:
+        """Warn while the scripts' optimizers differ."""
+        if not self._job.trains_script:
+            return
+        if warning := await self._optimizers.warning():
+            await self._work.warn(OPTIMIZERS, warning)
+        else:
+            self._monitors.end_warning(OPTIMIZERS)
 
     async def _warn_of_preparation(self) -> None:
         """Warn while a neighbour prepares its data with another version of the preparation."""
@@ -361,6 +379,8 @@ class Loop:
             if error.kind != "script":
                 raise
             await self._work.await_script(self._await_script)
+            self._optimizers.on_new_script()
+            self._monitors.end_warning(OPTIMIZERS)  # so that this script reads it too
             self._ledger.replan()  # another script may be private in another way
             await self._exchange.take_up_model()
             return None

@@ -43,6 +43,7 @@ from daemon.job.round.counter import RoundCounter
 from daemon.job.round.modes import exchange_of
 from daemon.job.round.paces import Paces
 from daemon.job.round.stalls import WatchedLearner
+from daemon.job.scripts.optimizers import OptimizerCheck
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.sums.transfers import SHARE
 from daemon.job.training.bootstrap import (
@@ -144,6 +145,7 @@ class Run:
             ledger=self.ledger,
             paces=Paces(local, notices, job, run),
             final_models=final_models,
+            optimizers=OptimizerCheck(local, learner, notices, start.posted),
             round_lock=self._round_lock,
         )
 

@@ -1,0 +1,140 @@
+"""Compare the optimizers of the owners' scripts, so that no run has other settings than it seems.
+
+The job's author tells all members its script's settings, in a notice on the topic OPTIMIZER. Every
+other member compares its own with these, and tells only those that differ.
+
+Rules kept here:
+- a member whose optimizer agrees sends nothing. In a private job, one that differs sends the names
+  of the settings, but not its values, which its owner may have fitted to the records;
+- only settings that both optimizers have are compared, because releases of PyTorch add some;
+- a difference is a warning, not a refusal: owners may want it.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping
+
+import trio
+
+from daemon.job.posting.notices import Notices
+from daemon.job.posting.posted_job import PostedJob
+from daemon.job.processes.learner_process import Learner
+from daemon.job.state.local_peer import MAX_NAMED, LocalPeer
+from daemon.job.state.topics import DEFAULTS, OPTIMIZER
+from gossipd.printable import printable
+from learner.protocol.messages import ScriptTold, TellScript
+
+Settings = Mapping[str, str]  # as from `gossipd.script.optimizers.Optimizers.settings`
+
+ASK_S = 1.0  # between two rounds, another script may take the place of the last one unnoticed
+# These choose an implementation for the owner's device, and do not change what a step computes.
+OF_DEVICE = ("foreach", "fused", "capturable", "differentiable")
+# With these limits, the settings fit into a notice.
+MAX_SETTINGS = 24
+MAX_NAME = 40  # characters
+MAX_VALUE = 300  # characters; enough for the learning rates of 25 groups
+WITHHELD = ""  # in place of a value
+NUMBER = re.compile(r"(?<![\w.])\d+(\.\d*)?(e[-+]?\d+)?(?![\w.])")
+REMEDY = (
+    "A script's own flags and edits reach no other owner. To give all the same values, declare them"
+    " with gossipd.config (gossipd manual scripts)"
+)
+
+
+class OptimizerCheck:
+    """The comparison in one run of scripts."""
+
+    def __init__(
+        self, local: LocalPeer, learner: Learner, notices: Notices, posted: PostedJob
+    ) -> None:
+        self._local = local
+        self._learner = learner
+        self._notices = notices
+        self._run = posted.run
+        self._signer = posted.brief()["author"]
+        self._is_private = posted.job.privacy.active
+        self._own: Settings | None = None  # None while no script is attached
+        self._asked_at = -math.inf
+        self._compared: tuple[Settings | None, int] = (None, -1)  # with this version of the notices
+        self._warning = ""
+
+    def on_new_script(self) -> None:
+        """Another script has attached."""
+        self._asked_at = -math.inf
+
+    async def warning(self) -> str:
+        """Tell the others what they need to know, and return the warning for this peer's script, or
+        ''. Raises LearnerDied."""
+        if trio.current_time() >= self._asked_at + ASK_S:
+            self._asked_at = trio.current_time()
+            told, _ = await self._learner.call(TellScript(""), ScriptTold)
+            self._own = comparable(told.optimizer) if told.is_attached else None
+        inputs = (self._own, self._notices.version(OPTIMIZER.name))
+        if inputs != self._compared:
+            self._compared = inputs
+            self._warning = "" if self._own is None else self._compare(self._own)
+        return self._warning
+
+    def _compare(self, own: Settings) -> str:
+        me = self._local.overlay.my_id
+        author = self._author()
+        told = {
+            peer: comparable(settings)
+            for peer, settings in self._notices.read(OPTIMIZER, self._run).items()
+        }
+        told[me] = own
+        reference = told.pop(author, {})
+        differing = {peer: differences(settings, reference) for peer, settings in told.items()}
+        shared = own if me == author else differing[me]
+        if self._is_private and me != author:
+            shared = dict.fromkeys(shared, WITHHELD)
+        self._notices.publish(OPTIMIZER, dict(shared) or None, run=self._run, at_once=True)
+        named = {self._name_of(peer): each for peer, each in differing.items() if each}
+        return in_words(named, self._name_of(author), reference) if named else ""
+
+    def _author(self) -> str:
+        """Without certificates a job has no signer, but only its author announces its defaults."""
+        announcers = (notice.peer for notice in self._notices.of_all(DEFAULTS.name, self._run))
+        return self._signer or next(announcers, "")
+
+    def _name_of(self, peer: str) -> str:
+        return "this script" if peer == self._local.overlay.my_id else self._local.name_of(peer)
+
+
+def comparable(settings: Settings) -> Settings:
+    """Return the settings that count, as short printable texts in which equal numbers read the
+    same: 0 and 0.0, or a float32 and a float64."""
+    names = [name for name in settings if name not in OF_DEVICE][:MAX_SETTINGS]
+    texts = {}
+    for name in names:
+        value = NUMBER.sub(lambda number: f"{float(number[0]):.6g}", settings[name])
+        texts[printable(name)[:MAX_NAME]] = printable(value)[:MAX_VALUE]
+    return texts
+
+
+def differences(settings: Settings, reference: Settings) -> Settings:
+    """Return those of the `settings` for which the `reference` has another value."""
+    return {name: value for name, value in settings.items() if reference.get(name, value) != value}
+
+
+def in_words(differing: Mapping[str, Settings], author: str, reference: Settings) -> str:
+    """Say which members, by name, have other settings than the job's `author`."""
+    members = sorted(differing)
+    clauses = [f"{member} has {_listed(differing[member])}" for member in members[:MAX_NAMED]]
+    if len(members) > MAX_NAMED:
+        clauses.append(f"{len(members) - MAX_NAMED} more differ too")
+    names = {name for member in members[:MAX_NAMED] for name in differing[member]}
+    of_author = {name: value for name, value in reference.items() if name in names}
+    return (
+        f"the owners' optimizers differ: {'; '.join(clauses)}, but {author} has"
+        f" {_listed(of_author)}. {REMEDY}"
+    )
+
+
+def _listed(settings: Settings) -> str:
+    return " and ".join(
+        f"another {name}" if value == WITHHELD else f"{name} {value}"
+        for name, value in settings.items()
+    )
