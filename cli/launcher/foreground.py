@@ -22,7 +22,7 @@ import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from cli.launcher.display import Display, open_display
@@ -49,11 +49,13 @@ PATH_VARIABLES = ("GOSSIPD_DATA_DIR", "GOSSIPD_TOKEN_FILE", "GOSSIPD_CA_FILE")
 
 @dataclass(frozen=True, slots=True)
 class Launcher:
-    """What a program needs to run a script in the foreground. `signals` has those that it got."""
+    """What a program needs to run a script in the foreground. `signals` has those that it got,
+    except the `interrupts`: each Ctrl-C that was for the script."""
 
     signals: list[int]
     display: Display
     guard: Guard
+    interrupts: list[int] = field(default_factory=list)
 
 
 @contextmanager
@@ -90,8 +92,8 @@ def run_command(
 ) -> int:
     """Run a script for the daemon at `socket`. Returns its exit code; 128 + n if signal n ended it.
 
-    `flags` has the variables for --set and --fresh. A Ctrl-C for the script is taken out of the
-    launcher's signals."""
+    `flags` has the variables for --set and --fresh. A Ctrl-C for the script is moved from the
+    launcher's signals to its interrupts."""
     signals = launcher.signals
     display = launcher.display
     guard = launcher.guard
@@ -116,18 +118,18 @@ def run_command(
         return 127
     guard.add_process(script.pid)
     if can_be_preempted:
-        _pass_signals_on(script, signals, marker, display)
+        _pass_signals_on(script, marker, launcher)
     else:
         script.wait()
-        signals.clear()  # only Ctrl-C
+        launcher.interrupts.extend(signals)  # there is only Ctrl-C
+        signals.clear()
     guard.dismiss()
     return processes.shell_exit_code(script.wait())
 
 
-def _pass_signals_on(
-    script: subprocess.Popen[bytes], signals: list[int], marker: Path, display: Display
-) -> None:
+def _pass_signals_on(script: subprocess.Popen[bytes], marker: Path, launcher: Launcher) -> None:
     """Send the script each signal that has not reached it, until it has ended."""
+    signals = launcher.signals
     handled = 0
     while script.poll() is None or handled < len(signals):
         with _witness() as witness:
@@ -135,10 +137,11 @@ def _pass_signals_on(
                 time.sleep(POLL_S)
             if signal.SIGINT in signals:
                 signals.remove(signal.SIGINT)
+                launcher.interrupts.append(signal.SIGINT)
             elif handled < len(signals):
                 has_got = _has_got(script, signals[handled], witness)
                 # No earlier, or the script would finish before its handler has run.
-                _mark(marker, display)
+                _mark(marker, launcher.display)
                 if not has_got:
                     script.send_signal(signals[handled])
                 handled += 1

@@ -23,6 +23,7 @@ from contextlib import contextmanager
 
 from cli.launcher.display import Display
 from cli.launcher.foreground import Launcher, open_launcher, run_command
+from cli.launcher.leaving import after_interrupt
 from cli.launcher.watching import watching
 from cli.peer.script_daemon import Interrupted, running_daemon
 from cli.peer.script_job import submit_job
@@ -67,23 +68,24 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
     for flag in ("--set", "--fresh"):
         if any(word.partition("=")[0] == flag for word in command):
             display.say(f"{flag} goes to the script here; for gossipd, write it before the script")
-    with (
-        running_daemon(arguments, signals, display) as running,
-        watching(running.daemon.target, display, running.log),
-    ):
+    with running_daemon(arguments, signals, display) as running:
         daemon = running.daemon
-        with _expecting_script(daemon.target):
-            if not arguments.join:
-                submit_job(daemon, job)
-            flags = _flag_variables(arguments, daemon)
-            if signals:
-                raise Interrupted
-            code = run_command(command, daemon.target.socket_path, flags, launcher)
-        if code != 0 or signals:
-            return code
-        is_done = _end_totals(daemon, signals, display, waits=running.is_new)
-        if running.is_new and not is_done:
-            _let_others_finish(daemon, signals, display)
+        with watching(daemon.target, display, running.log):
+            with _expecting_script(daemon.target):
+                if not arguments.join:
+                    submit_job(daemon, job)
+                flags = _flag_variables(arguments, daemon)
+                if signals:
+                    raise Interrupted
+                code = run_command(command, daemon.target.socket_path, flags, launcher)
+            if code == 0 and not signals:
+                is_done = _end_totals(daemon, signals, display, waits=running.is_new)
+                if running.is_new and not is_done:
+                    _let_others_finish(daemon, signals, display)
+        if signal.SIGINT in (*launcher.interrupts, *signals):
+            is_kept = not running.is_new
+            if text := after_interrupt(daemon, is_fresh=arguments.fresh, keeps_daemon=is_kept):
+                display.say(text)
         return code
 
 
@@ -132,12 +134,19 @@ def _end_totals(daemon: Daemon, signals: list[int], display: Display, *, waits: 
 
 def _let_others_finish(daemon: Daemon, signals: list[int], display: Display) -> None:
     """The script may have ended before the job: wait until this is finished, or a signal."""
+    said: set[str] = set()
     with contextlib.suppress(ControlError):
         for polls in itertools.count():
-            if signals or daemon.call("train.status")["state"] not in MIXING:
+            status = daemon.call("train.status")
+            if signals or status["state"] not in MIXING:
                 return
             if polls == QUIET_POLLS:
                 display.say(
                     "the others still train, and this peer's last model is mixed; Ctrl-C leaves"
                 )
+            # No script says it any more. Each round waits a little, which needs no line.
+            wait = status.get("script_wait") if status["state"] != "training" else ""
+            if wait and polls >= QUIET_POLLS and wait not in said:
+                said.add(wait)
+                display.say(f"waiting: {wait}")
             time.sleep(POLL_S)

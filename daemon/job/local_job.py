@@ -47,7 +47,7 @@ from daemon.job.scripts.experiments import Experiments
 from daemon.job.scripts.finding import RunFinder
 from daemon.job.scripts.missed_runs import STREAM as EARLIER
 from daemon.job.scripts.missed_runs import MissedRuns
-from daemon.job.training.templates import Templates
+from daemon.job.scripts.waits import ScriptWaits
 from daemon.job.state.gate import ANY_JOB, AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training import features
@@ -56,6 +56,7 @@ from daemon.job.training.defaults import Choice, Defaults
 from daemon.job.training.extension import Extension
 from daemon.job.training.places import Places
 from daemon.job.training.supervisor import Supervisor
+from daemon.job.training.templates import Templates
 from daemon.storage.sent import GRADIENT
 from gossipd.messages import Message, Remedy
 from learner.job.defaults import ScriptTraits
@@ -161,12 +162,16 @@ class LocalJob:
             first or local,
             starts_script=bool(config.learner.script),
         )
+        self.script_waits = ScriptWaits(
+            local, self.notices, self.board, is_stopped=lambda: self._supervisor.is_stopped
+        )
         self.run_finder = RunFinder(
             local,
             self.board,
             self.experiments,
             self.final_models,
             self.expected_script,
+            self.script_waits,
             template=self.templates.current,
             has_script=self._supervisor.has_script,
             is_stopped=lambda: self._supervisor.is_stopped,

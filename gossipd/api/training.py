@@ -192,6 +192,7 @@ class TrainStatus(TrainProgress):
     ]
     trust: Annotated[TrustCounts, "whose models were not used"]
     script_socket: Annotated[str, "the path of the socket for a training script"]
+    script_wait: Annotated[str, "for whom a training script waits, why, and what helps; or ''"]
 
 
 class TrainingState(TypedDict):

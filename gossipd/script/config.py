@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from gossipd.client import TIMED_OUT, UNREACHABLE, ControlError, Target, call, locate
+from gossipd.script.arguments import read_positional
 from gossipd.script.config_values import (
     FRESH,
     SET,
@@ -33,7 +34,7 @@ from gossipd.script.config_values import (
 )
 from gossipd.script.preemption import refuse_if_preempted
 from gossipd.script.process_peers import is_alone
-from gossipd.script.protocol import Refused
+from gossipd.script.protocol import Refused, wrong_flag
 from gossipd.script.ranks import current_ranks, in_first_process
 from gossipd.script.terminal import Waiting
 
@@ -46,8 +47,9 @@ INHERITED = "GOSSIPD_CONFIG_OF_PARENT"
 NEXT_EXPERIMENT_S = 30.0
 FOR_NEXT_EXPERIMENT = (
     f"no experiment is being trained. Unless the founder begins one within {NEXT_EXPERIMENT_S:g} s,"
-    " this script goes through the last one"
+    " with gossipd run, this script goes through the last one"
 )
+FOR_STARTING_LEADER = "the founder's script is starting; its values come when it attaches"
 OLD_DAEMON = "this daemon is too old for gossipd.config and for named runs; upgrade it"
 METHOD_NOT_FOUND = "method_not_found"
 TRUTH_VALUES = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
@@ -68,31 +70,42 @@ _declared = DeclaredConfig()
 _gives_up_at: dict[int, float] = {}  # by an idle experiment: the end of the wait for the next
 
 
-def config(data_dir: str | os.PathLike[str] | None = None, /, **defaults: Any) -> dict[str, Any]:
+def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[str, Any]:
     """Declare the script's settings, and return them with the values of its experiment.
 
     `defaults` are numbers, truth values and short texts. At the founder, `gossipd run --set
     lr=0.03` changes one; other values begin another experiment. A partner's script gets the
-    founder's values, and waits until there are some. Without a daemon, the script gets its own. The
-    positional argument is the daemon's data directory, as in `gossipd.attach`.
+    founder's values, and waits until there are some. Without a daemon, the script gets its own.
+
+    `config(args, "lr", "epochs")` takes these defaults from argparse's namespace, and also sets the
+    experiment's values there. `data_dir` is the daemon's data directory, as in `gossipd.attach`. It
+    may be left out before a namespace.
 
     Call it once, before `attach`; with torch.distributed, after `init_process_group`.
 
     Raises TypeError or ValueError for other defaults, and Refused for a value whose key or type
     the script does not declare."""
     global _declared
-    declared = {key: _plain(key, value) for key, value in defaults.items()}
+    positional = read_positional([data_dir, *arguments])
+    data_dir = positional.data_dir
+    if twice := positional.values.keys() & defaults.keys():
+        raise TypeError(f"gossipd.config: {min(twice)} is both an argument's name and a keyword")
+    declared = {key: _plain(key, value) for key, value in (positional.values | defaults).items()}
     if reason := why_no_config(declared):
         raise ValueError(f"gossipd.config: {reason}")
     own = _set_values(declared)
     call_key = json.dumps([declared, own, fresh_after(), str(data_dir)])
-    followed, values = _of_parent(call_key) or in_first_process(
+    inherited = _of_parent(call_key)
+    followed, values = inherited or in_first_process(
         current_ranks(), lambda: _find(data_dir, declared, own)
     )
     os.environ[INHERITED] = json.dumps([os.getpid(), call_key, followed, values])
     if json.dumps([followed, values]) != json.dumps([_declared.followed, _declared.values]):
         _declared = DeclaredConfig(values, followed)
-    return declared | own | {key: _typed(values[key], declared[key]) for key in values}
+    chosen = declared | own | {key: _typed(values[key], declared[key]) for key in values}
+    source = "the founder's experiment" if followed else "--set"
+    positional.set_values(chosen, source="" if inherited else source)
+    return chosen
 
 
 def declared_config() -> DeclaredConfig:
@@ -122,17 +135,18 @@ def set_texts() -> dict[str, str]:
         raise Refused(f"{SET} is for gossipd run; unset it, and write --set KEY=VALUE") from None
 
 
-def awaits_next_experiment(answer: ExperimentStanding) -> bool:
-    """Whether a follower still waits for another experiment than the one in a daemon's answer. It
-    also does while the founder's script is starting, which may be loading its data."""
+def why_await_next_experiment(answer: ExperimentStanding) -> str:
+    """Say why a follower still waits for another experiment than the one in a daemon's answer; ''
+    if it does not. The founder's script may be starting, and loading its data."""
     if not answer["experiment"]:
-        return False
+        return ""
     if answer["is_leader_starting"]:
-        return True
+        return FOR_STARTING_LEADER
     if not answer["is_idle"]:
-        return False
+        return ""
     now = time.monotonic()
-    return now < _gives_up_at.setdefault(answer["experiment"], now + NEXT_EXPERIMENT_S)
+    gives_up_at = _gives_up_at.setdefault(answer["experiment"], now + NEXT_EXPERIMENT_S)
+    return FOR_NEXT_EXPERIMENT if now < gives_up_at else ""
 
 
 def is_unknown_method(error: ControlError) -> bool:
@@ -163,15 +177,16 @@ def _set_values(declared: Config) -> Config:
         if key not in declared:
             near = difflib.get_close_matches(key, declared, n=1)
             hint = f"did you mean {near[0]}?" if near else f"it has: {', '.join(declared)}"
-            raise Refused(f"--set {key}: the script's gossipd.config has no such key; {hint}")
+            raise wrong_flag(f"--set {key}: the script's gossipd.config has no such key; {hint}")
         kind = type(declared[key])
         try:
             values[key] = TRUTH_VALUES[text.lower()] if kind is bool else kind(text)
         except (KeyError, ValueError):
             default = f"because its default is {declared[key]!r}"
-            raise Refused(f"--set {key}={text}: it must be {TYPE_NAMES[kind]}, {default}") from None
+            reason = f"--set {key}={text}: it must be {TYPE_NAMES[kind]}, {default}"
+            raise wrong_flag(reason) from None
     if reason := why_no_config(values):
-        raise Refused(f"--set: {reason}")
+        raise wrong_flag(f"--set: {reason}")
     return values
 
 
@@ -212,9 +227,9 @@ def _await_experiment(target: Target, own: Config) -> FoundConfig | None:
             continue
         if answer["is_refused"]:
             raise Refused(answer["reason"])
-        if not answer["reason"] and not awaits_next_experiment(answer):
+        if not (reason := answer["reason"] or why_await_next_experiment(answer)):
             return answer
-        waiting.pause(answer["reason"] or FOR_NEXT_EXPERIMENT)
+        waiting.pause(reason)
 
 
 def _check_followed(values: Config, declared: Config) -> None:
@@ -227,9 +242,12 @@ def _check_followed(values: Config, declared: Config) -> None:
                 " such key. Use the same script as the founder"
             )
         if type(_typed(value, declared[key])) is not type(declared[key]):
+            is_whole = type(value) is float and type(declared[key]) is int
+            remedy = f", with the default {declared[key]}.0" if is_whole else ""
             raise Refused(
                 f"the founder's experiment has {shown}, but this script's gossipd.config takes"
-                f" {TYPE_NAMES[type(declared[key])]} there. Use the same script as the founder"
+                f" {TYPE_NAMES[type(declared[key])]} there. Use the same script as the"
+                f" founder{remedy}"
             )
 
 

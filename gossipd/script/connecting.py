@@ -6,9 +6,10 @@ import contextlib
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from gossipd.client import UNREACHABLE, ControlError, Target, call
-from gossipd.script.connection import Attachment
+from gossipd.script.connection import SEE_STATUS, Attachment
 from gossipd.script.handshake import Hello, Welcome
 from gossipd.script.preemption import refuse_if_preempted
 from gossipd.script.protocol import (
@@ -25,6 +26,10 @@ from gossipd.script.tensors import Weights, dimension
 from gossipd.script.terminal import Waiting
 from gossipd.system import local_connections
 
+if TYPE_CHECKING:
+    from gossipd.api.training import TrainStatus
+
+STATUS_S = 2.0  # a turn may arrive while the script asks why it waits
 SCRIPT = "script"  # the job's model.name for training scripts
 
 
@@ -53,7 +58,7 @@ def connect_to_learner(
             addressed = replace(hello, run=location.run, is_run_finished=location.is_finished)
             if (attachment := _connect(target, weights, addressed)) is not None:
                 request.on_attached(location)
-                return attachment
+                return replace(attachment, why_waiting=lambda: _why_no_turn(target))
         waiting.pause(location.reason or _why_waiting(target))
 
 
@@ -124,5 +129,20 @@ def _why_waiting(target: Target) -> str:
         )
     if status["state"] == "no script":  # its reason is advice to start one
         return "the daemon is starting"
-    reason = status["reason"]
-    return f"the daemon is {status['state']}" + (f" ({reason})" if reason else "")
+    return _wait_in(status)
+
+
+def _why_no_turn(target: Target) -> str:
+    """Why the learner sends an attached script nothing."""
+    try:
+        return _wait_in(call(target._replace(timeout_s=STATUS_S), "train.status"))
+    except ControlError:  # if it has ended, the script notices that next
+        return SEE_STATUS
+
+
+def _wait_in(status: TrainStatus) -> str:
+    if wait := status.get("script_wait"):  # older daemons lack the key
+        return wait
+    reason = f" ({status['reason']})" if status["reason"] else ""
+    finding = f"the daemon is {status['state']}{reason}"
+    return finding if status["state"] == "starting" else f"{finding}; see: gossipctl status"

@@ -21,23 +21,27 @@ from gossipd.script.handshake import Welcome
 from gossipd.script.protocol import ChannelClosed, JsonChannel, Message, NotRunning
 from gossipd.script.ranks import Ranks
 from gossipd.script.segments import Segments
-from gossipd.script.terminal import say
+from gossipd.script.terminal import Waiting, say
 
 # The time between two reports of progress, and between a private script's attempts to attach.
 REPORT_INTERVAL_S = 1.0
-# A script that has waited this long for the learner says so in its terminal.
-QUIET_S = 10.0
+# A script that has waited this long for the learner says why, and then asks every ASK_S.
+QUIET_S = 8.0
+ASK_S = 2.0
+SEE_STATUS = "the daemon does not say for what; see: gossipctl status"
 # Set by a daemon for the script that it started.
 SUPERVISED = "GOSSIPD_SUPERVISED"
 
 
 @dataclass(frozen=True)
 class Attachment:
-    """A learner's welcome. Only the first of several processes has `channel` and `segments`."""
+    """A learner's welcome. Only the first of several processes has the other fields.
+    `why_waiting` asks the daemon why the learner sends nothing."""
 
     welcome: Welcome
     channel: JsonChannel | None = None
     segments: Segments | None = None
+    why_waiting: Callable[[], str] = lambda: SEE_STATUS
 
 
 class Connection:
@@ -96,11 +100,19 @@ class Connection:
             try:
                 message = preemption.receive(channel, QUIET_S if wait else 0.0)
                 if message is None and wait:
-                    say("waiting for the network: gossipctl status says for what")
-                    message = preemption.receive(channel)
+                    message = self._wait_aloud(channel)
             except ChannelClosed:
                 message = {"kind": "closed"}
         return self._ranks.share(message) if wait else message
+
+    def _wait_aloud(self, channel: JsonChannel) -> Message:
+        """Wait for the next message, and say each reason for that. Raises ChannelClosed."""
+        assert self.attachment is not None
+        waiting = Waiting()
+        while True:
+            waiting.note(self.attachment.why_waiting())
+            if (message := preemption.receive(channel, ASK_S)) is not None:
+                return message
 
     def send(self, kind: str, **fields: Any) -> None:
         """Send the learner a message."""

@@ -16,6 +16,15 @@ import sys
 import threading
 from typing import NoReturn, Protocol
 
+from gossipd.script.preemption import MARKER
+from gossipd.script.terminal import say
+
+INTERRUPTED = (
+    "Ctrl-C has ended only this script. Any partners go on with the run, or wait if they are too"
+    " few. To rejoin it, start the script again. To stop it for all, its submitter types gossipctl"
+    " job stop"
+)
+
 
 class AttachedPeer(Protocol):
     """The part of `gossipd.Peer` that this module uses."""
@@ -75,7 +84,10 @@ def _note_exit(status: object = None, /) -> NoReturn:
 
 @atexit.register
 def _end_all() -> None:
-    if _has_failed or getattr(sys, "last_value", None) is not None:  # an error ended the script
+    error = getattr(sys, "last_value", None)
+    if isinstance(error, KeyboardInterrupt) and _peers and MARKER not in os.environ:
+        say(INTERRUPTED)  # `gossipd run` says it itself
+    if _has_failed or error is not None:  # an error ended the script
         return
     for peer in list(_peers.values()):
         with contextlib.suppress(Exception, KeyboardInterrupt):  # the process is exiting

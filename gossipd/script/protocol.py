@@ -65,6 +65,7 @@ from __future__ import annotations
 import contextlib
 import json
 import socket
+import threading
 from collections.abc import Sequence
 from typing import Any
 
@@ -89,6 +90,21 @@ class Refused(Exception):
 
 class RunRefused(Refused):
     """A script may not go on with its named run, whose model so stays incomplete."""
+
+
+class WrongFlag(Refused, SystemExit):
+    """A flag of `gossipd run` does not fit the script. Uncaught, it ends the script with its
+    message as one line: a traceback would point at code that has no mistake."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason)
+        self.code = f"gossipd: {reason}"
+
+
+def wrong_flag(reason: str) -> Refused:
+    """Return the error for a flag. Other threads than the main one would hide a `WrongFlag`."""
+    is_main = threading.current_thread() is threading.main_thread()
+    return WrongFlag(reason) if is_main else Refused(reason)
 
 
 class ChannelClosed(Exception):

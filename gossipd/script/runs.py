@@ -15,18 +15,17 @@ from typing import TYPE_CHECKING
 
 from gossipd.client import MAX_TIMEOUT_S, TIMED_OUT, UNREACHABLE, ControlError, Target, call
 from gossipd.script.config import (
-    FOR_NEXT_EXPERIMENT,
     OLD_DAEMON,
-    awaits_next_experiment,
     declared_config,
     fresh_after,
     is_unknown_method,
     set_texts,
+    why_await_next_experiment,
 )
 from gossipd.script.config_values import run_in_words, why_no_text
 from gossipd.script.handshake import Hello, Welcome
 from gossipd.script.plan import Planner
-from gossipd.script.protocol import NotRunning, Refused, RunRefused
+from gossipd.script.protocol import NotRunning, Refused, RunRefused, wrong_flag
 from gossipd.script.ranks import Ranks
 from gossipd.script.segments import BYTES_PER_VALUE
 from gossipd.script.tensors import dimension
@@ -92,7 +91,7 @@ class RunRequest:
         self._fetched_at = -math.inf
         config = json.dumps(self._declared.values, sort_keys=True)
         if set_texts() and not self._declared.values and not self._declared.followed:
-            raise Refused(NO_CONFIG)
+            raise wrong_flag(NO_CONFIG)
         if not ranks.all(ranks.share(config) == config):
             raise Refused(OTHER_CONFIGS)
         last_config, last_name = _history.last.get(self.socket, ("", ""))
@@ -121,8 +120,8 @@ class RunRequest:
         if self._is_plain:
             return self._as_it_is(hello)
         is_first = self._experiment is None and not self._declared.followed
-        if is_first and awaits_next_experiment(answer):
-            return Location(FOR_NEXT_EXPERIMENT)
+        if is_first and (reason := why_await_next_experiment(answer)):
+            return Location(reason)
         return Location("", answer["run"], answer["experiment"], answer["is_finished"])
 
     def on_attached(self, location: Location) -> None:

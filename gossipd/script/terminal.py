@@ -6,6 +6,8 @@ import math
 import sys
 import time
 
+from gossipd.printable import printable_lines
+
 # Most waits are those between two runs, and end within a moment. So polls begin quickly.
 FIRST_POLL_S = 0.02
 MAX_POLL_S = 0.3
@@ -38,15 +40,20 @@ class Waiting:
         self._poll_s = FIRST_POLL_S
         self._reason = ""
         self._say_at = math.inf
+        self._said: set[str] = set()
 
     def pause(self, reason: str) -> None:
-        """Sleep until the next poll. A reason is said once, when it has lasted."""
+        """Sleep until the next poll, after `note`."""
+        self.note(reason)
+        time.sleep(self._poll_s)
+        self._poll_s = min(1.2 * self._poll_s, MAX_POLL_S)
+
+    def note(self, reason: str) -> None:
+        """Say a reason once, when it has lasted."""
         now = time.monotonic()
         if reason != self._reason:
             self._reason = reason
             self._say_at = now + QUIET_S
-        elif now >= self._say_at:
-            self._say_at = math.inf
-            say(f"waiting: {reason}")
-        time.sleep(self._poll_s)
-        self._poll_s = min(1.2 * self._poll_s, MAX_POLL_S)
+        elif now >= self._say_at and reason not in self._said:
+            self._said.add(reason)
+            say(f"waiting: {printable_lines(reason)}")

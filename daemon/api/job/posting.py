@@ -289,7 +289,9 @@ def _named(job: LocalJob, members: list[str] | None) -> frozenset[str]:
 
 
 @method(
-    "job.submit", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED], audit=Audit(shows=("fresh", "for_later_runs"))
+    "job.submit",
+    errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED],
+    audit=Audit(shows=("fresh", "for_later_runs")),
 )
 async def submit(
     current: LocalJob,

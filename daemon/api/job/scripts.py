@@ -14,6 +14,7 @@ from daemon.control.errors import Code, RpcError, job_invalid
 from daemon.job.local_job import LocalJob
 from daemon.job.scripts.finding import Action, Answer, Request
 from daemon.job.scripts.missed_runs import why_not_shared
+from daemon.job_commands import text_with_job
 from daemon.node import Node
 from gossipd.api.scripts import ExpectedScript, FetchedModel, FoundConfig, FoundRun
 from gossipd.script.config_values import why_no_config, why_no_text
@@ -52,7 +53,7 @@ async def config(
     return {
         "leads": leads,
         "is_refused": answer.action is Action.REFUSE,
-        "reason": answer.reason,
+        "reason": text_with_job(answer.reason, job.local.added_name),
         "experiment": answer.experiment,
         "config": values or {},
         "is_idle": answer.is_idle,
@@ -85,7 +86,7 @@ async def find_run(
     complete = None if answer.job is None else replace(answer.job, length_keys=None)
     return {
         "action": answer.action.value,
-        "reason": answer.reason,
+        "reason": text_with_job(answer.reason, job.local.added_name),
         "experiment": answer.experiment,
         "run": answer.version,
         "is_finished": answer.is_finished,

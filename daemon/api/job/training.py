@@ -9,6 +9,7 @@ from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.training import preparation
+from daemon.job_commands import text_with_job
 from daemon.node import Node
 from daemon.results.contributions import has_share
 from daemon.results.script_runs import rounds_of
@@ -63,6 +64,7 @@ async def status(job: LocalJob, /) -> TrainStatus:
         "shares": shares(job),
         "trust": local.trust.to_json(),
         "script_socket": str(job.config.script_socket),
+        "script_wait": text_with_job(job.script_waits.now(), local.added_name),
     }
 
 

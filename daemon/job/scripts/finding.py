@@ -24,17 +24,19 @@ from dataclasses import dataclass, replace
 
 import trio
 
+from daemon.job.life import State
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.scripts.expected import ExpectedScript
 from daemon.job.scripts.experiments import Experiments
+from daemon.job.scripts.waits import ScriptWaits
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.script.config_values import Config, are_equal, config_in_words, run_in_words
 from learner.job.settings import Experiment, Job
 
 MAX_ENDING_S = 120.0  # a guess at how much longer than this peer others evaluate and save a model
-NO_JOB = "the network has no job yet; it begins when the founder starts a script"
+NO_JOB = "the network has no job yet; it begins when the founder types: gossipd run SCRIPT"
 BUILT_IN = (
     "the network's job trains a built-in model. To train scripts, its founder submits a job with"
     ' model.name = "script"'
@@ -47,6 +49,11 @@ OTHER_SCRIPT = "another training script is attached to this peer; end it first"
 REPLACED = (
     "{leader} has begun {run}, which is not of this script's experiment. Start the script again:"
     " gossipd.config then has the values of that run"
+)
+GONE_ON = "{} has gone on to another experiment; to take part in that, leave out --set"
+IS_PLAIN = (
+    "{leader} trains {run}, but this script has no config and no name for its run; start the same"
+    " script as {leader}"
 )
 INTERRUPTED = "{}. When training may go on, start the script again"
 
@@ -99,6 +106,7 @@ class RunFinder:
         experiments: Experiments,
         final_models: FinalModels,
         expected: ExpectedScript,
+        waits: ScriptWaits,
         *,
         template: Callable[[], Job],
         has_script: Callable[[], Awaitable[bool]],
@@ -113,6 +121,7 @@ class RunFinder:
         self._experiments = experiments
         self._final_models = final_models
         self._expected = expected
+        self._waits = waits
         self._template = template
         self._has_script = has_script
         self._is_stopped = is_stopped
@@ -157,13 +166,16 @@ class RunFinder:
                 return Answer(Action.WAIT, reason), {}
             return Answer(Action.ATTACH, experiment=number, is_idle=self._is_idle(number)), config
         wanted = f"an experiment with {config_in_words(values)}" if values else "an experiment"
-        return Answer(Action.WAIT, f"{self._leader} has not begun {wanted} yet"), {}
+        return Answer(Action.WAIT, self._not_begun(wanted)), {}
+
+    def _not_begun(self, wanted: str) -> str:
+        return self._waits.for_leader(f"{self._leader} has not begun {wanted} yet")
 
     def _why_not_given(self, number: int, posted: PostedJob) -> str:
         """Say why a script may not have an experiment's values yet; '' if it may."""
         if number != posted.job.experiment.number:
             has_trained = self._experiments.has_finished_run(number)
-            return "" if has_trained else f"{self._leader} has gone on to another experiment"
+            return "" if has_trained else GONE_ON.format(self._leader)
         if reason := self._board.unapproved:
             return f"{reason}; look at it and approve it with: gossipctl job approve"
         return str(posted.refused)
@@ -240,10 +252,9 @@ class RunFinder:
                 job = replace(job, training=replace(job.training, start="fresh"))
             return await self._submit(job, continues_experiment=False)
         if current.number:
-            reason = f"{self._leader} trains {current}, but this script has no config and no name"
-            return Answer(Action.WAIT, f"{reason} for its run")
+            return Answer(Action.WAIT, IS_PLAIN.format(leader=self._leader, run=current))
         if is_fresh and is_finished:
-            return Answer(Action.WAIT, f"{self._leader} has not begun a new run yet")
+            return Answer(Action.WAIT, self._not_begun("a new run"))
         return Answer(Action.ATTACH)
 
     async def _lead(self, request: Request) -> Answer:
@@ -282,11 +293,12 @@ class RunFinder:
         if current.number not in (0, number) and not self._is_past(current.number):
             return Answer(Action.REFUSE, REPLACED.format(leader=self._leader, run=current))
         wanted = run_in_words(request.name, request.config)
-        reason = f"{self._leader} has not begun {wanted} yet"
+        reason = self._not_begun(wanted)
         if not number or current.number != number:
             return Answer(Action.WAIT, reason)
         if not self._is_past(number):
-            reason = f"{self._leader} trains {current}, and this script asks for {wanted}"
+            finding = f"{self._leader} trains {current}, and this script asks for {wanted}"
+            reason = self._waits.for_leader(finding)
         # The others may have ended it while this peer was away.
         return Answer(Action.WAIT, reason, experiment=number, version=posted.run)
 
@@ -320,14 +332,16 @@ class RunFinder:
         if posted is None:
             return answer
         if continues_experiment and local.pause:
-            return Answer(Action.WAIT, f"training is paused {local.pause}")
+            return Answer(Action.WAIT, self._waits.interruption())
         if self._experiments.is_finished(posted.run):
             if ending := self._still_ending(posted):
                 return Answer(Action.WAIT, f"the run before is ending at {local.names_of(ending)}")
         elif await self._has_script():
             return Answer(Action.REFUSE, OTHER_SCRIPT)
         elif continues_experiment and local.progress.state.has_joined:  # the script has left early
-            return Answer(Action.WAIT, f"the others still train {posted.job.experiment}")
+            reason = f"the others still train {posted.job.experiment}"
+            is_held_up = local.progress.state is State.WAITING
+            return Answer(Action.WAIT, f"{reason}: {self._waits.now()}" if is_held_up else reason)
         return replace(answer, version=posted.run)
 
     def _still_ending(self, posted: PostedJob) -> set[str]:

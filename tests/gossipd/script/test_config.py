@@ -1,7 +1,10 @@
 """Which values `gossipd.config` gives a script."""
 
+import argparse
 import json
 import os
+import subprocess
+import sys
 
 import numpy as np
 import pytest
@@ -62,6 +65,50 @@ def test_a_flag_that_does_not_fit_is_refused(monkeypatch, flags, message):
     set_flags(monkeypatch, **flags)
     with pytest.raises(gossipd.Refused, match=message):
         gossipd.config(**DEFAULTS)
+
+
+def test_a_mistyped_flag_is_one_line(monkeypatch):
+    set_flags(monkeypatch, lrr="1")
+    command = [sys.executable, "-c", "import gossipd; gossipd.config(lr=0.1)"]
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert ended.returncode == 1
+    assert ended.stderr.splitlines() == [
+        "gossipd: --set lrr: the script's gossipd.config has no such key; did you mean lr?"
+    ]
+
+
+def test_only_the_named_arguments_of_a_founder_are_shared(monkeypatch, daemon, tmp_path):
+    daemon({"leads": True})
+    set_flags(monkeypatch, epochs="5")
+    args = argparse.Namespace(lr=0.5, epochs=3, data="/scans")
+    values = gossipd.config(tmp_path, args, "lr", "epochs", seed=1)
+    assert values == module.declared_config().values == {"lr": 0.5, "epochs": 5, "seed": 1}
+    assert vars(args) == {"lr": 0.5, "epochs": 5, "data": "/scans"}
+
+
+def test_a_partner_reads_which_of_its_arguments_are_replaced(daemon, capsys):
+    daemon({"config": {"lr": 0.25, "epochs": 3}})
+    args = argparse.Namespace(lr=0.5, epochs=3)
+    gossipd.config(args, "lr", "epochs")
+    assert args.lr == 0.25
+    assert capsys.readouterr().err == (
+        "gossipd: the founder's experiment gives lr=0.25, in place of this script's lr=0.5\n"
+    )
+
+
+@pytest.mark.parametrize(
+    ("keys", "defaults", "message"),
+    [
+        ((), {}, "name the arguments"),
+        ((["lr"],), {}, "name the arguments"),
+        (("--batch-size",), {}, "did you mean 'batch_size'"),
+        (("resume",), {}, "give it a default"),
+        (("lr",), {"lr": 1.0}, "both"),
+    ],
+)
+def test_a_namespace_needs_the_names_of_its_arguments(keys, defaults, message):
+    with pytest.raises(TypeError, match=message):
+        gossipd.config(argparse.Namespace(lr=0.5, batch_size=8, resume=None), *keys, **defaults)
 
 
 @pytest.mark.parametrize("value", [None, [1, 2], print, "x" * 101, 2**60, float("inf")])

@@ -1,0 +1,27 @@
+"""Tell an owner who has pressed Ctrl-C what becomes of the run: it ends only at this peer."""
+
+from __future__ import annotations
+
+from gossipd.client import ControlError
+from gossipd.daemon import Daemon
+
+UNDER_WAY = ("starting", "bootstrapping", "waiting", "training", "paused", "no script")  # states
+
+
+def after_interrupt(daemon: Daemon, *, is_fresh: bool, keeps_daemon: bool) -> str:
+    """Say what the partners do now; '' if no partner has an unfinished run. `is_fresh`: the command
+    had --fresh. `keeps_daemon`: the daemon outlives it."""
+    try:
+        status = daemon.call("train.status")
+        job = daemon.call("job.show")["job"]
+    except ControlError:  # the owner has read that the daemon does not answer
+        return ""
+    has_partners = any(peer["state"] in UNDER_WAY for peer in status["neighbour_states"].values())
+    if job is None or status["state"] not in UNDER_WAY or not has_partners:
+        return ""
+    text = "Ctrl-C has ended only this peer's script. The partners go on with the run"
+    if (min_peers := job["training"]["min_peers"]) > 1:
+        text += f" while {min_peers} peers train, and wait otherwise"
+    text += f". To rejoin it, run the same command {'without --fresh' if is_fresh else 'again'}"
+    stop = "gossipctl job stop" if keeps_daemon else "gossipctl job stop, beside a running daemon"
+    return f"{text}. To stop it for all, its submitter types {stop}"

@@ -1,0 +1,143 @@
+"""Say for whom a training script waits, why, and what to type. The script prints this.
+
+The reasons of other members are the fixed texts of `learner.job.reasons`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+
+from daemon.job.life import State
+from daemon.job.posting.board import JobBoard
+from daemon.job.posting.notices import Notices
+from daemon.job.scripts.expected import STARTING
+from daemon.job.state.local_peer import MAX_NAMED, LocalPeer
+from daemon.job.state.topics import REASON, SCRIPT
+from learner.job import reasons
+from overlay.wire.records import State as MemberState
+
+# What the owner of another member can do, by that member's reason code.
+REMEDIES = {
+    reasons.NO_SCRIPT: (
+        "its owner starts it with gossipd run SCRIPT, or finds a crash under --train in script.log"
+    ),
+    reasons.FAILED: "its owner reads why with gossipctl status, then types: gossipctl train start",
+    reasons.STOPPED: "to go on, its owner types: gossipctl train start",
+    reasons.PAUSED: "to go on, its owner types: gossipctl train resume",
+    reasons.APPROVAL: "its owner types: gossipctl job approve",
+}
+HAS_FAILED = "its script or its learner has failed"
+ASK_THERE = "its owner sees more with: gossipctl status"
+START_AGAIN = "its owner starts it again with gossipd run SCRIPT, or gossipd start"
+TAKE_OVER = "a member that may submit jobs can take over: gossipctl job repeat"
+INVITE = "invite another owner: gossipctl invite"
+FEWER_PEERS = "To need fewer peers, lower training.min_peers in a job file: gossipd run --job FILE"
+
+
+class ScriptWaits:
+    """Explains the waits of one job's scripts."""
+
+    def __init__(
+        self, local: LocalPeer, notices: Notices, board: JobBoard, *, is_stopped: Callable[[], bool]
+    ) -> None:
+        """`is_stopped`: by this peer's owner."""
+        self._local = local
+        self._notices = notices
+        self._board = board
+        self._is_stopped = is_stopped
+
+    def now(self) -> str:
+        """Say why the current run gives a script no turn; '' if the state says all."""
+        progress = self._local.progress
+        posted = self._board.posted
+        if posted is None or not posted.job.trains_script or self._board.withdrawal:
+            return ""
+        if interruption := self.interruption():
+            return interruption
+        awaited = {*progress.waits.awaited, *(progress.sums.awaited if progress.sums else ())}
+        if progress.state is State.TRAINING and awaited:
+            finding = f"the round waits for {self._local.names_of(awaited)}"
+            return ". ".join([finding, *(self._on_members(awaited) or ["See: gossipctl status"])])
+        if progress.state not in (State.WAITING, State.STARTING) or not progress.reason:
+            return ""
+        sentences = [str(progress.reason)]
+        if awaited:
+            sentences += self._on_members(awaited)
+        else:
+            sentences += self._on_missing(posted.job.peers_needed)
+        return ". ".join(sentences)
+
+    def interruption(self) -> str:
+        """Say who has stopped or paused training, and how it goes on; '' if none has."""
+        local = self._local
+        if self._is_stopped():
+            return "training is stopped by this peer's owner; to go on: gossipctl train start"
+        if local.paused:
+            return "training is paused by this peer's owner; to go on: gossipctl train resume"
+        orders = {"stopped": local.stopped_for_all, "paused": local.paused_for_all}
+        for order, by_whom in orders.items():
+            if by_whom:
+                return f"training is {order} {by_whom}; to go on, there: gossipctl job resume"
+        return ""
+
+    def for_leader(self, finding: str) -> str:
+        """Add to a `finding` why the job's submitter begins no run, and what helps."""
+        leader = self._leader()
+        if interruption := self.interruption():
+            return f"{finding}. Also, {interruption}"
+        if leader is not None and (sentence := self._on_member(leader)):
+            return f"{finding}. {sentence}"
+        return f"{finding}. Unless a script runs there, its owner starts one: gossipd run SCRIPT"
+
+    def _leader(self) -> str | None:
+        posted = self._board.posted
+        return None if posted is None else posted.brief()["author"]
+
+    def _on_missing(self, peers_needed: int) -> list[str]:
+        """Name the members that do not train. Those that are offline matter only if the run has too
+        few peers, or needs the submitter's weights."""
+        local = self._local
+        me = local.overlay.my_id
+        members = {
+            member.record.peer_id
+            for member in local.overlay.members.members()
+            if member.record.learner and member.state is not MemberState.REVOKED
+        } - {me}
+        lacks_peers = local.ready_trainers() < peers_needed
+        if not lacks_peers:
+            members &= {*local.other_learners(), self._leader()}
+        sentences = self._on_members(members - local.members.ended)
+        if lacks_peers and len(members) + 1 < peers_needed:
+            sentences.append(f"The network has too few members; {INVITE}")
+        if lacks_peers and self._leader() == me:
+            sentences.append(FEWER_PEERS)
+        return sentences
+
+    def _on_members(self, peers: Collection[str]) -> list[str]:
+        """Return a sentence for each of these members that does not train, the live ones first."""
+        is_live = self._local.overlay.members.is_live
+        with_reason = self._local.members.left_out | self._local.members.stalled
+        absent = [peer for peer in peers if not is_live(peer) or peer in with_reason]
+        absent.sort(key=lambda peer: (not is_live(peer), peer))
+        sentences = [self._on_member(peer) for peer in absent[:MAX_NAMED]]
+        if len(absent) > MAX_NAMED:
+            sentences.append(f"{len(absent) - MAX_NAMED} more do not train: gossipctl status")
+        return [sentence for sentence in sentences if sentence]
+
+    def _on_member(self, peer: str) -> str:
+        """Say why a member does not train, and what helps; '' if no reason is known."""
+        local = self._local
+        name = local.name_of(peer)
+        if not local.overlay.members.is_live(peer):
+            sentence = f"{name} is offline; {START_AGAIN}"
+            return f"{sentence}; or {TAKE_OVER}" if peer == self._leader() else sentence
+        code = local.progress.withdrawals.get(peer)
+        if code is not None:
+            return f"{name} takes no part: {reasons.TEXTS[code]}"
+        code = self._notices.read(REASON, local.progress.run).get(peer)
+        if code in (None, reasons.NO_SCRIPT) and self._notices.read(SCRIPT).get(peer) == STARTING:
+            return f"The script of {name} is still starting"
+        if code is None or code == reasons.ENDED:
+            return ""
+        reason = HAS_FAILED if code == reasons.FAILED else reasons.text_of(code, ())
+        return f"{name} does not train: {reason}; {REMEDIES.get(code, ASK_THERE)}"

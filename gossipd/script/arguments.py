@@ -1,0 +1,63 @@
+"""Let `gossipd.config` read and set those of a script's parsed arguments that the script names.
+
+Only named arguments are shared, because the others may be paths or differ between machines.
+"""
+
+from __future__ import annotations
+
+import difflib
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from gossipd.script.config_values import Value, config_in_words
+from gossipd.script.terminal import say
+
+USAGE = 'gossipd.config(args, "lr", "epochs")'
+
+
+@dataclass(frozen=True)
+class Positional:
+    """The positional arguments of `gossipd.config`. `values` has the named ones of `namespace`."""
+
+    data_dir: str | os.PathLike[str] | None
+    namespace: object
+    values: dict[str, Any]
+
+    def set_values(self, chosen: Mapping[str, Value], *, source: str) -> None:
+        """Put the run's values into the namespace, and name those of the script that they replace.
+        `source` says where they come from."""
+        replaced = {key: value for key, value in self.values.items() if chosen[key] != value}
+        for key in self.values:
+            setattr(self.namespace, key, chosen[key])
+        if replaced and source:
+            new = config_in_words({key: chosen[key] for key in replaced})
+            say(f"{source} gives {new}, in place of this script's {config_in_words(replaced)}")
+
+
+def read_positional(arguments: Sequence[Any]) -> Positional:
+    """Read a data directory, then a namespace and its keys; both are optional. Raises TypeError."""
+    rest = list(arguments)
+    data_dir = None
+    if rest and (rest[0] is None or isinstance(rest[0], str | os.PathLike)):
+        data_dir = rest.pop(0)
+    if not rest:
+        return Positional(data_dir, None, {})
+    namespace, *keys = rest
+    if not hasattr(namespace, "__dict__") or isinstance(namespace, Mapping):
+        raise TypeError(
+            f"gossipd.config takes defaults as keywords, or argparse's namespace as in {USAGE}, not"
+            f" a {type(namespace).__name__}"
+        )
+    if not keys or not all(isinstance(key, str) for key in keys):
+        raise TypeError(f"gossipd.config: name the arguments that all owners share, as in {USAGE}")
+    known = vars(namespace)
+    for key in keys:
+        if key not in known:
+            near = difflib.get_close_matches(key.lstrip("-"), known, n=1)
+            hint = f"did you mean {near[0]!r}?" if near else f"they have: {', '.join(known)}"
+            raise TypeError(f"gossipd.config: the script's arguments have no {key!r}; {hint}")
+        if known[key] is None:
+            raise TypeError(f"gossipd.config: the argument {key!r} is None; give it a default")
+    return Positional(data_dir, namespace, {key: known[key] for key in keys})

@@ -1,0 +1,32 @@
+"""An attached script says why its learner sends nothing, and what Ctrl-C leaves behind."""
+
+import itertools
+import sys
+
+import pytest
+
+from gossipd.script import connection, preemption, process_peers, terminal
+from gossipd.script.connection import Attachment, Connection
+from gossipd.script.handshake import Welcome
+from gossipd.script.ranks import current_ranks
+
+
+def test_each_reason_that_lasts_is_said_once(monkeypatch, capsys):
+    reasons = ["brief", "crashed\x1b", "crashed\x1b", "gone", "gone", "crashed\x1b", "crashed\x1b"]
+    messages = iter([*[None] * len(reasons), {"kind": "turn"}])
+    monkeypatch.setattr(preemption, "receive", lambda channel, timeout_s: next(messages))
+    times = itertools.count(step=connection.ASK_S)
+    monkeypatch.setattr(terminal, "time", type("Clock", (), {"monotonic": times.__next__}))
+    welcome = Welcome(part=0, parts=1, exchanges_buffers=False, needs_initial_weights=False)
+    script = Connection(None, current_ranks())
+    script.attachment = Attachment(welcome, object(), why_waiting=iter(reasons).__next__)
+    assert script.receive(wait=True) == {"kind": "turn"}
+    assert capsys.readouterr().err == "gossipd: waiting: crashed\\x1b\ngossipd: waiting: gone\n"
+
+
+@pytest.mark.parametrize(("error", "is_said"), [(KeyboardInterrupt(), True), (ValueError(), False)])
+def test_ctrl_c_says_that_the_partners_go_on(monkeypatch, capsys, error, is_said):
+    monkeypatch.setattr(sys, "last_value", error, raising=False)
+    monkeypatch.setattr(process_peers, "_peers", {(1, "socket"): object()})
+    process_peers._end_all()
+    assert ("partners go on" in capsys.readouterr().err) is is_said
