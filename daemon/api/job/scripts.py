@@ -14,6 +14,7 @@ from daemon.control.errors import Code, RpcError, job_invalid
 from daemon.job.local_job import LocalJob
 from daemon.job.scripts.finding import Action, Answer, Request
 from daemon.job.scripts.missed_runs import why_not_shared
+from daemon.job_commands import text_with_job
 from daemon.node import Node
 from daemon.results.final_checkpoints import is_final, make_final, why_not_final
 from gossipd.api.scripts import ExpectedScript, FetchedModel, FoundConfig, FoundRun
@@ -54,7 +55,7 @@ async def config(
     return {
         "leads": leads,
         "is_refused": answer.action is Action.REFUSE,
-        "reason": answer.reason,
+        "reason": text_with_job(answer.reason, job.local.added_name),
         "experiment": answer.experiment,
         "config": values or {},
         "is_idle": answer.is_idle,
@@ -85,15 +86,17 @@ async def find_run(
         answer = _with_missed_run(job, request, answer)
     elif answer.is_finished and answer.version != job.run:
         answer = await _unless_final(job, answer)
+    # Scripts of 0.5.0 expect all keys of the length.
+    complete = None if answer.job is None else replace(answer.job, length_keys=None)
     return {
         "action": answer.action.value,
-        "reason": answer.reason,
+        "reason": text_with_job(answer.reason, job.local.added_name),
         "experiment": answer.experiment,
         "run": answer.version,
         "is_finished": answer.is_finished,
         "is_idle": answer.is_idle,
         "is_leader_starting": job.expected_script.is_starting_at_leader(),
-        "job": None if answer.job is None else as_submitted(answer.job),
+        "job": None if complete is None else as_submitted(complete),
     }
 
 

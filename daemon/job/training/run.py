@@ -43,6 +43,7 @@ from daemon.job.round.counter import RoundCounter
 from daemon.job.round.modes import exchange_of
 from daemon.job.round.paces import Paces
 from daemon.job.round.stalls import WatchedLearner
+from daemon.job.scripts.optimizers import OptimizerCheck
 from daemon.job.scripts.owners import RunOwners
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.sums.transfers import SHARE
@@ -147,6 +148,7 @@ class Run:
             paces=Paces(local, notices, job, run),
             final_models=final_models,
             owners=self._owners,
+            optimizers=OptimizerCheck(local, learner, notices, start.posted),
             round_lock=self._round_lock,
         )
 
