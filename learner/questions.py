@@ -120,9 +120,9 @@ class ScriptFolder(Question[list[str]]):
 
 
 @dataclass(frozen=True)
-class RepairCheckpoint(Question[None]):
+class RepairCheckpoint(Question[bool]):
     """Give the run in `folder` a checkpoint of its last `round`, with these `ranges` of the weights
-    in the file `received` (`learner.metadata.final_weights`)."""
+    in the file `received` (`learner.metadata.final_weights`). The answer: whether these are all."""
 
     answered_by = "learner.script.finished_runs:repair"
 

@@ -24,9 +24,13 @@ NOT_SAVED = (
     "the final model of run {run} is not in {folder}: the disk was full at its end, or the file is"
     " damaged. {remedy}"
 )
-OF_CURRENT_RUN = "Start the daemon and the script again, which completes the run"
+OF_CURRENT_RUN = (
+    "Export it at a partner. Or start this daemon again while a partner's runs, and it takes the"
+    " model from there. Without one, the script trains the lost rounds anew"
+)
 OF_EARLIER_RUN = (
-    "It could not be fetched. Export it at a partner, or train it anew with gossipd run --fresh"
+    "It could not be fetched; that needs this daemon and a partner's to run. Export it at a"
+    " partner, or train it anew with gossipd run --fresh"
 )
 
 
@@ -49,7 +53,6 @@ async def make_final(job: LocalJob, run: str) -> None:
         outcome = job.local.run_table.final_outcome_of(run)
         # The current run's learner writes to the same folder, and catches up by itself.
         if outcome is not None and run != job.run and await _repair(job, run, outcome):
-            job.local.run_table.change_outcome(run, is_saved=True)
             return
     raise RpcError(Code.UNKNOWN_RUN, why_not_final(job, run))
 
@@ -72,8 +75,9 @@ async def _repair(job: LocalJob, run: str, outcome: Outcome) -> bool:
             question = RepairCheckpoint(
                 str(folder), str(received), outcome.round, list(outcome.shared_ranges)
             )
-            await ask(question, nice=job.config.learner.nice)
+            is_whole = await ask(question, nice=job.config.learner.nice)
     except (ProgramFailed, OSError) as error:
         message = Message.of(error).prefixed(f"the final model of run {run} cannot be stored: ")
         raise RpcError(Code.UNKNOWN_RUN, message) from None
+    job.local.run_table.change_outcome(run, is_saved=is_whole)  # personal layers are not final
     return True

@@ -8,8 +8,8 @@ Rules kept here:
 - only the peer that has submitted the job changes it, and only before the first round;
 - a plan is made from the job as its owner wrote it, never from the plan before. The planning
   functions get that job as a table whose [training] lacks what the owner has left open;
-- a job that names `training.rounds` keeps them. Daemons before 0.6.0 do not say what a job names,
-  so there all values count as named except the defaults;
+- a job with other `training.rounds` than the default keeps them. Programs write the default into
+  complete tables, so it leaves the length to the script;
 - steps that do not decide the run's length are named, with the reason.
 """
 
@@ -153,14 +153,14 @@ class Planner:
         if self._fit_job is not None:
             return self._fit_job(written)
         length = _length_of(written)
-        if self._steps and "rounds" not in written["training"]:
+        if self._steps and not _keeps(written, "rounds"):
             local_steps = min(length["local_steps"], self._steps)
             length = {"rounds": self._steps // local_steps, "local_steps": local_steps}
         return _with_length(written, length)
 
     def _announce_length(self, written: JobTable, planned: JobTable) -> None:
         """Say what length the script's steps have given a run, and what that leaves out."""
-        if not self._steps or "rounds" in written["training"]:
+        if not self._steps or _keeps(written, "rounds"):
             return
         training = planned["training"]
         local_steps = training["local_steps"]
@@ -176,6 +176,8 @@ class Planner:
                 text += f"; the last {rest} of its {self._steps} steps fill no round"
         if (named := written["training"].get("local_steps", local_steps)) != local_steps:
             text += f"; the job's training.local_steps = {named} is more than that, and ignored"
+        if written["training"].get("rounds", training["rounds"]) != training["rounds"]:
+            text += f"; the job's training.rounds = {USUAL_ROUNDS} is the default, and ignored"
         say(text)
 
     def name_ignored_steps(self, *, rounds: int, run_steps: int) -> None:
@@ -189,7 +191,7 @@ class Planner:
             f"this script's steps={self._steps} is ignored: the run has"
             f" {_length_in_words(job.settings['training'])}"
         )
-        if "rounds" in job.as_written(job.settings)["training"]:
+        if _keeps(job.as_written(job.settings), "rounds"):
             text += f", because the job has training.rounds = {rounds}"
             if job.is_own:
                 text += LEAVE_ROUNDS_OUT
@@ -209,6 +211,11 @@ class Planner:
             if line and line not in self._explained:
                 self._explained.add(line)
                 say(line)
+
+
+def _keeps(written: JobTable, key: str) -> bool:
+    """Whether a job as it was written has a length of its own, which no script changes."""
+    return _length_of(written)[key] != DEFAULT_LENGTH[key]
 
 
 def _length_of(job: JobTable) -> dict[str, int]:
@@ -274,9 +281,9 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
 def _with_whole_turns(written: JobTable, rounds: int) -> JobTable:
     training = written["training"]
     length = _length_of(written)
-    if rounds and "rounds" not in training:
+    if rounds and not _keeps(written, "rounds"):
         length["rounds"] = rounds
-    if "local_steps" not in training and not training["delay"]:
+    if not _keeps(written, "local_steps") and not training["delay"]:
         length["local_steps"] = 1
     return _with_length(written, length)
 

@@ -171,9 +171,11 @@ class RunRequest:
 
     def _fetch_if_missed(self, answer: FoundRun, hello: Hello) -> None:
         """If the job is at a run of this experiment that the script has not come to yet, the run
-        that it asks for may have ended without this peer. Raises Refused."""
+        that it asks for may have ended without this peer. One that has finished here has lost its
+        final model. Raises Refused."""
         is_behind = answer["run"] and answer["run"] not in _history.attached
-        if not is_behind or time.monotonic() - self._fetched_at < FETCH_S:
+        is_wanted = is_behind or answer["is_finished"]
+        if not is_wanted or time.monotonic() - self._fetched_at < FETCH_S:
             return
         max_bytes = BYTES_PER_VALUE * dimension([*hello.parameters, *hello.buffers])
         patient = self._target._replace(timeout_s=MAX_TIMEOUT_S)  # a large model, a slow line

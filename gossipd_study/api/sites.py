@@ -68,7 +68,9 @@ async def show(
     scores = SharedScores(job.local, job.notices)
     if posted is not None and (has_runs or (scores.is_allowed and not shown)):
         withheld = scores.allow(posted.job, is_allowed=shown)
-        answer["scores"] = withheld or (SCORES_SHOWN if shown else SCORES_HIDDEN)
+        answer["scores"] = SCORES_SHOWN if shown else SCORES_HIDDEN
+        if withheld:
+            answer["scores"] += f". For the current run, {withheld}"
     return answer
 
 

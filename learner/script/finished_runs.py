@@ -58,7 +58,7 @@ def load_finished_run(job: Job, checkpoints: Path, hello: Hello) -> tuple[RunMod
     return model, f"this run has ended earlier, after {saved.metadata.round} rounds"
 
 
-def repair(question: RepairCheckpoint) -> None:
+def repair(question: RepairCheckpoint) -> bool:
     """See the question. The other weights, such as personal layers, stay those of the newest intact
     checkpoint. Raises LearnerError, OSError."""
     folder = Path(question.folder)
@@ -83,6 +83,7 @@ def repair(question: RepairCheckpoint) -> None:
     checkpoint.save(
         folder, checkpoint.Checkpoint(metadata, tensors | {WEIGHTS_KEY: weights}, meaning)
     )
+    return sum(stop - start for start, stop in question.ranges) == len(final)
 
 
 def _load_received(job: Job, path: Path, hello: Hello) -> RunModel:

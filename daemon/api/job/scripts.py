@@ -107,7 +107,7 @@ async def _unless_final(job: LocalJob, finished: Answer) -> Answer:
         return finished
     if job.posted is None or job.posted.job.experiment.number != finished.experiment:
         return Answer(Action.REFUSE, why_not_final(job, finished.version))
-    return Answer(Action.WAIT, NOT_STORED, finished.experiment, finished.version)
+    return replace(finished, action=Action.WAIT, reason=NOT_STORED)
 
 
 def _with_missed_run(job: LocalJob, request: Request, waiting: Answer) -> Answer:

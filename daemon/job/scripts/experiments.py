@@ -15,7 +15,6 @@ from daemon.job.posting.posted_job import PostedJob, digest_of
 from daemon.job.state.contribution import read_tally
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.script.config_values import Config, are_equal
-from learner.job.lengths import DEFAULTS, written_length
 from learner.job.settings import Experiment, Job
 from learner.schema import table_without
 
@@ -119,6 +118,4 @@ def template_digest(template: Job) -> str:
         template, lambda setting, value: setting.continues or value == setting.default
     )
     decisive = [table, template.training.rounds, template.algorithm_keys]
-    if written_length(template).get("rounds") == DEFAULTS["rounds"]:
-        decisive.append("no script plans the rounds")
     return digest_of(json.dumps(decisive, sort_keys=True))

@@ -16,9 +16,8 @@ import json
 from pathlib import Path
 
 from daemon.job.processes.learner_process import Learner, LearnerFailed
-from daemon.job.scripts.owners import MIN_SHARE, RunOwners
+from daemon.job.scripts.owners import MIN_SHARE
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.run_table import is_in_table
 from gossipd.system import files
 from learner.job.settings import Job
 from learner.metadata.checkpoint_metadata import read_metadata
@@ -31,25 +30,19 @@ FILE = "last-complete.safetensors"
 class LastComplete:
     """That model of one run."""
 
-    def __init__(
-        self, local: LocalPeer, learner: Learner, owners: RunOwners, *, job: Job, folder: Path
-    ) -> None:
+    def __init__(self, local: LocalPeer, learner: Learner, *, job: Job, folder: Path) -> None:
         """`folder` has the run's checkpoints."""
         self._local = local
         self._learner = learner
-        self._owners = owners
         self._job = job
         self._run = folder.name
         self._path = folder / FILE
         self._were_all_training = False
 
-    async def after_round(self, number: int) -> None:
+    async def after_round(self, number: int, *, are_all_training: bool) -> None:
         """Keep the model if an owner has just stopped. Raises LearnerDied."""
-        if not is_in_table(self._job):
-            return
-        were_all_training = self._were_all_training
-        self._were_all_training = self._owners.are_all_training()
-        has_stopped = were_all_training and not self._were_all_training
+        has_stopped = self._were_all_training and not are_all_training
+        self._were_all_training = are_all_training
         if has_stopped and number <= MIN_SHARE * self._job.training.rounds:
             try:
                 self._path.parent.mkdir(parents=True, exist_ok=True)
@@ -63,7 +56,7 @@ class LastComplete:
         table = self._local.run_table
         if (outcome := table.outcome_of(self._run)) is None:
             return
-        if self._were_all_training or not outcome.absences:
+        if self._were_all_training or outcome.is_complete:
             self._delete()
         with contextlib.suppress(OSError, ValueError, KeyError):  # there is no such model
             number = json.loads(read_metadata(self._path)[EXPORTED])["round"]

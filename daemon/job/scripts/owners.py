@@ -5,14 +5,19 @@ The *owners* of a run are the members that have trained it, those whose scripts 
 blocked, withdraws, or is dropped from the member table.
 
 Rules kept here:
-- an owner is *missing* if its updates were used in less than MIN_SHARE of the rounds that any owner
-  has trained. So one lost exchange marks no run;
+- an owner is *missing* if it took part in less than MIN_SHARE of the rounds that any owner has
+  trained. So one lost exchange marks no run;
+- an owner that has ended says in how many rounds its update was used. That is the measure if every
+  round should mix with the same partners. Otherwise, and for an owner that is gone, the rounds
+  count in which this peer has seen it train;
 - the owners are fixed at the run's end. What they tell later still completes their entries, until
-  the next run begins;
+  the next run begins. But a missing one stays so: it may have trained another model meanwhile;
 - a score counts only if it is of the same model as this peer's.
 """
 
 from __future__ import annotations
+
+from collections import Counter
 
 import msgspec
 import trio
@@ -21,9 +26,11 @@ from daemon.job.posting.final_models import FinalModels, Rounds
 from daemon.job.posting.notices import Notices
 from daemon.job.scripts.scores import SharedScores
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.round_result import RoundResult
 from daemon.job.state.run_table import Owner, is_in_table, last_owners
 from daemon.job.state.topics import REASON, SCORES, SCRIPT, STATEMENT, STEPS_SHARE, UNMIXED
 from learner.job import reasons
+from learner.job.plans import STEADY_TOPOLOGIES
 from learner.job.settings import Job
 from overlay.wire.records import State as MemberState
 
@@ -47,22 +54,34 @@ class RunOwners:
         self._run = local.progress.run
         self._final_models = FinalModels(local, notices)
         self._scores = SharedScores(local, notices)
-        self._earlier_names = {owner.peer: owner.name for owner in last_owners(local.run_table)}
+        # The names of the owners of the run before, and of the members that were expected since.
+        self._expected = {owner.peer: owner.name for owner in last_owners(local.run_table)}
         self._reasons: dict[str, str] = {}  # the last one of each member while rounds went on
+        self._seen_rounds = Counter[str]()
+        self._training: set[str] = set()  # in the last round of this learner
+        self._last_round = 0
 
-    def are_all_training(self) -> bool:
-        """Whether all owners have trained this run, and still do."""
+    def see_round(self, result: RoundResult) -> bool:
+        """Note who has trained a round. Returns whether all owners have."""
+        if not is_in_table(self._job):
+            return False
         local = self._local
-        members = local.members
-        trained = self._trained()
-        return not local.progress.ending.has_script_ended and all(
-            peer in trained
-            and local.overlay.members.is_live(peer)
-            and peer not in members.left_out
-            and peer not in members.ended
-            and not local.view.lost_for_s(peer)
-            for peer in self._owners() - {local.overlay.my_id}
-        )
+        stopped = local.members.left_out | local.members.ended
+        training = {
+            peer
+            for peer in self._trained() - stopped
+            if local.overlay.members.is_live(peer) and not local.view.lost_for_s(peer)
+        }
+        training.discard(self._me)
+        if not local.progress.ending.has_script_ended:
+            training.add(self._me)
+        # A round may be repeated, and in an async job a slow peer skips some.
+        first = self._last_round or result.round - result.span
+        for peer in training:
+            self._seen_rounds[peer] += max(0, result.round - first)
+        self._training = training
+        self._last_round = result.round
+        return self._owners() <= training
 
     def post(self) -> str:
         """Tell the others what this peer has to say of its finished run. Returns why its scores are
@@ -82,6 +101,7 @@ class RunOwners:
         with trio.move_on_after(LAST_NOTICES_S):
             while self._are_notices_due():
                 await self._local.news()
+        self._note_expected()
         self._update(self._owners())
 
     async def follow(self) -> None:
@@ -90,8 +110,10 @@ class RunOwners:
         seen: object = None
         min_records = local.min_records
         while is_in_table(self._job):
-            if local.progress.position.round and not local.progress.state.is_finished:
-                self._reasons |= self._current_reasons()
+            if not local.progress.state.is_finished:
+                self._note_expected()
+                if local.progress.position.round:
+                    self._reasons |= self._current_reasons()
             topics = (STATEMENT, UNMIXED, SCORES, STEPS_SHARE)
             versions = [self._notices.version(topic.name) for topic in topics]
             if local.progress.state.is_finished and versions != seen:
@@ -109,12 +131,16 @@ class RunOwners:
     def _trained(self) -> set[str]:
         return {notice.peer for notice in self._notices.about(STATEMENT.name, self._run)}
 
+    def _note_expected(self) -> None:
+        """A script that crashes takes its notice back."""
+        for notice in self._notices.about(SCRIPT.name, ""):
+            if notice.peer not in self._expected:
+                self._expected[notice.peer] = self._local.name_of(notice.peer)
+
     def _owners(self) -> set[str]:
         local = self._local
         table = local.overlay.members
-        expected = {notice.peer for notice in self._notices.about(SCRIPT.name, "")}
-        expected |= self._earlier_names.keys()
-        expected -= local.progress.withdrawals.keys()
+        expected = self._expected.keys() - local.progress.withdrawals.keys()
         members = {
             peer
             for peer in expected
@@ -140,16 +166,12 @@ class RunOwners:
         outcome = local.run_table.outcome_of(self._run)
         if outcome is None or not outcome.shared_sha256 or not (outcome.owners or peers):
             return
-        counts = self._final_models.rounds_by_member()
         new = [Owner(peer=peer, name=self._name_of(peer)) for peer in peers]
-        owners = [self._counted(owner, counts) for owner in outcome.owners or new]
-        most = max(
-            *(owner.rounds for owner in owners), *(own.trained for own in counts.values()), 0
-        )
+        owners = [msgspec.structs.replace(owner) for owner in outcome.owners] or new
+        self._judge(owners, outcome.round)
         scores = self._notices.read(SCORES, self._run)
         shares = self._notices.read(STEPS_SHARE, self._run)
         for owner in owners:
-            self._judge(owner, counts.get(owner.peer), needed=MIN_SHARE * most)
             owner.steps_share = shares.get(owner.peer) or owner.steps_share
             shown = scores.get(owner.peer)
             if shown is not None and shown.shared_sha256 == outcome.shared_sha256:
@@ -164,26 +186,39 @@ class RunOwners:
     def _name_of(self, peer: str) -> str:
         is_known = self._local.overlay.members.get(peer) is not None
         name = self._local.name_of(peer)
-        return name if is_known else self._earlier_names.get(peer, name)
+        return name if is_known else self._expected.get(peer, name)
 
-    def _counted(self, owner: Owner, counts: dict[str, Rounds]) -> Owner:
-        """Return a copy with the rounds that are known by now. This peer's own steps are in its
-        model, also if no partner has got them."""
-        if (count := counts.get(owner.peer)) is None:
-            return msgspec.structs.replace(owner)
-        rounds = count.trained if owner.peer == self._me else count.trained - (count.alone or 0)
-        return msgspec.structs.replace(owner, rounds=max(owner.rounds, rounds))
-
-    def _judge(self, owner: Owner, count: Rounds | None, *, needed: float) -> None:
-        """Say whether an owner is missing. One that is about to end has not told all its rounds."""
+    def _judge(self, owners: list[Owner], last_round: int) -> None:
+        """Count the owners' rounds, and say who is missing."""
+        counts = self._final_models.rounds_by_member()
+        present = [owner for owner in owners if not owner.missing]
+        for owner in present:
+            count = counts.get(owner.peer, Rounds(0, None, has_ended=False))
+            rounds = min(last_round, self._rounds_of(owner.peer, count, last_round))
+            is_exact = self._is_measure(count)
+            owner.rounds = rounds if is_exact else max(owner.rounds, rounds)
+        known = [*(owner.rounds for owner in owners), *(own.trained for own in counts.values())]
+        needed = MIN_SHARE * min(last_round, max(known))
         ending = self._final_models.training() | self._final_models.merging()
-        is_short = owner.rounds < needed
-        owner.is_pending = is_short and owner.peer in ending and not owner.missing
-        if not is_short or owner.is_pending:
-            owner.missing = ""
-        elif not owner.missing:
-            was_alone = count is not None and count.trained >= needed
-            owner.missing = WAS_ALONE if was_alone else self._why_missing(owner.peer)
+        for owner in present:
+            is_short = owner.rounds < needed
+            owner.is_pending = is_short and owner.peer in ending  # it has not told all its rounds
+            if is_short and not owner.is_pending:
+                was_alone = owner.peer in counts and counts[owner.peer].trained >= needed
+                owner.missing = WAS_ALONE if was_alone else self._why_missing(owner.peer)
+
+    def _is_measure(self, count: Rounds) -> bool:
+        """Whether an owner has told in how many rounds its update was used, and all should be."""
+        job = self._job
+        is_steady = job.training.mode == "sync" and job.gossip.topology in STEADY_TOPOLOGIES
+        return is_steady and count.alone is not None
+
+    def _rounds_of(self, peer: str, count: Rounds, last_round: int) -> int:
+        """This peer's own steps are in its model, also if no partner has got them."""
+        if self._is_measure(count):
+            return count.trained if peer == self._me else count.trained - (count.alone or 0)
+        unseen = max(0, last_round - self._last_round) if peer in self._training else 0
+        return max(count.trained, self._seen_rounds[peer] + unseen)
 
     def _why_missing(self, peer: str) -> str:
         table = self._local.overlay.members

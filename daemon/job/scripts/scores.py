@@ -1,9 +1,10 @@
 """Show all members this peer's scores of each run's final model, if its owner has chosen that.
 
-Rules kept here, as for the figures of `gossipctl compare`:
+Rules kept here:
 - nothing is shown of a private job, and no figure of too few records (`gossipd.tasks.withholding`);
 - after a change of the data, the number of held-out records must differ enough from those that were
-  shown for a run of the same name. Otherwise a subtraction could tell about the few;
+  shown for a run of the same name. Otherwise a subtraction could tell about the few.
+  gossipd does not see a script's data, so it cannot notice a change that keeps their number;
 - the consent holds for later runs, until the owner takes it back or withdraws.
 """
 

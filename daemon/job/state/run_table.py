@@ -50,7 +50,7 @@ class Owner(msgspec.Struct, kw_only=True):
 
     peer: str
     name: str
-    rounds: int = 0  # in which its update was used
+    rounds: int = 0  # in which it took part
     missing: str = ""  # why these are too few, if they are
     is_pending: bool = False  # it has not told all its rounds yet
     steps_share: float | None = None  # of its time

@@ -26,10 +26,11 @@ from daemon.job.round.counter import RoundCounter
 from daemon.job.scripts.last_complete import LastComplete
 from daemon.job.scripts.owners import RunOwners
 from daemon.job.state.metric_drops import collapse_warning
-from daemon.job.state.run_table import Outcome
+from daemon.job.state.run_table import Outcome, read_rows
 from daemon.job.state.status_keeper import Scope
 from daemon.job.training.ending import Ending
 from daemon.job.training.retention import trim_earlier_runs
+from daemon.job_commands import text_with_job
 from gossipd.messages import Message
 from learner.protocol.messages import (
     ScriptTold,
@@ -43,7 +44,7 @@ NOT_SAVED = (
 )
 LAST_COMPLETE = (
     "the model of round {round} is the last that all owners have trained:"
-    " gossipctl model export --last-complete FILE {run}"
+    " gossipctl model export --last-complete FILE {row}"
 )
 
 
@@ -132,10 +133,26 @@ class Conclusion:
         report = TimeReport(self._local, job, has_plan=self._has_plan())
         lines = [*report.last_lines(), self._final_models.participation(), why_withheld]
         if (outcome := self._local.run_table.outcome_of(self._run)) is not None:
-            lines += _warnings_of(outcome, self._run)
+            lines += self._warnings_of(outcome)
         for line in filter(None, lines):
             await self._learner.call(TellScript("say", line), ScriptTold)
         await self._learner.call(TellScript("finish", done), ScriptTold)
+
+    def _warnings_of(self, outcome: Outcome) -> list[str]:
+        """List what a script's owner has to know before using the run's model."""
+        local = self._local
+        lines = []
+        if outcome.absences:
+            lines.append(f"this run is incomplete: {outcome.absences}")
+        if outcome.last_complete_round is not None:
+            has_run = [self._run in row.versions for row in read_rows(local.run_table)]
+            offer = LAST_COMPLETE.format(
+                round=outcome.last_complete_round, row=has_run.index(True) + 1
+            )
+            lines.append(text_with_job(offer, local.added_name))
+        if not outcome.is_saved:
+            lines.append(NOT_SAVED)
+        return lines
 
     async def follow_prevailing_model(self) -> None:
         """Take each model that prevails over this peer's final one, until cancelled."""
@@ -191,15 +208,3 @@ class Conclusion:
             for peer, state in states
             if (state.run, state.state) == (self._run, "finished alone")
         }
-
-
-def _warnings_of(outcome: Outcome, run: str) -> list[str]:
-    """List what a script's owner has to know before using the run's model."""
-    lines = []
-    if outcome.absences:
-        lines.append(f"this run is incomplete: {outcome.absences}")
-    if outcome.last_complete_round is not None:
-        lines.append(LAST_COMPLETE.format(round=outcome.last_complete_round, run=run))
-    if not outcome.is_saved:
-        lines.append(NOT_SAVED)
-    return lines

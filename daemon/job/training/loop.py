@@ -127,7 +127,8 @@ class Loop:
         history = start.history
         self._last = history[-1] if history else RoundResult()
         self._best = BestModel(local, learner, start.folder, job.training.best_by)
-        self._last_complete = LastComplete(local, learner, owners, job=job, folder=start.folder)
+        self._owners = owners
+        self._last_complete = LastComplete(local, learner, job=job, folder=start.folder)
         self._monitors = Monitors(
             local,
             job=job,
@@ -212,7 +213,8 @@ class Loop:
             if (result := await self._round(before + 1)) is not None:
                 completed = progress.position.round if progress.position.round > before else None
                 await self._best.see(result)
-                await self._last_complete.after_round(result.round)
+                are_all = self._owners.see_round(result)
+                await self._last_complete.after_round(result.round, are_all_training=are_all)
                 await self._checkpoints.end_round(completed, span=result.round - before)
         progress.position.rejoin()
         self._ledger.release()

@@ -229,9 +229,7 @@ async def test_a_revocation_says_if_the_job_cannot_be_submitted_again(world, una
     node = world.node("i")
     posted = SimpleNamespace(brief=lambda: {"author": world.id("m")}, job=Job())
     board = SimpleNamespace(unapproved=unapproved)
-    node.catalogue.first = SimpleNamespace(
-        posted=posted, board=board, spreader=SimpleNamespace(submit=submit)
-    )
+    node.catalogue.first = SimpleNamespace(posted=posted, board=board, submit_again=submit)
     answer = await Methods(network_api, node).revoke("m1")
     assert answer["submitted"] == ""
     assert f"{reason}; let somebody who may" in answer["warning"]

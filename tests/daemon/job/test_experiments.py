@@ -96,7 +96,7 @@ def test_only_a_job_with_an_experiment_needs_new_partners():
     [
         ({"training": {"min_peers": 3, "checkpoint_every": 1}}, True),
         ({"training": {"rounds": 7}}, False),
-        ({"training": {"rounds": 100}}, False),  # which no script plans
+        ({"training": {"rounds": 100}}, True),  # the default
         ({"training": {"local_steps": 7}}, False),
         ({"algorithm": "dpsgd"}, False),
     ],

@@ -58,10 +58,10 @@ async def train_together(pair, job, **options_by_name):
 async def test_a_missing_owner_is_named_and_its_last_model_kept(peers, tmp_path, event, reason):
     a, b, c = owners = owners_of("abc", rounds=ROUNDS, min_peers=2)
     if event == "script ends":
-        c.steps_left = 8 * STEPS
+        c.steps_left = 7 * STEPS
     async with peers() as start:
         await begin(start, owners)
-        await a.peer.until(lambda: c.peer.progress.position.round == 8)
+        await a.peer.until(lambda: c.peer.progress.position.round == 7)
         if event == "script crashes":
             c.crash_script(lasts_s=1e6)
         elif event == "daemon crashes":
@@ -78,10 +78,51 @@ async def test_a_missing_owner_is_named_and_its_last_model_kept(peers, tmp_path,
                 await exported(a.peer, tmp_path, last_complete=True)
             return
         assert run["missing"].startswith("c took part in ")
-        assert by_name["c"]["rounds"] <= 9
-        assert 8 <= run["last_complete_round"] <= 10
+        assert 7 <= by_name["c"]["rounds"] <= 8
+        assert 7 <= run["last_complete_round"] <= 9
         kept = await exported(a.peer, tmp_path, last_complete=True)
         assert kept.sum() == pytest.approx(STEPS * run["last_complete_round"], abs=STEPS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("gossip", "training"),
+    [({"topology": "random-matching"}, {}), ({}, {"mode": "async"})],
+    ids=["changing partners", "async"],
+)
+async def test_owners_that_mix_only_in_some_rounds_are_not_missing(peers, gossip, training):
+    owners = owners_of("abc", {"gossip": gossip}, rounds=ROUNDS, min_peers=3, **training)
+    owners[1].work_s *= 2
+    async with peers() as start:
+        await begin(start, owners)
+        await finish(owners)
+        runs = [run for owner in owners for run in await runs_of(owner.peer)]
+        assert [(run["is_complete"], run["missing"]) for run in runs] == [(True, "")] * 3
+
+
+@pytest.mark.long
+async def test_a_run_that_was_split_stays_incomplete(peers):
+    first, *_ = owners = owners_of("abcd", rounds=10, min_peers=2)
+    async with peers() as start:
+        await begin(start, owners)
+        await first.peer.until(lambda: all(o.peer.progress.position.round >= 2 for o in owners))
+        start.cut_off("c", "d")
+        await finish(owners)
+        start.cut_off()
+        await trio.sleep(60)
+        assert [(await runs_of(owner.peer))[0]["is_complete"] for owner in owners] == [False] * 4
+
+
+@pytest.mark.long
+async def test_a_script_that_dies_before_the_first_round_is_missed(peers):
+    a, b, c = owners = owners_of("abc", rounds=3, min_peers=2)
+    c._script_returns_at = 1e6
+    async with peers() as start:
+        await begin(start, owners)
+        with c.peer.job.expected_script.running():
+            await trio.sleep(8)
+        await finish([a, b])
+        assert (await runs_of(a.peer))[0]["missing"].startswith("c took part in none of 3 rounds")
 
 
 @pytest.mark.long

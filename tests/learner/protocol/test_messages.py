@@ -52,6 +52,7 @@ BY_TYPE[tuple[Difference | None, ...]] = st.lists(st.none() | instances(Differen
 BY_TYPE[messages.Scores | None] = st.none() | instances(messages.Scores)
 BY_TYPE[tuple[sums.Term, ...]] = st.lists(instances(sums.Term), max_size=3).map(tuple)
 BY_TYPE[Message] = st.builds(Message, TEXT, instances(Remedy), page=TEXT)
+BY_TYPE[tuple[tuple[int, int], ...]] = st.lists(BY_TYPE[tuple[int, int]], max_size=3).map(tuple)
 BY_TYPE[tuple[tuple[int, ...], ...]] = st.lists(BY_TYPE[tuple[int, ...]], max_size=3).map(tuple)
 
 

@@ -134,7 +134,7 @@ async def test_each_fresh_start_is_a_new_version_with_its_own_plan(peers, run):
             assert ann.job.posted.version == before + 1
 
 
-@pytest.mark.parametrize(("run", "rounds"), [("", 100), ("fold0", 100), ("", 3)])
+@pytest.mark.parametrize(("run", "rounds"), [("", 50), ("fold0", 50), ("", 3)])
 async def test_steps_beside_written_rounds_are_named(peers, capsys, run, rounds):
     async with peers() as start:
         ann = await start("ann", **NO_LEARNER)
@@ -146,6 +146,15 @@ async def test_steps_beside_written_rounds_are_named(peers, capsys, run, rounds)
         await with_file(ann)
         assert await planned(ann, 20, run=run) == (2, 10)
         assert "ignored" not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("run", ["", "fold0"])
+async def test_the_default_rounds_leave_the_length_to_the_script(peers, capsys, run):
+    async with peers() as start:
+        ann = await start("ann", **NO_LEARNER)
+        await with_file(ann, rounds=100)
+        assert await planned(ann, 20, run=run) == (2, 10)
+        assert "training.rounds = 100 is the default, and ignored" in capsys.readouterr().err
 
 
 async def test_written_local_steps_that_a_plan_lowers_are_named(peers, capsys):
@@ -219,8 +228,8 @@ async def test_a_client_of_flower_plans_anew_and_keeps_what_is_written(peers):
         ann = await start("ann", **NO_LEARNER)
         await with_file(ann)
         assert [await fitted(3), await fitted(5)] == [(3, 1), (5, 1)]
-        await with_file(ann, rounds=100, local_steps=10)
-        assert await fitted(5) == (100, 10)
+        await with_file(ann, rounds=50, local_steps=2)
+        assert await fitted(5) == (50, 2)
 
 
 async def post_as_older_release(peer, *rounds):
