@@ -244,9 +244,10 @@ def say_if_unfinished(target: Target, arguments: Arguments) -> None:
     with suppress(ControlError):  # the answer itself is complete
         train = call(target, "train.status")
         if train["rounds"] and not train["state"].startswith("finished"):
+            first = "start the script again, and " if train["state"] == "no script" else ""
             print(
                 f"gossipctl: training is not finished (round {train['round']} of"
-                f" {train['rounds']}); for the final model, do this again when it is",
+                f" {train['rounds']}); for the final model, {first}do this again when it is",
                 file=sys.stderr,
             )
 

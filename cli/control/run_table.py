@@ -18,7 +18,7 @@ TRAIN_LOSS = "train_loss"
 MAIN_METRICS = ("auroc", "r2", "c_index")
 MARK = "*"
 EARLIER = "~"  # before a metric that is not of the last round
-MAX_NOTES = 5  # of one kind
+MAX_NOTES = 5  # of one kind, and names in a cell
 
 
 def run_table(runs: Sequence[DescribedRun]) -> str:
@@ -48,6 +48,8 @@ def _table(runs: Sequence[DescribedRun]) -> str:
     columns.append(("TIME", [moment(run["at"]) if run["at"] else None for run in runs]))
     for name in _shown_metrics(runs):
         columns.append((name, [_metric(run, name) for run in runs]))
+    if any(run.get("mean_metrics") for run in runs):
+        columns.append(("MEAN OF", [_scoring_owners(run) for run in runs]))
     for name in main_metrics({name: None for run in runs for name in run.get("mean_metrics", ())}):
         means = [number(run.get("mean_metrics", {}).get(name)) for run in runs]
         columns.append((f"mean {name}", means))
@@ -71,6 +73,16 @@ def _owner_count(run: DescribedRun) -> str | None:
     return f"{sum(not owner['missing'] for owner in owners)} of {len(owners)}"
 
 
+def _scoring_owners(run: DescribedRun) -> str | None:
+    """Say whose scores are in a run's means. Means of other owners cannot be compared."""
+    if not run["mean_metrics"]:
+        return None
+    names = sorted(owner["name"] for owner in run["owners"] if owner["metrics"])
+    if len(names) == len(run["owners"]):
+        return f"all {len(names)}"
+    return ", ".join(names) if len(names) <= MAX_NOTES else f"{len(names)} of {len(run['owners'])}"
+
+
 def _metric(run: DescribedRun, name: str) -> str | None:
     cell = number(run["metrics"].get(name))
     return f"{EARLIER}{cell}" if name in run.get("earlier_metrics", ()) else cell
@@ -81,7 +93,7 @@ def incomplete_note(run: DescribedRun) -> str:
     note = f"run {run['row']} is incomplete: {run['missing']}"
     if (last_round := run["last_complete_round"]) is not None:
         command = f"gossipctl model export --last-complete FILE {run['row']}"
-        note += f". The model of round {last_round} is the last that all have trained: {command}"
+        note += f". The model of round {last_round}, when an owner had just stopped: {command}"
     return note
 
 

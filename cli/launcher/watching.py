@@ -104,6 +104,8 @@ class Watcher:
     def _on_event(self, event: Event) -> None:
         kind = event["kind"]
         data = event["data"]
+        if kind == "train.warning" and data.get("kind") == "optimizers":
+            return  # the script says that itself
         if kind in WARNINGS:
             name = self._name_of(data["peer"]) if "peer" in data else ""
             self._display.warn(warning_of(kind, data, name))

@@ -90,6 +90,7 @@ class StoredRuns:
 
     async def export(self, saved: SavedRun, target: Path) -> ExportedModel:
         """Write a run's model as safetensors. Raises RpcError, OSError."""
+        _readable(saved)
         async with written_for(target, saved.folder, self._job_of(saved)) as file:
             written = await self._ask(saved, export=str(file))
         return {"path": str(target), "size_bytes": written["size_bytes"]}

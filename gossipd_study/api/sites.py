@@ -21,7 +21,7 @@ SCORES_SHOWN = (
     "all members get your scores of this and each later run's final model, and your number of"
     " held-out records, until: gossipctl sites --hide"
 )
-SCORES_HIDDEN = "no member gets your scores any more. Those of earlier runs stay in their records"
+SCORES_HIDDEN = "no member gets further scores of yours. Earlier ones stay in their records"
 
 
 @method("model.compared", errors=[Code.JOB_INVALID])
@@ -58,7 +58,10 @@ async def show(
     if shown and job.board.withdrawal:
         raise job_invalid(STILL_OUT)
     posted = job.posted
-    has_runs = posted is not None and has_table(job) and not posted.job.privacy.active
+    if posted is None:  # an unattended partner may consent before the first experiment
+        has_runs = bool(job.config.learner.script)
+    else:
+        has_runs = has_table(job) and not posted.job.privacy.active
     is_compared = comparisons.newest(job) is not None
     if shown and (is_compared or not has_runs) and (reason := comparisons.why_not_shown(job)):
         raise job_invalid(reason)
@@ -66,8 +69,9 @@ async def show(
         comparisons.post(job, shown=shown)
     answer: ShownComparison = {"run": job.run, "shown": shown}
     scores = SharedScores(job.local, job.notices)
-    if posted is not None and (has_runs or (scores.is_allowed and not shown)):
-        withheld = scores.allow(posted.job, is_allowed=shown)
+    if has_runs or (scores.is_allowed and not shown):
+        scores.allow(is_allowed=shown)
+        withheld = "" if posted is None else scores.post(posted.job)
         answer["scores"] = SCORES_SHOWN if shown else SCORES_HIDDEN
         if withheld:
             answer["scores"] += f". For the current run, {withheld}"

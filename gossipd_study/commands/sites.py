@@ -60,6 +60,8 @@ def _sites(target: Target, arguments: Arguments) -> None:
         answer = call(target, "model.show", {"shown": arguments.shown})
         if scores := answer.get("scores"):
             print(f"gossipctl: {printable(scores)}", file=sys.stderr)
+            if not arguments.json and not call(target, "model.sites")["sites"]:
+                return  # there is no comparison; `gossipctl job runs` has the scores
     shows("model.sites", sites)(target, arguments)
 
 

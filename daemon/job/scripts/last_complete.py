@@ -6,7 +6,9 @@ final model. It lies beside the checkpoints, as `gossipctl model export` would w
 Rules kept here:
 - it is the model after the first round that ends without an owner. Keeping the one before would
   take a copy in every round;
-- it is deleted at the end if no owner was missing, or if all have trained the last round.
+- a script that crashes again and again is back for a moment each time. So an owner has *returned*
+  only when all have trained for as long as one may be absent (`owners.MIN_SHARE`);
+- it is deleted at the end if no owner was missing, or if all have returned.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from learner.metadata.model_figures import EXPORTED
 from learner.protocol.messages import Export, Exported
 
 FILE = "last-complete.safetensors"
+MIN_RETURN_ROUNDS = 2
 
 
 class LastComplete:
@@ -37,13 +40,21 @@ class LastComplete:
         self._job = job
         self._run = folder.name
         self._path = folder / FILE
-        self._were_all_training = False
+        self._is_whole = False  # whether all train: from the beginning, or after a return
+        self._stopped_in: int | None = None  # the last round without an owner, after such a time
 
     async def after_round(self, number: int, *, are_all_training: bool) -> None:
         """Keep the model if an owner has just stopped. Raises LearnerDied."""
-        has_stopped = self._were_all_training and not are_all_training
-        self._were_all_training = are_all_training
-        if has_stopped and number <= MIN_SHARE * self._job.training.rounds:
+        rounds = self._job.training.rounds
+        if are_all_training:
+            return_rounds = max(MIN_RETURN_ROUNDS, (1 - MIN_SHARE) * rounds)
+            self._is_whole = self._stopped_in is None or number > self._stopped_in + return_rounds
+            return
+        has_stopped = self._is_whole
+        self._is_whole = False
+        if has_stopped or self._stopped_in is not None:
+            self._stopped_in = number
+        if has_stopped and number <= MIN_SHARE * rounds:
             try:
                 self._path.parent.mkdir(parents=True, exist_ok=True)
                 await self._learner.call(Export(str(self._path)), Exported)
@@ -56,7 +67,7 @@ class LastComplete:
         table = self._local.run_table
         if (outcome := table.outcome_of(self._run)) is None:
             return
-        if self._were_all_training or outcome.is_complete:
+        if self._is_whole or outcome.is_complete:
             self._delete()
         with contextlib.suppress(OSError, ValueError, KeyError):  # there is no such model
             number = json.loads(read_metadata(self._path)[EXPORTED])["round"]

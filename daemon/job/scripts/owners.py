@@ -12,12 +12,13 @@ Rules kept here:
   count in which this peer has seen it train;
 - the owners are fixed at the run's end. What they tell later still completes their entries, until
   the next run begins. But a missing one stays so: it may have trained another model meanwhile;
-- a score counts only if it is of the same model as this peer's.
+- a score counts only if it is of the same model as this peer's. Once entered, it stays.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Set
 
 import msgspec
 import trio
@@ -56,7 +57,8 @@ class RunOwners:
         self._scores = SharedScores(local, notices)
         # The names of the owners of the run before, and of the members that were expected since.
         self._expected = {owner.peer: owner.name for owner in last_owners(local.run_table)}
-        self._reasons: dict[str, str] = {}  # the last one of each member while rounds went on
+        self._reasons: dict[str, str] = {}  # with which each member's last absence has begun
+        self._absent: Set[str] = set()
         self._seen_rounds = Counter[str]()
         self._training: set[str] = set()  # in the last round of this learner
         self._last_round = 0
@@ -113,7 +115,7 @@ class RunOwners:
             if not local.progress.state.is_finished:
                 self._note_expected()
                 if local.progress.position.round:
-                    self._reasons |= self._current_reasons()
+                    self._note_reasons()
             topics = (STATEMENT, UNMIXED, SCORES, STEPS_SHARE)
             versions = [self._notices.version(topic.name) for topic in topics]
             if local.progress.state.is_finished and versions != seen:
@@ -156,6 +158,11 @@ class RunOwners:
         posted = self._notices.read(STEPS_SHARE, self._run).keys()
         return bool(ending - posted - local.members.left_out)
 
+    def _note_reasons(self) -> None:
+        current = self._current_reasons()
+        self._reasons |= {peer: current[peer] for peer in current.keys() - self._absent}
+        self._absent = current.keys()
+
     def _current_reasons(self) -> dict[str, str]:
         codes = self._notices.read(REASON, self._run) | dict(self._local.progress.withdrawals)
         return {peer: reasons.text_of(code, ()) for peer, code in codes.items()}
@@ -177,9 +184,6 @@ class RunOwners:
             if shown is not None and shown.shared_sha256 == outcome.shared_sha256:
                 owner.metrics = shown.metrics
                 owner.records = shown.records
-            elif shown is None:  # its owner may have taken them back
-                owner.metrics = {}
-                owner.records = 0
         owners.sort(key=lambda owner: (not owner.missing, owner.name, owner.peer))
         local.run_table.change_outcome(self._run, owners=owners[:MAX_OWNERS])
 

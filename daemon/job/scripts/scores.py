@@ -42,10 +42,9 @@ class SharedScores:
         """Whether the owner shows its scores."""
         return bool(self._local.store.get(SHOWS_SCORES))
 
-    def allow(self, job: Job, *, is_allowed: bool) -> str:
-        """Store the owner's choice, and apply it. Returns as `post`. Raises StoreFailed."""
+    def allow(self, *, is_allowed: bool) -> None:
+        """Store the owner's choice, which `post` applies. Raises StoreFailed."""
         self._local.store.put({SHOWS_SCORES: "yes" if is_allowed else ""})
-        return self.post(job)
 
     def post(self, job: Job) -> str:
         """Show the finished run's scores if they may leave, and else take them back. Returns why

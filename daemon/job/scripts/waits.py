@@ -29,7 +29,10 @@ REMEDIES = {
 HAS_FAILED = "its script or its learner has failed"
 ASK_THERE = "its owner sees more with: gossipctl status"
 START_AGAIN = "its owner starts it again with gossipd run SCRIPT, or gossipd start"
-TAKE_OVER = "a member that may submit jobs can take over: gossipctl job repeat"
+TAKE_OVER = (
+    "a member that may submit jobs can take over: gossipctl job repeat (a deputy first types:"
+    " gossipctl takeover)"
+)
 INVITE = "invite another owner: gossipctl invite"
 FEWER_PEERS = "To need fewer peers, lower training.min_peers in a job file: gossipd run --job FILE"
 

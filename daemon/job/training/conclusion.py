@@ -43,7 +43,7 @@ NOT_SAVED = (
     " says why"
 )
 LAST_COMPLETE = (
-    "the model of round {round} is the last that all owners have trained:"
+    "the model of round {round}, when an owner had just stopped, may be better:"
     " gossipctl model export --last-complete FILE {row}"
 )
 

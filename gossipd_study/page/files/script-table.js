@@ -156,6 +156,18 @@ function compare(one, other, isDescending) {
 }
 
 /**
+ * Whose scores are in a run's means. Means of other owners cannot be compared.
+ * @param {Run} run
+ * @returns {Cell}
+ */
+function meanOfCell(run) {
+  if (!Object.keys(run.mean_metrics).length) return settingCell(null);
+  const scored = run.owners.filter((owner) => Object.keys(owner.metrics).length);
+  if (scored.length === run.owners.length) return settingCell(`all ${scored.length}`);
+  return settingCell(scored.map((owner) => owner.name).join(", "));
+}
+
+/**
  * The scores stand before the config, so that a large config does not push them out of sight.
  * @param {Run[]} runs
  * @returns {Column[]}
@@ -173,7 +185,11 @@ function columnsOf(runs) {
   for (const name of mainMetrics(runs.map((run) => run.metrics))) {
     add(`metric.${name}`, name, (run) => metricCell(run, name));
   }
-  for (const name of mainMetrics(runs.map((run) => run.mean_metrics))) {
+  const means = mainMetrics(runs.map((run) => run.mean_metrics));
+  if (means.length) {
+    add("mean_of", "mean of", meanOfCell);
+  }
+  for (const name of means) {
     add(`mean.${name}`, `mean ${name}`, (run) => scoreCell(valueOf(run.mean_metrics, name)));
   }
   for (const [key, values] of differingSettings(runs)) {

@@ -45,6 +45,34 @@ def test_the_table_has_what_differs_and_the_final_metrics():
     ]
 
 
+def test_an_incomplete_run_and_the_owners_of_a_mean_are_named():
+    def owner(name, dice=None, missing=""):
+        metrics = {} if dice is None else {"dice": dice}
+        return {"name": name, "metrics": metrics, "missing": missing}
+
+    whole = [owner("ann", 0.5), owner("bob", 0.7), owner("cal", 0.3)]
+    partial = [owner("cal", missing="it has left"), *whole[:2]]
+    rows = [
+        described(1, owners=whole, is_complete=True, missing="", mean_metrics={"dice": 0.5}),
+        described(
+            2,
+            owners=partial,
+            is_complete=False,
+            missing="cal\x1b has left",
+            last_complete_round=3,
+            mean_metrics={"dice": 0.6},
+        ),
+    ]
+    lines = runs.runs({"runs": rows[::-1]}).splitlines()
+    assert lines[:3] == [
+        "RUN  STATE                 OWNERS  TIME  MEAN OF   mean dice",
+        "  1  finished              3 of 3     –  all 3           0.5",
+        "  2  finished, incomplete  2 of 3     –  ann, bob        0.6",
+    ]
+    assert lines[4].startswith("run 2 is incomplete: cal\\x1b has left. The model of round 3")
+    assert lines[4].endswith("gossipctl model export --last-complete FILE 2")
+
+
 @pytest.mark.parametrize(("word", "place"), [("3", 2), ("b", 1), ("next", 5), (RUNS[3]["run"], 3)])
 def test_a_number_a_name_or_an_id_means_a_run(word, place):
     assert find_run(RUNS, word) is RUNS[place]

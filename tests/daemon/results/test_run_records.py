@@ -1,11 +1,14 @@
 """A run's record: who was missing, the owners' scores, and which model is final."""
 
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 import trio
 from safetensors.numpy import load_file
 
 from daemon.control.errors import RpcError
+from daemon.job.scripts.last_complete import LastComplete
 from daemon.job.scripts.scores import SharedScores
 from daemon.job.state.run_table import RunTable
 from daemon.job.training.checkpoint_folders import checkpoint_dir
@@ -100,6 +103,19 @@ async def test_owners_that_mix_only_in_some_rounds_are_not_missing(peers, gossip
         assert [(run["is_complete"], run["missing"]) for run in runs] == [(True, "")] * 3
 
 
+async def test_an_owner_that_is_back_for_a_moment_does_not_replace_the_kept_model(tmp_path):
+    async def call(command, _):
+        exports.append(number)
+
+    exports = []
+    job = script_job(rounds=40)
+    kept = LastComplete(None, SimpleNamespace(call=call), job=job, folder=tmp_path)
+    absent = {1, 5, 6, 8, 9, 12, 20, 39}
+    for number in range(1, 41):
+        await kept.after_round(number, are_all_training=number not in absent)
+    assert exports == [5, 20]
+
+
 @pytest.mark.long
 async def test_a_run_that_was_split_stays_incomplete(peers):
     first, *_ = owners = owners_of("abcd", rounds=10, min_peers=2)
@@ -161,14 +177,15 @@ async def test_scores_are_shared_by_consent_and_within_the_limits(peers):
         a, b = pair = [await start("a"), await start("b")]
         assert await shared_accuracy(1, 120, 60) == (None, None)
         scores = SharedScores(b.job.local, b.job.notices)
-        scores.allow(b.job.posted.job, is_allowed=True)
+        scores.allow(is_allowed=True)
+        scores.post(b.job.posted.job)
         await trio.sleep(2)
         assert (await runs_of(a))[0]["mean_metrics"]["accuracy"] == 100 / 160
         assert await shared_accuracy(2, 120, 90) == (0.75, 130 / 160)
         assert await shared_accuracy(3, 122, 90) == (None, None)  # it would tell of two records
         assert await shared_accuracy(4, 12, 6) == (None, None)  # six of each class
         assert "6 records or groups of one class" in b.saw("share.withheld")[-1]["reason"]
-        scores.allow(b.job.posted.job, is_allowed=False)
+        scores.allow(is_allowed=False)
         assert await shared_accuracy(5, 120, 90) == (None, None)
         assert "scores" in {entry["what"] for entry in (await b.call("privacy.sent"))["sent"]}
 

@@ -84,4 +84,6 @@ async def test_a_partner_reads_what_has_become_of_the_founder(peers):
         await bob.until(lambda: not bob.overlay.members.is_live(ann.id))
         for reason in await reasons_at_bob():
             assert "ann is offline" in reason
-            assert reason.endswith("gossipctl job repeat")
+            assert reason.endswith(
+                "gossipctl job repeat (a deputy first types: gossipctl takeover)"
+            )
