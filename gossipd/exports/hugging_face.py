@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from gossipd.exports import archive
+from gossipd.script.names import INNER_ATTRIBUTES, unwrapped_name
 from gossipd.script.protocol import JsonChannel
-from gossipd.script.tensors import INNER_ATTRIBUTES, Weights, unwrapped_name
+from gossipd.script.tensors import Weights
 from gossipd.script.terminal import say
 
 if TYPE_CHECKING:

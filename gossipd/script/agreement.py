@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.script import frozen
 from gossipd.script.meaning import meaning_of
+from gossipd.script.names import compared_name, unwrapped_name
 from gossipd.script.subclasses import comparable
-from gossipd.script.tensors import compared_name, unwrapped_name
 from gossipd.script.weights import modules_of
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
 
+from gossipd.script.names import unwrapped_name
 from gossipd.script.protocol import Refused
-from gossipd.script.tensors import unwrapped_name
 from gossipd.script.weights import modules_of
 
 if TYPE_CHECKING:

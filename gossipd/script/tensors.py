@@ -2,8 +2,7 @@
 
 Rules kept here:
 - the vector is float32, in the order of `shapes`: parameters, then buffers;
-- names are those of the model's own state_dict. Wrappers around the model or its layers are known
-  by their types, because a model may have a layer with the name `module` itself;
+- names are those of the model's own state_dict (`gossipd.script.names`);
 - tensors are looked up by their names at each use: `model.to(…)`, `load_state_dict(assign=True)`
   and assignments put new ones into a model;
 - tensors move in buckets (`gossipd.script.buckets`) of at most a quarter of the model, so that it
@@ -20,6 +19,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from typing import TYPE_CHECKING, Any, Protocol
 
 from gossipd.script.buckets import MAX_VALUES, Bucket, batches, norms, on_host, pieces
+from gossipd.script.names import by_unwrapped_name, unwrapped_name
 from gossipd.script.protocol import Refused
 from gossipd.script.subclasses import assign, is_quantized, is_wrapper, plain
 
@@ -37,14 +37,6 @@ first name. `constants` has the dtypes and values of other buffers, such as Batc
 Ranges = Sequence[tuple[int, int]]
 """Parts of the vector, from start to before stop."""
 Say = Callable[[str], None]
-# The attribute in which a wrapper has the module, by the wrapper's type.
-INNER_ATTRIBUTES = {
-    "DataParallel": "module", "DistributedDataParallel": "module", "AveragedModel": "module",
-    "DeepSpeedEngine": "module", "OptimizedModule": "_orig_mod",
-    "FullyShardedDataParallel": "_fsdp_wrapped_module",
-    "ActivationWrapper": "_checkpoint_wrapped_module",
-}  # fmt: skip
-WRAPPING_PACKAGES = ("torch", "deepspeed", "apex")
 # Constant buffers go to the daemon as JSON, only for exports. Those with more values are left out.
 MAX_CONSTANT_VALUES = 4096
 ORDINARY_DTYPES = (
@@ -53,7 +45,6 @@ ORDINARY_DTYPES = (
 )
 # The last bits of a float32 that may depend on the order in which a peer has averaged.
 NOISY_BITS = 6
-WRAPPERS = tuple(f"{name}." for name in dict.fromkeys(INNER_ATTRIBUTES.values()))
 
 
 class Weights(Protocol):
@@ -471,54 +462,6 @@ def _state_extras(model: torch.nn.Module, exchanged: Mapping[str, torch.Tensor])
             dtype = str(tensor.dtype).removeprefix("torch.")
             extras["constants"][unwrapped] = [dtype, tensor.tolist()]
     return extras
-
-
-def by_unwrapped_name(
-    model: torch.nn.Module, tensors: Iterable[tuple[str, torch.Tensor]]
-) -> dict[str, torch.Tensor]:
-    """A module's tensors under the names that they have without wrappers. Raises Refused if two
-    have the same."""
-    named: dict[str, torch.Tensor] = {}
-    for name, tensor in tensors:
-        unwrapped = unwrapped_name(model, name)
-        if unwrapped in named:
-            raise Refused(
-                f"two tensors of the model have the name {unwrapped!r} without wrappers such as"
-                " DistributedDataParallel; give the layers that contain them different names"
-            )
-        named[unwrapped] = tensor
-    return named
-
-
-def unwrapped_name(model: torch.nn.Module, name: str) -> str:
-    """A tensor's name without the attributes of wrappers on the way to it."""
-    parts: list[str] = []
-    module: object = model
-    *path, last = name.split(".")
-    for part in path:
-        if part != _inner_attribute(module):
-            parts.append(part)
-        module = getattr(module, part)
-    return ".".join([*parts, last])
-
-
-def _inner_attribute(module: object) -> str | None:
-    """The attribute in which a wrapper has the module, None for other modules."""
-    for base_class in type(module).__mro__:
-        if (
-            base_class.__name__ in INNER_ATTRIBUTES
-            and base_class.__module__.partition(".")[0] in WRAPPING_PACKAGES
-        ):
-            return INNER_ATTRIBUTES[base_class.__name__]
-    return None
-
-
-def compared_name(name: str) -> str:
-    """Remove the wrappers' attribute names as text, wherever they occur. Peers compare these names,
-    and files of earlier releases have them. Two tensors may get the same name."""
-    for wrapper in WRAPPERS:
-        name = name.replace(wrapper, "")
-    return name
 
 
 def dimension(shapes: Shapes) -> int:

@@ -13,8 +13,8 @@ import torch
 from torch import Tensor, nn
 
 from gossipd.script.handshake import Hello
+from gossipd.script.names import compared_name
 from gossipd.script.segments import BYTES_PER_VALUE, Segments, segment_names
-from gossipd.script.tensors import compared_name
 from gossipd.system.shared_memory import new_segment
 from learner.errors import LearnerError
 from learner.metadata.checkpoint_metadata import checkpoint_files

@@ -8,8 +8,8 @@ import torch
 from torch import nn
 
 import gossipd
+from gossipd.script.names import compared_name
 from gossipd.script.protocol import JsonChannel
-from gossipd.script.tensors import compared_name
 from learner.protocol.messages import (
     AwaitScript,
     Evaluate,

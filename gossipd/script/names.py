@@ -1,0 +1,73 @@
+"""The names of a model's tensors without wrappers, such as DistributedDataParallel.
+
+Wrappers around the model or its layers are known by their types, because a model may have a layer
+with the name `module` itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from gossipd.script.protocol import Refused
+
+if TYPE_CHECKING:
+    import torch
+
+# The attribute in which a wrapper has the module, by the wrapper's type.
+INNER_ATTRIBUTES = {
+    "DataParallel": "module", "DistributedDataParallel": "module", "AveragedModel": "module",
+    "DeepSpeedEngine": "module", "OptimizedModule": "_orig_mod",
+    "FullyShardedDataParallel": "_fsdp_wrapped_module",
+    "ActivationWrapper": "_checkpoint_wrapped_module",
+}  # fmt: skip
+WRAPPING_PACKAGES = ("torch", "deepspeed", "apex")
+WRAPPERS = tuple(f"{name}." for name in dict.fromkeys(INNER_ATTRIBUTES.values()))
+
+
+def by_unwrapped_name(
+    model: torch.nn.Module, tensors: Iterable[tuple[str, torch.Tensor]]
+) -> dict[str, torch.Tensor]:
+    """A module's tensors under the names that they have without wrappers. Raises Refused if two
+    have the same."""
+    named: dict[str, torch.Tensor] = {}
+    for name, tensor in tensors:
+        unwrapped = unwrapped_name(model, name)
+        if unwrapped in named:
+            raise Refused(
+                f"two tensors of the model have the name {unwrapped!r} without wrappers such as"
+                " DistributedDataParallel; give the layers that contain them different names"
+            )
+        named[unwrapped] = tensor
+    return named
+
+
+def unwrapped_name(model: torch.nn.Module, name: str) -> str:
+    """A tensor's name without the attributes of wrappers on the way to it."""
+    parts: list[str] = []
+    module: object = model
+    *path, last = name.split(".")
+    for part in path:
+        if part != _inner_attribute(module):
+            parts.append(part)
+        module = getattr(module, part)
+    return ".".join([*parts, last])
+
+
+def _inner_attribute(module: object) -> str | None:
+    """The attribute in which a wrapper has the module, None for other modules."""
+    for base_class in type(module).__mro__:
+        if (
+            base_class.__name__ in INNER_ATTRIBUTES
+            and base_class.__module__.partition(".")[0] in WRAPPING_PACKAGES
+        ):
+            return INNER_ATTRIBUTES[base_class.__name__]
+    return None
+
+
+def compared_name(name: str) -> str:
+    """Remove the wrappers' attribute names as text, wherever they occur. Peers compare these names,
+    and files of earlier releases have them. Two tensors may get the same name."""
+    for wrapper in WRAPPERS:
+        name = name.replace(wrapper, "")
+    return name
