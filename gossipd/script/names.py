@@ -16,11 +16,14 @@ if TYPE_CHECKING:
 
 # The attribute in which a wrapper has the module, by the wrapper's type.
 INNER_ATTRIBUTES = {
-    "DataParallel": "module", "DistributedDataParallel": "module", "AveragedModel": "module",
-    "DeepSpeedEngine": "module", "OptimizedModule": "_orig_mod",
+    "DataParallel": "module",
+    "DistributedDataParallel": "module",
+    "AveragedModel": "module",
+    "DeepSpeedEngine": "module",
+    "OptimizedModule": "_orig_mod",
     "FullyShardedDataParallel": "_fsdp_wrapped_module",
     "ActivationWrapper": "_checkpoint_wrapped_module",
-}  # fmt: skip
+}
 WRAPPING_PACKAGES = ("torch", "deepspeed", "apex")
 WRAPPERS = tuple(f"{name}." for name in dict.fromkeys(INNER_ATTRIBUTES.values()))
 

@@ -101,25 +101,25 @@ async def export(
         message = f"{path!r} must be an absolute path in a folder that exists"
         raise RpcError(Code.BAD_PATH, message)
     run = run or job.run
-    found = None
+    exported = None
     if last_complete:
-        found = await _export_kept(job, target, run, LAST_COMPLETE_FILE)
-        if found is None:
+        exported = await _export_kept(job, target, run, LAST_COMPLETE_FILE)
+        if exported is None:
             raise RpcError(Code.UNKNOWN_RUN, NO_LAST_COMPLETE)
     elif best:
-        found = await _export_kept(job, target, run, BEST_FILE)
-    found = found or await _export_last(job, target, run)
+        exported = await _export_kept(job, target, run, BEST_FILE)
+    exported = exported or await _export_last(job, target, run)
     record = await record_for_export(job, run)
     with _file_errors():
         signer = job.local.overlay.signer
-        found["size_bytes"] = await trio.to_thread.run_sync(seal, target, record, signer)
+        exported["size_bytes"] = await trio.to_thread.run_sync(seal, target, record, signer)
     if not best or last_complete:
-        return found
+        return exported
     reason = job.local.progress.results.not_chosen if run == job.run else ""
     notes = await trio.to_thread.run_sync(
         lambda: about_export(target, wanted=BEST, not_chosen=reason)
     )
-    return {**found, **notes}
+    return {**exported, **notes}
 
 
 @method(
@@ -143,15 +143,15 @@ async def export_folder(
             raise RpcError(Code.BAD_PATH, f"{folder!r} must be an empty folder that exists")
     file, run = target / ".model.part", run or job.run
     try:
-        found = await export(job, str(file), best, run, last_complete)
+        exported = await export(job, str(file), best, run, last_complete)
         if not best:
             notes = await trio.to_thread.run_sync(lambda: about_export(file, wanted=LAST))
-            found = {**found, **notes}
+            exported = {**exported, **notes}
         files = await StoredRuns(job).as_folder(run, file, target)
     finally:
         remove(file)
     size = sum([(await trio.Path(target / name).stat()).st_size for name in files])
-    return {**found, "path": folder, "size_bytes": size, "files": files}
+    return {**exported, "path": folder, "size_bytes": size, "files": files}
 
 
 async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:

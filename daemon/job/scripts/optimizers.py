@@ -69,8 +69,8 @@ class OptimizerCheck:
         ''. Raises LearnerDied."""
         if trio.current_time() >= self._asked_at + ASK_S:
             self._asked_at = trio.current_time()
-            told, _ = await self._learner.call(TellScript(""), ScriptTold)
-            self._own = comparable(told.optimizer) if told.is_attached else None
+            reply, _ = await self._learner.call(TellScript(""), ScriptTold)
+            self._own = comparable(reply.optimizer) if reply.is_attached else None
         inputs = (self._own, self._notices.version(OPTIMIZER.name))
         if inputs != self._compared:
             self._compared = inputs
@@ -80,13 +80,13 @@ class OptimizerCheck:
     def _compare(self, own: Settings) -> str:
         me = self._local.overlay.my_id
         author = self._author()
-        told = {
+        by_member = {
             peer: comparable(settings)
             for peer, settings in self._notices.read(OPTIMIZER, self._run).items()
         }
-        told[me] = own
-        reference = told.pop(author, {})
-        differing = {peer: differences(settings, reference) for peer, settings in told.items()}
+        by_member[me] = own
+        reference = by_member.pop(author, {})
+        differing = {peer: differences(settings, reference) for peer, settings in by_member.items()}
         shared = own if me == author else differing[me]
         if self._is_private and me != author:
             shared = dict.fromkeys(shared, WITHHELD)

@@ -213,8 +213,10 @@ class Loop:
             if (result := await self._round(before + 1)) is not None:
                 completed = progress.position.round if progress.position.round > before else None
                 await self._best.see(result)
-                are_all = self._owners.see_round(result)
-                await self._last_complete.after_round(result.round, are_all_training=are_all)
+                are_all_training = self._owners.see_round(result)
+                await self._last_complete.after_round(
+                    result.round, are_all_training=are_all_training
+                )
                 await self._checkpoints.end_round(completed, span=result.round - before)
         progress.position.rejoin()
         self._ledger.release()

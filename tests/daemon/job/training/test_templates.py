@@ -1,4 +1,4 @@
-"""Every new run is planned from the job as its owner wrote it, whoever begins it."""
+"""Every new run is planned from the job as its owner wrote it, at any member that begins it."""
 
 import json
 import queue
