@@ -6,6 +6,7 @@ gossipd's own programs, and is not for scripts.)
 
     peer = gossipd.attach(model)          # then peer.step(loss=loss) after each optimizer step
     config = gossipd.config(lr=0.01)      # the values of the experiment that the founder runs
+    index, count = gossipd.part()         # in a trial on one machine: this owner's part of the data
     daemon = gossipd.connect()            # then daemon.call("train.status")
     daemon = gossipd.start("alice")       # the same, for a new daemon with this data directory
     gossipd.load("model.safetensors").predict({"age": 61, "smoker": "yes"})
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from gossipd.daemon import Daemon, connect
     from gossipd.exports.loading import load
     from gossipd.inputs.model_file import Model
+    from gossipd.parts import part
     from gossipd.peer import Peer
     from gossipd.script.config import config
     from gossipd.script.protocol import NotRunning, Refused
@@ -45,6 +47,7 @@ __all__ = [
     "config",
     "connect",
     "load",
+    "part",
     "start",
     "total",
 ]
@@ -64,6 +67,7 @@ _MODULES = {
     "config": "script.config",
     "connect": "daemon",
     "load": "exports.loading",
+    "part": "parts",
     "start": "starting",
     "total": "totals",
 }
