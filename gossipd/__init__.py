@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from gossipd.daemon import Daemon, connect
     from gossipd.exports.loading import load
     from gossipd.inputs.model_file import Model
-    from gossipd.parts import part
+    from gossipd.parts import part, split
     from gossipd.peer import Peer
     from gossipd.script.config import config
     from gossipd.script.protocol import NotRunning, Refused
@@ -48,6 +48,7 @@ __all__ = [
     "connect",
     "load",
     "part",
+    "split",
     "start",
     "total",
 ]
@@ -68,6 +69,7 @@ _MODULES = {
     "connect": "daemon",
     "load": "exports.loading",
     "part": "parts",
+    "split": "parts",
     "start": "starting",
     "total": "totals",
 }

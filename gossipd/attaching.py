@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from gossipd.client import Target, locate
+from gossipd.client import Target, laboratory_folder, locate
 from gossipd.exports.hugging_face import describe_to
 from gossipd.peer import Peer
 from gossipd.script.agreement import frozen_hashes_of, optional_properties_of, properties_of
@@ -21,6 +21,7 @@ from gossipd.script.correctable import why_not_corrected
 from gossipd.script.evaluations import Evaluations, Metrics, in_evaluation_mode
 from gossipd.script.first_model import check_first_model
 from gossipd.script.handshake import Hello, to_properties
+from gossipd.script.laboratory import Laboratory
 from gossipd.script.late_reports import LateReports
 from gossipd.script.momentum import has_nesterov_momentum
 from gossipd.script.optimizer_state import weight_states
@@ -120,11 +121,16 @@ def attach(
         target, steps=steps, has_samples=records > 1, passes_samples=samples > 1, fit_job=fit_job
     )
     request = RunRequest(target, run, planner, ranks)
+    laboratory = None
+    if (folder := laboratory_folder()) is not None:
+        laboratory = Laboratory(folder, planner, trained, optimizers)
+        evaluate = laboratory.outside_training(evaluate)
     script = _Script(
         trained,
         ranks,
         optimizers,
         request,
+        laboratory,
         optimizer_settings={} if optimizers is None else optimizers.settings(),
         samples=records,
         batch_size=batch_size,
@@ -188,6 +194,7 @@ class _Script:
     ranks: Ranks
     optimizers: Optimizers | None
     request: RunRequest
+    laboratory: Laboratory | None  # in place of a daemon
     optimizer_settings: dict[str, str]  # as they were at the call of `attach`
     samples: int
     batch_size: int
@@ -204,9 +211,12 @@ class _Script:
             [*weights.parameters, *weights.buffers], self.trained.exchanged()
         )
         hello = self._hello()
-        attachment = connect_in_first_process(
-            self.ranks, lambda: connect_to_learner(target, weights, hello, self.request)
-        )
+        if self.laboratory is not None:
+            attachment = self.laboratory.connect(target, hello)
+        else:
+            attachment = connect_in_first_process(
+                self.ranks, lambda: connect_to_learner(target, weights, hello, self.request)
+            )
         welcome = attachment.welcome
         self.request.welcome = welcome
         if attachment.channel is not None and welcome.accepts_folder:

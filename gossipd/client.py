@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from gossipd.messages import Message
 
 REFUSED, USAGE, UNREACHABLE, NOT_ALLOWED, TIMED_OUT = 1, 2, 3, 4, 5
+LABORATORY = "GOSSIPD_LABORATORY"  # see `laboratory_folder`
 MAX_TIMEOUT_S = 1e6  # close to the largest timeout that a socket accepts
 PIECE_BYTES = 1 << 20  # of an upload; a daemon reads four of them after it has refused
 WHY_CLOSED = (
@@ -170,6 +171,12 @@ class Target(NamedTuple):
         return ControlError(TIMED_OUT, f"no answer within {self.timeout_s:g} s")
 
 
+def laboratory_folder() -> Path | None:
+    """Return this owner's folder if the laboratory has started the script, else None."""
+    folder = os.environ.get(LABORATORY)
+    return Path(folder) if folder else None
+
+
 def locate(
     *,
     data_dir: str | os.PathLike[str] | None = None,
@@ -182,6 +189,8 @@ def locate(
 ) -> Target:
     """Where the daemon is, by these arguments, the GOSSIPD_* variables and the defaults, in this
     order. Raises ControlError (usage)."""
+    if (own_folder := laboratory_folder()) is not None:  # a trial never reaches a real daemon
+        return Target(own_folder / "control.sock")
     environ = os.environ
     folder = data_dir_of(data_dir)
     # An explicit data directory has priority over $GOSSIPD_SOCKET.

@@ -2,9 +2,26 @@
 
 from __future__ import annotations
 
+import math
 import os
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from torch import Tensor
 
 PART = "GOSSIPD_DATA_PART"
+SEED = "GOSSIPD_SEED"  # the laboratory sets it to the run's
+DEFAULT_SEED = 1  # as in a job
+WITHOUT_CLASSES = ("iid", "contiguous", "quantity")  # the kinds that only count the labels
+
+
+@dataclass(frozen=True, slots=True)
+class _Settings:
+    parts: int
+    alpha: float
+    gamma: float
+    shards: int
 
 
 def part() -> tuple[int, int]:
@@ -21,3 +38,61 @@ def part() -> tuple[int, int]:
     if not (number.isdecimal() and count.isdecimal() and 1 <= int(number) <= int(count)):
         raise ValueError(f"{PART} is {text!r}; write it as 2/8 for the second of eight parts")
     return int(number) - 1, int(count)
+
+
+def split(
+    labels: Any,
+    kind: str = "iid",
+    *,
+    alpha: float = 0.5,
+    gamma: float = 0.5,
+    shards: int = 2,
+    seed: int | None = None,
+) -> list[int]:
+    """Return the sorted indices of this owner's `part` of a data set that all owners have:
+
+        mine = Subset(train_set, gossipd.split(train_set.targets, "dirichlet", alpha=0.3))
+
+    `labels` has one class for each record, as numbers or texts, in a list, an array or a tensor.
+    `kind`, `alpha`, `gamma` and `shards` are those of a job's [partition], and give the same parts.
+    The default `seed` is the run's in the laboratory, and 1 elsewhere. With a single part, this
+    returns all indices.
+
+    Raises ValueError if these labels cannot be split so."""
+    from gossipd.splits import RULES, CannotSplit  # it loads PyTorch
+
+    if kind not in RULES:
+        raise ValueError(f"gossipd.split: {kind!r} is no kind of split; known: {', '.join(RULES)}")
+    if not (0 < alpha < math.inf and 0 <= gamma <= 1 and shards >= 1):
+        raise ValueError("gossipd.split needs alpha > 0, gamma from 0 to 1, and shards ≥ 1")
+    index, count = part()
+    classes = _class_numbers(labels, kind)
+    if len(classes) < count:
+        raise ValueError(f"gossipd.split: {len(classes)} records are too few for {count} owners")
+    if seed is None:
+        seed = int(os.environ.get(SEED, DEFAULT_SEED))
+    try:
+        parts = RULES[kind](classes, _Settings(count, alpha, gamma, shards), seed)
+    except CannotSplit as error:
+        advice = str(error).replace("partition.parts", "the owners").replace("partition.", "")
+        raise ValueError(f"gossipd.split: {advice}") from None
+    return sorted(parts[index].tolist())
+
+
+def _class_numbers(labels: Any, kind: str) -> Tensor:
+    """Number the classes in their order, from 0. Returns int64 [n]."""
+    import numpy
+    import torch
+
+    if kind in WITHOUT_CLASSES:
+        return torch.zeros(len(labels), dtype=torch.int64)
+    values = numpy.asarray(labels.tolist() if hasattr(labels, "tolist") else list(labels))
+    if values.ndim == 2 and values.shape[1] == 1:
+        values = values[:, 0]
+    has_fractions = values.dtype.kind == "f" and (values != values.round()).any()
+    if values.ndim != 1 or values.dtype.kind == "O" or has_fractions:
+        raise ValueError(
+            f"gossipd.split: the kind {kind} needs one class for each record, and none missing."
+            f" Pass classes, such as bins of the targets, or take {', '.join(WITHOUT_CLASSES)}"
+        )
+    return torch.from_numpy(numpy.unique(values, return_inverse=True)[1].astype(numpy.int64))

@@ -13,11 +13,12 @@ Rules kept here:
 from __future__ import annotations
 
 import math
-import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from gossipd.client import laboratory_folder
+from gossipd.parts import part
 from gossipd.script.compiler import hide_methods, is_capturing
 from gossipd.script.connection import Attachment, Connection
 from gossipd.script.end_warnings import EndWarnings
@@ -104,11 +105,11 @@ class Peer:
         self.steps = steps
         """The optimizer steps of the whole run. By the clock, each round counts as the job's
         `training.local_steps`, however many this script takes."""
-        self.part, self.parts = _part_from_environment()
+        self.part, self.parts = part()
         """This peer's part of a shared data set, from 0, and the number of parts."""
         self._is_alone = attach is None
         self._late_reports: LateReports | None = None  # while the weights may be the final ones
-        self._end_warnings = EndWarnings(is_enabled=not in_trainer)
+        self._end_warnings = EndWarnings(is_enabled=not (in_trainer or laboratory_folder()))
         handover = Handover(trained, optimizers, ranks)
         connection = Connection(attach, ranks)
         self._late_evaluations: Evaluations | LateEvaluations = Evaluations(None)
@@ -303,7 +304,9 @@ class Peer:
     def end(self) -> None:
         """Train no further, and leave the last model to the daemon, which mixes it with those of
         the others until the job is finished. A script that ends without an error does this."""
-        if self.is_in_job and self._turns.end_training(leaves=True):
+        if laboratory_folder() is not None:  # which needs the script for its evaluations
+            self.wait()
+        elif self.is_in_job and self._turns.end_training(leaves=True):
             self.close()
 
     def close(self) -> None:
@@ -338,9 +341,3 @@ class _MethodHider:
 
 
 _hider = _MethodHider()
-
-
-def _part_from_environment() -> tuple[int, int]:
-    """GOSSIPD_DATA_PART as in the daemon's configuration, 'k/n' from 1; (0, 1) without it."""
-    number, _, total = os.environ.get("GOSSIPD_DATA_PART", "").partition("/")
-    return (int(number) - 1, int(total)) if number.isdecimal() and total.isdecimal() else (0, 1)

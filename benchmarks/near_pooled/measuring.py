@@ -2,36 +2,60 @@
 
 from __future__ import annotations
 
+import json
 import multiprocessing
+import random
 import sys
-import time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from dataclasses import asdict
 from functools import partial
 from itertools import groupby
 from pathlib import Path
 
-import torch
-
 from benchmarks.near_pooled.daemons import train_with_daemons
-from benchmarks.near_pooled.runs import SIMULATED, Figures, Run, read_results, record
-from benchmarks.near_pooled.simulation import simulate
-from learner.lab.run import torch_threads
+from benchmarks.near_pooled.runs import (
+    METHODS,
+    SIMULATED,
+    Figures,
+    Run,
+    Stress,
+    read_results,
+    record,
+)
+from learner.job.reading import job_from_table
+from learner.lab import Conditions, Script, run_script
+
+OWNER = Path(__file__).with_name("owner.py")
+
+
+def simulate(run: Run, data: Path) -> float | None:
+    """Train in the laboratory, without the guard. Returns the score of the final model; None if
+    training has diverged."""
+    count = 1 if run.method == "pooled" else run.owners
+    stress = run.conditions if run.method.startswith("scaffold") else Stress()
+    table = {
+        "model": {"name": "script"},
+        "seed": run.seed,
+        "partition": {"parts": count},
+        "training": {"rounds": run.rounds, "local_steps": run.local_steps, "guard": False},
+        "plan": {"bits": stress.bits, "overlap": stress.overlap},
+    }
+    job = job_from_table(table | METHODS[run.method], source=run.method)
+    leaving_count = int(run.conditions.leaving_share * count)
+    leaving = random.Random(run.seed).sample(range(count), leaving_count)
+    conditions = Conditions(leaves=tuple((run.rounds // 5 + 1, owner) for owner in leaving))
+    scorer = min(set(range(count)) - set(leaving))
+    script = Script(str(OWNER), (json.dumps(asdict(run)), str(data), str(scorer)))
+    return run_script(script, job, conditions=conditions, evaluations=1).metrics.get("score")
 
 
 def measure(run: Run, data: Path, results: Path) -> None:
     """Do a run and record it, unless it is finished."""
     if run in read_results(results):
         return
-    began = time.process_time()
     figures: Figures
     if run.part in SIMULATED:
-        torch.set_flush_denormal(True)
-        try:
-            with torch_threads(1):
-                score = simulate(run, data)
-        finally:
-            torch.set_flush_denormal(False)
-        figures = {"score": score, "cpu_s": round(time.process_time() - began, 1)}
+        figures = {"score": simulate(run, data)}
     else:
         figures = train_with_daemons(run, data)
     record(results, run, figures)

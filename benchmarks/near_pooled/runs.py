@@ -34,15 +34,14 @@ METHODS: dict[str, dict[str, Any]] = {
 @dataclass(frozen=True, slots=True)
 class Stress:
     """How a run differs from the usual one. The owners that leave do so after a fifth of the
-    steps. With `bits`, scaffold has a fixed plan: so many bits a weight, but the last owner's
-    divided by `slowness`, and so many steps of `overlap`."""
+    steps. With `bits`, scaffold has a fixed plan: so many bits a weight, and so many steps of
+    `overlap`."""
 
     local_steps: int = LOCAL_STEPS
     rate_factor: float = 1.0
     leaving_share: float = 0.0
     bits: float = 0.0
     overlap: int = 0
-    slowness: float = 1.0
 
 
 STRESSES = {

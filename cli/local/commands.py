@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
+import math
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -13,6 +15,8 @@ if TYPE_CHECKING:
     from cli.local.scripts import Script
 
 SCRIPT_PEERS = 3
+DEFAULT_LIMIT_S = 600.0
+MAX_SEEDS = 1000
 
 
 def add_commands(commands: Any) -> None:
@@ -21,6 +25,7 @@ def add_commands(commands: Any) -> None:
         "run a job or a training script with several daemons on this machine",
         "gossipd local job.toml --peers 4 --png accuracy.png",
         "gossipd local --peers 3 --set lr=0.03 train.py --data ./scans",
+        "gossipd local --peers 8 --compare --uplink 100 train.py",
     ))  # fmt: skip
     local.set_defaults(run=_local)
     local.add_argument("job", type=Path, help="a job file (TOML), or a training script (.py)")
@@ -54,9 +59,9 @@ def _add_local_flags(local: argparse.ArgumentParser) -> None:
     add(
         "--limit",
         type=float,
-        default=600.0,
+        default=DEFAULT_LIMIT_S,
         metavar="SECONDS",
-        help="stop after this time; default: 600",
+        help="stop after this time; default: 600, and no limit with --compare",
     )
     add(
         "--data-dir", default="", help="folder with torchvision data sets; default: the current one"
@@ -66,6 +71,23 @@ def _add_local_flags(local: argparse.ArgumentParser) -> None:
     add("--lie", default="", metavar="ATTACK", help="for tests: the last peers are malicious, for"
         " example SignFlipping:scale=3 (gossipd manual robustness)")  # fmt: skip
     add("--liars", type=_count, default=1, help="number of malicious peers, with --lie (default 1)")
+    add(
+        "--compare",
+        action="store_true",
+        help="train the script alone, with FedAvg, with gossipd and pooled, without daemons",
+    )
+    add(
+        "--seeds",
+        type=_seeds,
+        metavar="N",
+        help="with --compare: repeat it with N seeds, or with those in a list such as 4,7",
+    )
+    add(
+        "--uplink",
+        type=_uplink,
+        metavar="MBIT",
+        help="with --compare: plan for uplinks of so many Mbit/s, and estimate the time",
+    )
 
 
 class _AfterFile(argparse.Action):
@@ -92,13 +114,38 @@ def _count(text: str, what: str = "daemons") -> int:
     return int(text)
 
 
+def _seeds(text: str) -> tuple[int, ...]:
+    if "," not in text:
+        if (count := _count(text, "seeds")) > MAX_SEEDS:
+            raise argparse.ArgumentTypeError(f"{count} seeds are too many; for this one: {count},")
+        return tuple(range(1, count + 1))
+    words = text.removesuffix(",").split(",")
+    if not all(word.isascii() and word.isdecimal() and int(word) < 2**31 for word in words):
+        raise argparse.ArgumentTypeError(f"{text!r} is no list of seeds; write 4,7")
+    return tuple(dict.fromkeys(map(int, words)))
+
+
+def _uplink(text: str) -> float:
+    with contextlib.suppress(ValueError):
+        if 0 < float(text) < math.inf:
+            return float(text)
+    raise argparse.ArgumentTypeError(f"{text!r} is no speed in Mbit/s; write a number, such as 100")
+
+
 def _local(arguments: argparse.Namespace) -> int:
     from cli.local.run import run_local, script_job
 
     script = _script_of(arguments)
     is_script = _is_script(arguments.job)
+    job = script_job(arguments.peers or SCRIPT_PEERS) if is_script else job_of(arguments.job)
+    if arguments.compare or arguments.seeds or arguments.uplink:
+        from cli.local.comparison import request_of, run_comparison
+
+        limit_s = None if arguments.limit is DEFAULT_LIMIT_S else arguments.limit
+        request = request_of(arguments, job, script)
+        return run_comparison(request, as_json=arguments.json, png=arguments.png, limit_s=limit_s)
     return run_local(
-        script_job(arguments.peers or SCRIPT_PEERS) if is_script else job_of(arguments.job),
+        job,
         source=str(arguments.job),
         peers=arguments.peers,
         as_json=arguments.json,

@@ -6,6 +6,7 @@ something to answer: a method that ends a peer comes last.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -82,6 +83,7 @@ def _answers(one: LocalPeer, other: LocalPeer, root: Path) -> Iterator[tuple[str
         ("dashboard.open", {}), ("job.submit", {"toml": JOB.format(rounds=10**6)}),
     )  # fmt: skip
     _wait(one, lambda train: train["state"] == "training" and train["rounds"] == 10**6)
+    yield from _waits_for_partner(one)
     table = root / "table.csv"
     table.write_text("age,outcome\n" + "".join(f"{20 + n % 50},{n % 2}\n" for n in range(300)))
     one.call("job.submit", toml=TABLE.format(table=table))
@@ -112,6 +114,21 @@ def _answers(one: LocalPeer, other: LocalPeer, root: Path) -> Iterator[tuple[str
         one, ("network.rotate", {}), ("network.revoke", {"peer": other.peer_id}), ("node.stop", {})
     )
     yield from _called(other, ("overlay.leave", {}))
+
+
+def _waits_for_partner(peer: LocalPeer) -> Iterator[tuple[str, Any]]:
+    """The key `waiting` of three methods, once it names a partner. A peer may have been the slower
+    one in each round of a short job."""
+    paths = {"train.status": (), "node.status": ("train",), "metrics.get": ("current",)}
+    for method, path in paths.items():
+        deadline = time.monotonic() + START_S
+        while True:
+            status = peer.call(method)
+            waiting = (status[path[0]] if path else status)["waiting"]
+            if waiting["peers"] or time.monotonic() > deadline:
+                break
+            time.sleep(0.1)
+        yield method, {path[0]: {"waiting": waiting}} if path else {"waiting": waiting}
 
 
 def _called(peer: LocalPeer, *calls: tuple[str, dict[str, Any]]) -> Iterator[tuple[str, Any]]:

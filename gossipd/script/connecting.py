@@ -56,13 +56,13 @@ def connect_to_learner(
         location = request.locate(hello)  # another job may arrive while the script waits
         if not location.reason:
             addressed = replace(hello, run=location.run, is_run_finished=location.is_finished)
-            if (attachment := _connect(target, weights, addressed)) is not None:
+            if (attachment := try_to_connect(target, weights, addressed)) is not None:
                 request.on_attached(location)
                 return replace(attachment, why_waiting=lambda: _why_no_turn(target))
         waiting.pause(location.reason or _why_waiting(target))
 
 
-def _connect(target: Target, weights: Weights, hello: Hello) -> Attachment | None:
+def try_to_connect(target: Target, weights: Weights, hello: Hello) -> Attachment | None:
     """Return None if no learner takes the script now. Raises Refused."""
     path = _script_socket(target)
     with contextlib.suppress(OSError):

@@ -113,7 +113,7 @@ class Planner:
             return
         self._planned_run = job.run
         written = job.as_written(job.settings)
-        planned = _with_length(job.settings, _length_of(self._planned(written)))
+        planned = _with_length(job.settings, _length_of(self.planned(written)))
         has_other_length = planned != job.settings
         if not has_other_length and (job.has_rounds or not job.chosen_keys):
             return
@@ -135,7 +135,7 @@ class Planner:
         ControlError or Refused."""
         current = _script_job(self._target)
         written = current.as_written(job)
-        planned = self._planned(written)
+        planned = self.planned(written)
         params = {
             "job": planned,
             "uncorrected": uncorrected,
@@ -148,7 +148,7 @@ class Planner:
         elif current.settings and not current.knows_plans:
             raise Refused(OLD_FOR_SECOND_FRESH)
 
-    def _planned(self, written: JobTable) -> JobTable:
+    def planned(self, written: JobTable) -> JobTable:
         """Return a job as it was written with this script's plan, and all keys of the length."""
         if self._fit_job is not None:
             return self._fit_job(written)

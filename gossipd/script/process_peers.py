@@ -83,7 +83,8 @@ def _note_exit(status: object = None, /) -> NoReturn:
 
 
 @atexit.register
-def _end_all() -> None:
+def end_all() -> None:
+    """End the training of all peers, unless an error has ended the script."""
     error = getattr(sys, "last_value", None)
     if isinstance(error, KeyboardInterrupt) and _peers and MARKER not in os.environ:
         say(INTERRUPTED)  # `gossipd run` says it itself

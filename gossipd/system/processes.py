@@ -22,6 +22,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO, NoReturn
 
+CAN_FORK = sys.platform == "linux"  # on macOS, the libraries of PyTorch do not survive a fork
 PARENT_CHECK_S = 0.2  # less than a notebook's kernel needs to restart
 MIN_IDLE_NICE = 15  # Windows has only two priorities below the normal one; this takes the lower
 CREATE_SUSPENDED = 0x4  # winbase.h; `subprocess` lacks it
@@ -119,6 +120,26 @@ def replace_process(command: Sequence[str], environment: Mapping[str, str]) -> N
         sys.exit(shell_exit_code(child.wait()))
     else:
         os.execve(command[0], list(command), environment)
+
+
+def fork() -> int:
+    """Make a child of the kind TREE, if the system CAN_FORK. Returns its id, and 0 in the child."""
+    if sys.platform == "win32":
+        raise NotImplementedError
+    else:
+        pid = os.fork()
+        if not pid:
+            os.setsid()
+        return pid
+
+
+def poll_fork(pid: int) -> int | None:
+    """Return the `returncode` of a `fork` once, or None while it runs."""
+    if sys.platform == "win32":
+        raise NotImplementedError
+    else:
+        ended, status = os.waitpid(pid, os.WNOHANG)
+        return os.waitstatus_to_exitcode(status) if ended else None
 
 
 def end_with_this_process(pid: int) -> bool:

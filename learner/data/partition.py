@@ -7,7 +7,7 @@ Rules kept here:
 - only training samples are dealt out, so no part has a held-out one;
 - no part is empty: impossible partitions are refused with advice.
 
-`splits` has the kinds of partition; docs/laboratory.md describes them.
+`gossipd.splits` and `splits` have the kinds of partition; docs/laboratory.md describes them.
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ import numpy
 import torch
 from torch import LongTensor, Tensor
 
+from gossipd.splits import RULES as COMMON_RULES
+from gossipd.splits import CannotSplit
 from learner.data import splits
 from learner.data.dataset import Dataset
 from learner.data.held_out.records import Units
@@ -30,18 +32,7 @@ from learner.job.checks import check_partition
 # (labels int64 [n], partition, seed) -> the sample indices int64 of each part, in any order.
 Rule = Callable[[Tensor, job.Partition, int], list[Tensor]]
 
-RULES: dict[str, Rule] = {
-    "iid": splits.iid,
-    "dirichlet": splits.dirichlet,
-    "contiguous": splits.contiguous,
-    "gamma-similarity": splits.gamma_similarity,
-    "extreme": splits.extreme,
-    "shards": splits.shards,
-    "quantity": splits.quantity,
-    "label-separated": splits.label_separated,
-    "classes": splits.classes,
-    "ratios": splits.ratios,
-}
+RULES: dict[str, Rule] = {**COMMON_RULES, "classes": splits.classes, "ratios": splits.ratios}
 # The kinds that allow every class in every part.
 MIXING = ("iid", "dirichlet", "contiguous", "quantity")
 # The setting that a report shows in addition to the kind.
@@ -65,7 +56,10 @@ def split(labels: Tensor, partition: job.Partition, seed: int) -> list[LongTenso
             "data", f"{len(labels)} training samples cannot be split into {partition.parts}"
             f" parts; set partition.parts to at most {len(labels)}",
         )  # fmt: skip
-    parts = RULES[partition.kind](labels, partition, seed)
+    try:
+        parts = RULES[partition.kind](labels, partition, seed)
+    except CannotSplit as error:
+        raise LearnerError("data", str(error)) from None
     _refuse_empty_parts(parts, partition)
     return [_indices(part) for part in parts]
 

@@ -40,7 +40,11 @@ def picture_of(folder: Path, picture: Path) -> int:
     about = json.loads((folder / "about.json").read_text(encoding="utf-8"))
     job = job_from_json(about["job"], source="the job", limit=MAX_WHOLE_JOB_BYTES)
     if job.trains_script:
-        raise LearnerError("job", "only a training script knows the loss of its model")
+        raise LearnerError(
+            "job",
+            "only a training script knows the loss of its model; the laboratory draws a script's"
+            " landscapes (gossipd manual laboratory)",
+        )
     words = OwnTable(**about.get("own", {}))
     evaluator = Evaluator(
         job,

@@ -1,8 +1,11 @@
-"""Which jobs can have a plan (`learner.job.planning`), and of which kind."""
+"""Which jobs can have a plan (`learner.job.planning`), of which kind, and its turns."""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 from learner.job.algorithms import SCAFFOLD
+from learner.job.planning import MAX_STEPS, Plan
 from learner.job.settings import Gossip, Job
 from learner.schema import Problem
 
@@ -18,6 +21,15 @@ STEADY_TOPOLOGIES = (
     "erdos-renyi",
     "static",
 )
+
+
+@dataclass(frozen=True, slots=True)
+class Turn:
+    """The steps before an exchange: those of `span` rounds. `overlap` further ones follow while the
+    exchange runs."""
+
+    span: int = 1
+    overlap: int = 0
 
 
 def why_no_plan(job: Job) -> str:
@@ -56,6 +68,19 @@ def has_joint_model(job: Job, owners: int) -> bool:
 def can_overlap(job: Job) -> bool:
     """Whether a plan may choose the rounds between two exchanges, and the steps during one."""
     return job.trains_script and not job.training.round_s and not job.training.delay
+
+
+def next_turn(job: Job, plan: Plan, *, overlap: int, rounds_left: int) -> Turn:
+    """Return the turn after an exchange with so many steps of `overlap`. These steps belong to that
+    turn, and at least one more has to follow them. So the last exchange has no overlap."""
+    steps = job.training.local_steps
+    span = max(1, min(rounds_left, max_span(job), max(plan.rounds, overlap // steps + 1)))
+    return Turn(span, max(0, min(plan.overlap, (rounds_left - span) * steps - 1)))
+
+
+def max_span(job: Job) -> int:
+    """Return the most rounds between two exchanges, whatever a partner says."""
+    return job.plan.rounds if job.plan.is_fixed else max(1, MAX_STEPS // job.training.local_steps)
 
 
 def check_plan(job: Job, source: str) -> list[Problem]:

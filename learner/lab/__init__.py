@@ -15,6 +15,8 @@ from learner.lab.experiment import Experiment, Line, Spec, load, outcomes, specs
 from learner.lab.federated import Federation
 from learner.lab.liars import Liars
 from learner.lab.run import Figures, Outcome, build, measure, run
+from learner.lab.scripts.run import run_script
+from learner.lab.scripts.script import Script
 from learner.lab.weights import Weights
 
 look = measure  # the first name of `measure`, for programs that import it
@@ -27,6 +29,7 @@ __all__ = [
     "Liars",
     "Line",
     "Outcome",
+    "Script",
     "Spec",
     "Weights",
     "build",
@@ -35,6 +38,7 @@ __all__ = [
     "measure",
     "outcomes",
     "run",
+    "run_script",
     "specs",
     "table",
 ]

@@ -21,12 +21,13 @@ import json
 import math
 import statistics
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 from learner.errors import LearnerError
 from learner.job.bases.pinning import located, written_base
+from learner.job.defaults import open_keys
 from learner.job.reading import job_from_table, read_table
 from learner.job.settings import Job
 from learner.job.toml_files import MAX_LEVELS, TOO_DEEP
@@ -35,7 +36,9 @@ from learner.lab.federated import Federation
 from learner.lab.liars import Liars
 from learner.lab.queue import completed
 from learner.lab.run import KINDS, Outcome, run
-from learner.schema import Problem, SchemaError, as_table, parse, section, setting
+from learner.lab.scripts.run import run_script
+from learner.lab.scripts.script import Script, ScriptSettings, check_script
+from learner.schema import Problem, SchemaError, as_table, found, parse, section, setting
 
 LANDSCAPES = ("random", "models", "paths")
 MAX_RUNS = 100_000  # a month, if one takes half a minute
@@ -70,11 +73,13 @@ class Experiment:
     job_file: str = setting("", "a job file, relative to this one; [job] overrides it")
     job: dict[str, Any] = setting({}, "the job")
     grid: dict[str, Any] = setting(
-        {}, "keys of the job, such as optimizer.lr, or of liars, and their values"
+        {}, "keys of the job, such as optimizer.lr, of liars or of script, and their values"
     )
     conditions: Conditions = section(Conditions)
     federation: Federation = section(Federation)
     liars: Liars = section(Liars)
+    script: ScriptSettings = section(ScriptSettings)
+    directory: str = found(".")  # of its file, where a script runs
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +94,7 @@ class Spec:
     liars: Liars
     data_dir: str
     snapshots: int = 0
+    script: Script | None = None
 
     @property
     def label(self) -> str:
@@ -107,7 +113,10 @@ def load(path: Path) -> Experiment:
         under = read_table(path.parent / name)
         under = _unpinned(under) if written_base(over) else under
         table = {**table, "job": _merged(under, over)}
-    return parse(Experiment, table, source=str(path), check=_check)
+    if isinstance(table.get("script"), str):
+        table = {**table, "script": {"file": table["script"]}}
+    experiment = parse(Experiment, table, source=str(path), check=_check)
+    return replace(experiment, directory=str(path.parent.resolve()))
 
 
 def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experiment") -> list[Spec]:
@@ -120,16 +129,24 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
         dict(zip(experiment.grid, values, strict=True))
         for values in itertools.product(*experiment.grid.values())
     ]
-    found = []
+    runs = []
     pins: dict[str, dict[str, Any]] = {}  # each base is pinned once, so all its runs have one
     needs_models = experiment.measures or experiment.landscapes
     snapshots = max(experiment.snapshots, 1 if needs_models else 0)
     varied = [{"seed": seed} for seed in experiment.seeds] or [{}]
     for point, kind, seeded in itertools.product(points, experiment.kinds, varied):
         where = f"{source} at {point}" if point else source
-        table = {"job": experiment.job, "liars": as_table(experiment.liars)}
+        table = {
+            "job": experiment.job,
+            "liars": as_table(experiment.liars),
+            "script": as_table(experiment.script),
+        }
         for key, value in {**point, **seeded}.items():
-            table = _put(table, key if key.startswith("liars.") else f"job.{key}", value, where)
+            is_of_job = not key.startswith(("liars.", "script."))
+            table = _put(table, f"job.{key}" if is_of_job else key, value, where)
+        script_settings = parse(ScriptSettings, table["script"], source=where)
+        if script_settings.file:
+            table["job"] = _merged({"model": {"name": "script"}}, table["job"])
         if "model.base" in point and point["model.base"] != written_base(experiment.job):
             table["job"] = _unpinned(table["job"])
         if written := written_base(table["job"]):
@@ -137,14 +154,32 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
                 pins[written] = job_from_table(table["job"], source=where).model.pinned
             table = _put(table, "job.model.pinned", pins[written], where)
         job = job_from_table(table["job"], source=where)
-        if job.trains_script:
-            hint = "run the job with real daemons: gossipd local JOB.toml --train COMMAND"
-            message = "is not for the laboratory, which runs no training scripts"
-            raise SchemaError([Problem(where, "job.model.name", message, hint)])
+        script = _script_of(script_settings, experiment, job, where)
         liars = parse(Liars, table["liars"], source=where)
         given = experiment.conditions, experiment.federation, liars
-        found.append(Spec(point, kind, job, *given, data_dir, snapshots))
-    return found
+        runs.append(Spec(point, kind, job, *given, data_dir, snapshots, script))
+    return runs
+
+
+def _script_of(
+    settings: ScriptSettings, experiment: Experiment, job: Job, source: str
+) -> Script | None:
+    """Return the script of a run, if it has one. Raises SchemaError."""
+    if not settings.file:
+        if job.trains_script or settings != ScriptSettings():
+            hint = 'write script = "train.py" at the top of the experiment'
+            raise SchemaError([Problem(source, "script.file", "is missing", hint)])
+        return None
+    script = Script(
+        settings.file, settings.arguments, settings.config, experiment.directory, open_keys(job)
+    )
+    problems = check_script(script, job, source)
+    if experiment.measures:
+        message = "need the records and the gradients, which a script keeps to itself"
+        problems.append(Problem(source, "measures", message, "leave them out"))
+    if problems:
+        raise SchemaError(problems)
+    return script
 
 
 def _unpinned(job: dict[str, Any]) -> dict[str, Any]:
@@ -165,13 +200,13 @@ def outcomes(
     """Run all `todo` and yield their outcomes in order: in `workers` processes (default: one per
     core), or in this process for a single run, which calls `on_round`. Raises LearnerError for a
     job that cannot run."""
-    found: dict[int, Outcome] = {}
+    ended: dict[int, Outcome] = {}
     runs = [functools.partial(run_spec, spec, threads=threads, device=device) for spec in todo]
     following = 0
     for number, outcome in completed(runs, workers=workers, on_round=on_round):
-        found[number] = outcome
-        while following in found:
-            yield todo[following], found.pop(following)
+        ended[number] = outcome
+        while following in ended:
+            yield todo[following], ended.pop(following)
             following += 1
 
 
@@ -184,6 +219,18 @@ def run_spec(
 ) -> Outcome:
     """Do one run. Raises LearnerError with the run's label."""
     try:
+        if spec.script is not None:
+            return run_script(
+                spec.script,
+                spec.job,
+                kind=spec.kind,
+                conditions=spec.conditions,
+                federation=spec.federation,
+                liars=spec.liars,
+                threads=threads,
+                snapshots=spec.snapshots,
+                on_round=on_round,
+            )
         return run(
             spec.job,
             kind=spec.kind,
@@ -239,13 +286,18 @@ def table(results: Iterable[tuple[Spec, Outcome]], *, best_of: tuple[str, ...] =
         name = json.dumps([shown, line.kind], sort_keys=True)
         if name not in best or _merit(line) > _merit(best[name]):
             best[name] = line
+        if best_of and line.metrics and not {"accuracy", "loss"} & line.metrics.keys():
+            raise LearnerError(
+                "job",
+                "best_of needs an accuracy or a loss from `evaluate`; leave it out",
+            )
     return list(best.values())
 
 
 def _merit(line: Line) -> float:
     """The accuracy, or for values, which have none, the negative test loss."""
-    if math.isnan(line.test_loss):  # every run diverged
-        return -math.inf
+    if math.isnan(line.test_loss):  # every run diverged, or a script gives no loss
+        return line.metrics.get("accuracy", -math.inf)
     return -line.test_loss if math.isnan(line.accuracy) else line.accuracy
 
 

@@ -22,11 +22,14 @@ from learner import seeds
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
 from learner.job.settings import Job
+from learner.lab.liars import Liars
+from learner.lab.rounds import ForEach
 from learner.lab.sites import Sites
 from learner.schema import setting
 from learner.training.assembly import many_peers
 from learner.training.device import CPU
 from learner.training.evaluation import Evaluation
+from learner.training.local_training import LocalTraining
 from learner.training.trainer import Trainer
 
 
@@ -58,12 +61,19 @@ class Federated:
         parts: Sequence[Tensor],
         *,
         federation: Federation,
+        liars: Liars = Liars(),  # noqa: B008 (frozen)
         device: torch.device = CPU,
+        trainers: Sequence[LocalTraining] = (),
     ) -> None:
-        """`parts`: each client's training samples, indices int64. Raises LearnerError."""
+        """`parts`: each client's training samples, indices int64. `trainers`: one for each client,
+        in place of those that the job describes. Raises LearnerError."""
+        if liars.active:
+            raise LearnerError(
+                "job", "federated averaging has no neighbours that lie; leave [liars] out"
+            )
         self._job, self.dataset, self._federation = job, dataset, federation
         self._selected = max(1, round(federation.share * len(parts)))
-        if not len(dataset.y_train):
+        if not (trainers or len(dataset.y_train)):
             raise LearnerError("job", "federated averaging trains; there is nothing to train on")
         if federation.threshold > self._selected:
             raise LearnerError(
@@ -75,7 +85,8 @@ class Federated:
             raise LearnerError(
                 "job", "federated averaging sends whole models; leave model.personal out"
             )
-        self._trainers = many_peers(job, dataset, parts, device=device)
+        self._trainers = trainers or many_peers(job, dataset, parts, device=device)
+        self.for_each: ForEach = map
         self._samples = torch.tensor([float(len(part)) for part in parts])
         self._sites = Sites(job, parts)
         self._sites.add(range(len(parts)))
@@ -123,23 +134,27 @@ class Federated:
         if len(answers) < self._federation.threshold:
             self.void += 1
             return
-        for trainer in self._trainers_of(answers):
-            trainer.put(self.model.expand(len(trainer), -1))
-            trainer.reset_optimizer()  # clients keep no state between rounds
-            self._sites.tell(trainer)
-            trainer.begin(self.round, rests=self._job.rests(self.round))
-            trainer.run(trainer.round_steps)
-            trainer.check()
+        list(self.for_each(self._train, self._trainers_of(answers)))
         samples = self._samples[answers]
         models = torch.cat([trainer.x.cpu() for trainer in self._trainers])
         self.local = models.clone() if self.keeps_local else None
         self.model = (samples / samples.sum())[None] @ models[answers]
         self._take_losses(answers)
 
+    def _train(self, trainer: LocalTraining) -> None:
+        trainer.put(self.model.expand(len(trainer), -1))
+        trainer.reset_optimizer()  # clients keep no state between rounds
+        self._sites.tell(trainer)
+        trainer.begin(self.round, rests=self._job.rests(self.round))
+        trainer.run(trainer.round_steps)
+        trainer.check()
+
     def evaluate(self, *, keeps: bool = False) -> list[Evaluation]:
         """The server's model on the held-out samples."""
-        compute, data = self._trainers[0].compute, self.dataset
-        return compute.evaluate(self.model, data.x_test, data.y_test, keeps=keeps)
+        trainer = self._trainers[0]
+        assert isinstance(trainer, Trainer)
+        data = self.dataset
+        return trainer.compute.evaluate(self.model, data.x_test, data.y_test, keeps=keeps)
 
     def _answers(self) -> list[int]:
         dropout = self._federation.dropout
@@ -147,7 +162,7 @@ class Federated:
         stays = torch.rand(self._selected, generator=self._random) >= dropout
         return sorted(clients[stays].tolist())
 
-    def _trainers_of(self, answers: list[int]) -> list[Trainer]:
+    def _trainers_of(self, answers: list[int]) -> Sequence[LocalTraining]:
         if len(self._trainers) == 1:
             return self._trainers  # it trains all clients; only the answers are used
         return [self._trainers[client] for client in answers]
@@ -156,4 +171,5 @@ class Federated:
         """Store the mean training loss of the answers."""
         found = [(trainer, trainer.take_progress().losses) for trainer in self._trainers]
         rows = [torch.zeros(len(t)) if losses is None else losses for t, losses in found]
-        self.losses = [float(torch.cat(rows)[answers].mean())]
+        if any(losses is not None for _, losses in found):  # a script need not report them
+            self.losses = [float(torch.cat(rows)[answers].mean())]

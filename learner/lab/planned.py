@@ -17,20 +17,21 @@ from learner.data.dataset import Dataset
 from learner.exchange.joint_model import JointModel
 from learner.exchange.neighbour_copies import NeighbourCopies, Sent
 from learner.exchange.wire_format import WireFormat
-from learner.job.planning import last_bits
-from learner.job.plans import has_joint_model
+from learner.job.planning import Plan, last_bits
+from learner.job.plans import Turn, has_joint_model, next_turn
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 from learner.lab.conditions import Conditions
 from learner.lab.rounds import Lockstep
 from learner.lab.weights import Mixing, Round, Weights
-from learner.protocol.rounds import OWN_COPY
+from learner.protocol.rounds import OWN_COPY, RunLocal
+from learner.script.trainer import ScriptTrainer
 from learner.training.device import CPU
 from learner.training.local_training import LocalTraining
 
 
 class PlannedPeers(Lockstep):
-    """n peers. `bytes_sent` has each one's total, for all its receivers."""
+    """n peers. Only the last round of a plan's span has steps, those of the whole span."""
 
     def __init__(
         self,
@@ -42,9 +43,8 @@ class PlannedPeers(Lockstep):
         conditions: Conditions,
         device: torch.device = CPU,
         trainers: Sequence[LocalTraining] = (),
-        bits: Sequence[float] = (),
     ) -> None:
-        """`bits`: for each peer, in place of the job's. The others are as in `Lockstep`."""
+        """The arguments are as in `Lockstep`."""
         self._is_joint = has_joint_model(job, len(parts))
         if self._is_joint:
             complete = replace(job, gossip=replace(job.gossip, topology="complete"))
@@ -59,19 +59,25 @@ class PlannedPeers(Lockstep):
             device=device,
             trainers=trainers,
         )
-        self.bytes_sent = [0] * self.count
-        self._bits = bits or [job.plan.bits] * self.count
+        self._bits = job.plan.bits
         self._models = [JointModel(group) for group in self.groups]
         self._neighbours = [NeighbourCopies(model) for model in self._models]
         self._wire = WireFormat("fp32", self.groups[0].part(1), seed=job.seed)
         for model in self._models:
             model.keep_start()
+        self._turn = Turn()  # as on a network, the first one is without the plan
+        self._turn_end = 1
 
     def step(self) -> None:
         self.round += 1
         self._apply_churn()
+        if self.round < self._turn_end:
+            self.local = self.x.clone() if self.keeps_local else None
+            return
         self.paces.before(self.round, self._sites)
-        messages = {peer: self._message_of(peer) for peer in self.present}
+        messages = dict(
+            zip(self.present, self.for_each(self._message_of, self.present), strict=True)
+        )
         self.paces.after(self.round, self.present)
         self.local = self.x.clone() if self.keeps_local else None
 
@@ -85,6 +91,22 @@ class PlannedPeers(Lockstep):
             self.groups[peer].trainer.check()
             self._rounds_done[peer] += 1
         self._take_losses()
+        self._plan_next_turn()
+
+    def _plan_next_turn(self) -> None:
+        job = self._job
+        plan = Plan(rounds=job.plan.rounds, overlap=job.plan.overlap)
+        if not self._is_joint:
+            plan = Plan(overlap=min(job.plan.overlap, job.training.local_steps - 1))
+        if not all(self._follows_plans(peer) for peer in self.present):
+            plan = Plan()
+        rounds_left = job.training.rounds - self.round
+        self._turn = next_turn(job, plan, overlap=self._turn.overlap, rounds_left=rounds_left)
+        self._turn_end = self.round + self._turn.span
+
+    def _follows_plans(self, peer: int) -> bool:
+        trainer = self.groups[peer].trainer
+        return isinstance(trainer, ScriptTrainer) and trainer.follows_plans
 
     def _exchange_with_all(self, messages: Mapping[int, Vector], matrix: Round) -> None:
         rows = matrix.rows
@@ -94,10 +116,10 @@ class PlannedPeers(Lockstep):
         payloads = {}
         for peer, message in messages.items():
             is_shared = all(digests[other] == digests[peer] for other in rows[peer])
-            bases[peer] = digests[peer] if is_shared else ""
+            bases[peer] = digests[peer] if is_shared and self._bits else ""
             changes = None
             if bases[peer]:
-                bits = last_bits(self._bits[peer]) if is_last else self._bits[peer]
+                bits = last_bits(self._bits) if is_last else self._bits
                 changes = self._models[peer].encode(message, bits, is_last=is_last)
             payloads[peer] = self._send(peer, changes, message, receivers=len(rows[peer]))
 
@@ -122,11 +144,9 @@ class PlannedPeers(Lockstep):
             base = names[peer].get(OWN_COPY, first[peer])
             is_held = all(names[other].get(str(peer), first[other]) == base for other in rows[peer])
             changes = None
-            if is_held and not is_last:
+            if is_held and self._bits and not is_last:
                 copies = self._neighbours[peer]
-                changes = copies.encode(
-                    message, self._bits[peer], base=base, joint_base=first[peer]
-                )
+                changes = copies.encode(message, self._bits, base=base, joint_base=first[peer])
             payload = self._send(peer, changes, message, receivers=len(rows[peer]))
             sent[peer] = Sent(str(peer), payload, "" if changes is None else base, 0.0)
 
@@ -139,8 +159,12 @@ class PlannedPeers(Lockstep):
     def _message_of(self, peer: int) -> Vector:
         trainer = self.groups[peer].trainer
         self._sites.tell(trainer)
+        turn = self._turn
+        if isinstance(trainer, ScriptTrainer):
+            command = RunLocal(self.round, is_planned=True, span=turn.span, overlap=turn.overlap)
+            trainer.follow_plan(command)
         trainer.begin(self.round)
-        message = self._models[peer].round.snapshot(self.round)
+        message = self._models[peer].round.snapshot(self.round, span=turn.span)
         trainer.check()
         return first_row(message)
 

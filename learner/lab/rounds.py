@@ -11,7 +11,8 @@ Rules kept here:
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Any
 
 import torch
 from torch import Tensor
@@ -41,9 +42,12 @@ from learner.training.device import CPU
 from learner.training.evaluation import Evaluation
 from learner.training.local_training import LocalTraining
 
+ForEach = Callable[[Callable[[Any], Any], Iterable[Any]], Iterable[Any]]
+"""`map`, or that of an executor for trainers that compute in other processes."""
+
 
 class Lockstep:
-    """n synchronous peers."""
+    """n synchronous peers. `bytes_sent` has each one's total, for all its receivers."""
 
     def __init__(
         self,
@@ -88,6 +92,9 @@ class Lockstep:
         self._alone = alone
         self._masses: list[float] = []  # in the merge, if records are weighted
         self._rounds_done = [0] * len(parts)
+        self.for_each: ForEach = map
+        self.bytes_sent = [0] * len(parts)
+        self.message_bytes = 0  # of the last exchange
         self.round = 0
         self._number = 0  # of the mixing graph
         self.losses: list[float | None] = [None] * len(parts)
@@ -188,7 +195,10 @@ class Lockstep:
 
     def evaluate(self, *, keeps: bool = False) -> list[Evaluation]:
         """Each peer's accuracy and loss on the held-out samples; empty without any."""
-        return [seen for group in self.groups for seen in group.evaluate(self.dataset, keeps=keeps)]
+        by_group = self.for_each(
+            lambda group: group.evaluate(self.dataset, keeps=keeps), self.groups
+        )
+        return [evaluation for evaluations in by_group for evaluation in evaluations]
 
     def _train(self, there: list[tuple[Algorithm, bool]]) -> Tensor:
         """The round's local work. Returns all messages, float32 [n, m]; zeros for absent peers."""
@@ -196,14 +206,13 @@ class Lockstep:
             if is_there:
                 self._sites.tell(group.trainer)
                 group.trainer.begin(self.round, rests=self._job.rests(self.round))
-        return self._stacked(
-            [
-                dense(round_of(group).snapshot(self.round), group.message_values)
-                if is_there
-                else self._blank(group)
-                for group, is_there in there
-            ]
-        )
+        return self._stacked(list(self.for_each(self._messages_of, there)))
+
+    def _messages_of(self, group_and_presence: tuple[Algorithm, bool]) -> Tensor:
+        group, is_there = group_and_presence
+        if not is_there:
+            return self._blank(group)
+        return dense(round_of(group).snapshot(self.round), group.message_values)
 
     def _complete_exchanges(self) -> None:
         """Apply the exchanges over slow lines that are complete."""
@@ -273,6 +282,7 @@ class Lockstep:
         if gossip.sends_changes:
             return self._as_copied(messages, part.exact)
         wire = WireFormat(gossip.wire, part, seed=self._job.seed)
+        self.message_bytes = wire.size_bytes
         if wire.is_exact:
             return messages
         rows = [
@@ -288,7 +298,8 @@ class Lockstep:
         self._top_k = top_k
         sent = messages.clone()
         for peer in self.present:
-            _, self._copies[peer] = top_k.send(messages[peer], self._copies.get(peer))
+            changes, self._copies[peer] = top_k.send(messages[peer], self._copies.get(peer))
+            self.message_bytes = changes.nbytes
             sent[peer] = self._copies[peer].values
         return sent
 
@@ -298,6 +309,8 @@ class Lockstep:
     def _mixed(self, message: Tensor) -> Tensor:
         algorithm = self.groups[0]
         full = self._weights.at(self._number)
+        for peer, row in enumerate(full.rows):
+            self.bytes_sent[peer] += len(row) * self.message_bytes
         pushes = algorithm.traits.pushes
         remaining = self._faults.without_failed(full, push=pushes, round=self.round)
         remaining = self._slow_lines.left_out(remaining, push=pushes)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Protocol
@@ -30,8 +30,9 @@ from learner.lab.rounds import Lockstep, distance
 from learner.lab.sums import MaskedSums, check_simulated
 from learner.lab.weights import Mixing, NoMixing, Weights
 from learner.metadata.constant_answer import is_ahead, shortfall
-from learner.training.device import choose
-from learner.training.evaluation import Evaluation, scored, scoring_of
+from learner.training.device import CPU, choose
+from learner.training.evaluation import Evaluation, mean_of, scored, scoring_of
+from learner.training.local_training import LocalTraining
 
 KINDS = ("gossip", "local", "centralized", "federated")
 LESS_MEMORY = "lower --workers, partition.parts or training.batch_size, or use --device cpu"
@@ -43,7 +44,8 @@ class Figures:
 
     Accuracies are fractions (an empty list for values). `loss` is the last training loss (None: not
     trained). `distance` is sqrt(mean ‖x_i − x̄‖²) / ‖x̄‖ over these peers, None if x̄ is zero; layers
-    that stay at home do not count.
+    that stay at home do not count. `metrics` has the mean of each figure, also of those that a
+    script's `evaluate` names itself; a store does not keep it.
     """
 
     round: int
@@ -52,6 +54,7 @@ class Figures:
     test_loss: list[float]
     loss: list[float | None]
     distance: float | None
+    metrics: dict[str, float] = field(default_factory=dict, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +73,7 @@ class Snapshot:
 class Outcome:
     """The result of a run. `models_sent`: the length of all messages of one peer, in models;
     `error`: why it ended early, or ''; `threads`: torch's. `bytes_sent`, only with secure
-    aggregation or a plan: the most that a peer has sent to all others together.
+    aggregation, a plan or a script: the most that a peer has sent to all others together.
 
     After the last round, `metrics` has the mean of each figure over the peers, and `constant` the
     figures of the constant answer; `main` names the one that matters most. `warning` says why the
@@ -175,15 +178,7 @@ def run(
             device=device,
         )
         scoring = scoring_of(job, peers.dataset)
-        _train(peers, outcome, snapshots, on_round)
-        sent = peers.round * peers.vectors_sent
-        outcome.models_sent = math.ceil(sent / job.gossip.fragments) if kind == "gossip" else sent
-        if isinstance(peers, MaskedSums | PlannedPeers):
-            outcome.bytes_sent = max(peers.bytes_sent)
-        if not outcome.error:
-            _finish(peers, outcome)
-        if kind == "gossip" and job.merges and job.training.mode == "sync" and not outcome.error:
-            _merge(peers, outcome)
+        complete(peers, outcome, snapshots, on_round)
         if not outcome.error:
             _score(peers, outcome, scoring)
     outcome.models = peers.x.clone()
@@ -202,7 +197,36 @@ def torch_threads(count: int) -> Iterator[None]:
         torch.set_num_threads(before)
 
 
-def _train(peers: Peers, outcome: Outcome, snapshots: int, on_round: Callable[[int], None]) -> None:
+def complete(
+    peers: Peers,
+    outcome: Outcome,
+    snapshots: int,
+    on_round: Callable[[int], None],
+    *,
+    is_over: Callable[[], bool] = lambda: False,
+) -> None:
+    """Do the rounds of the outcome's job and its merge, and note their figures there. The round
+    after which the run `is_over` is the last."""
+    job = outcome.job
+    is_gossip = outcome.kind == "gossip"
+    _train(peers, outcome, snapshots, on_round, is_over)
+    sent = peers.round * peers.vectors_sent
+    outcome.models_sent = math.ceil(sent / job.gossip.fragments) if is_gossip else sent
+    if isinstance(peers, MaskedSums | PlannedPeers):
+        outcome.bytes_sent = max(peers.bytes_sent)
+    if not outcome.error:
+        _finish(peers, outcome)
+    if is_gossip and job.merges and job.training.mode == "sync" and not outcome.error:
+        _merge(peers, outcome)
+
+
+def _train(
+    peers: Peers,
+    outcome: Outcome,
+    snapshots: int,
+    on_round: Callable[[int], None],
+    is_over: Callable[[], bool],
+) -> None:
     every, rounds = outcome.job.training.evaluate_every or 1, outcome.job.training.rounds
     kept = {math.ceil(rounds * part / snapshots) for part in range(1, snapshots + 1)}
     for number in range(1, rounds + 1):
@@ -217,9 +241,14 @@ def _train(peers: Peers, outcome: Outcome, snapshots: int, on_round: Callable[[i
             break
         if start is not None and peers.local is not None:
             outcome.snapshots.append(Snapshot(number, start, peers.local, peers.x.clone()))
-        if number % every == 0 or number == rounds:
+        is_last = number == rounds or is_over()
+        if is_last and snapshots and number not in kept:
+            outcome.snapshots.append(Snapshot(number, *(peers.x.clone() for _ in range(3))))
+        if number % every == 0 or is_last:
             outcome.rounds.append(measure(peers))
         on_round(number)
+        if is_last:
+            break
 
 
 def _finish(peers: Peers, outcome: Outcome) -> None:
@@ -238,7 +267,7 @@ def _merge(peers: Peers, outcome: Outcome) -> None:
     assert isinstance(peers, Lockstep)
     if exchanges := peers.merge():
         outcome.models_sent += exchanges
-        merged = replace(measure(peers), round=outcome.job.training.rounds + exchanges)
+        merged = replace(measure(peers), round=peers.round + exchanges)
         outcome.rounds.append(merged)
 
 
@@ -272,8 +301,7 @@ def build(
     device: str = "auto",
 ) -> Peers:
     """The peers of a run, before the first round. Raises LearnerError."""
-    if kind not in KINDS:
-        raise LearnerError("job", f"{kind!r} is not a kind of run; known: {', '.join(KINDS)}")
+    check_kind(kind)
     conditions.check(job.partition.parts)
     liars.check(job.partition.parts)
     used = choose(device)
@@ -283,8 +311,31 @@ def build(
         job, conditions = _centralized(job, len(parts)), Conditions()
         parts = [torch.unique(torch.cat(parts))]
     if kind == "federated":
-        _refuse_liars(liars)
-        return Federated(job, dataset, parts, federation=federation, device=used)
+        return Federated(job, dataset, parts, federation=federation, liars=liars, device=used)
+    return mixing_peers(
+        job, dataset, parts, kind=kind, conditions=conditions, liars=liars, device=used
+    )
+
+
+def check_kind(kind: str) -> None:
+    """Raise LearnerError (job) unless it is one of KINDS."""
+    if kind not in KINDS:
+        raise LearnerError("job", f"{kind!r} is not a kind of run; known: {', '.join(KINDS)}")
+
+
+def mixing_peers(
+    job: Job,
+    dataset: Dataset,
+    parts: Sequence[Tensor],
+    *,
+    kind: str,
+    conditions: Conditions,
+    liars: Liars,
+    device: torch.device = CPU,
+    trainers: Sequence[LocalTraining] = (),
+) -> Peers:
+    """Build the peers of a run without a server. `trainers` replace the built-in ones, in a sync
+    job without secure aggregation. Raises LearnerError."""
     if job.training.round_s and kind == "gossip" and not conditions.work:
         raise LearnerError(
             "job",
@@ -293,7 +344,7 @@ def build(
         )
     if job.privacy.secure_aggregation and kind == "gossip":
         check_simulated(conditions, liars)
-        return MaskedSums(job, dataset, parts, conditions=conditions, device=used)
+        return MaskedSums(job, dataset, parts, conditions=conditions, device=device)
     alone = kind in ("local", "centralized")
     liars = Liars() if alone else liars
     weights: Mixing = NoMixing(len(parts))
@@ -301,13 +352,19 @@ def build(
         added = liars.each if liars.active else 0
         weights = Weights(job, len(parts), seed=str(job.seed), extra_neighbours=added)
     _check_liars(job, liars)
-    if kind == "gossip" and job.plan.bits and len(parts) > 1:
+    if kind == "gossip" and job.plan.is_fixed and len(parts) > 1:
         if liars.active or conditions.slow:
             raise LearnerError(
                 "job", "plan.bits is not simulated with liars or slow lines; leave one of them out"
             )
         return PlannedPeers(
-            job, dataset, parts, weights=weights, conditions=conditions, device=used
+            job,
+            dataset,
+            parts,
+            weights=weights,
+            conditions=conditions,
+            device=device,
+            trainers=trainers,
         )
     if conditions.slow and job.exchanges_over_rounds and liars.active and not liars.flip_labels:
         raise LearnerError(
@@ -320,7 +377,8 @@ def build(
                 "job", "an asynchronous job supports only the condition `work`; leave out the"
                 ' others, or set training.mode = "sync"',
             )  # fmt: skip
-        return Asynchronous(job, dataset, parts, weights=weights, work=conditions.work, device=used)
+        work = conditions.work
+        return Asynchronous(job, dataset, parts, weights=weights, work=work, device=device)
     return Lockstep(
         job,
         dataset,
@@ -329,15 +387,9 @@ def build(
         conditions=conditions,
         liars=liars,
         alone=alone,
-        device=used,
+        device=device,
+        trainers=trainers,
     )
-
-
-def _refuse_liars(liars: Liars) -> None:
-    if liars.active:
-        raise LearnerError(
-            "job", "federated averaging has no neighbours that lie; leave [liars] out"
-        )
 
 
 def _mixes_whole_messages(traits: Traits) -> bool:
@@ -372,11 +424,19 @@ def measure(peers: Peers) -> Figures:
     return Figures(
         peers.round,
         measured,
-        [one.accuracy for one in chosen if one.accuracy is not None],
-        [one.loss for one in chosen if one.loss is not None],
+        _of_each([evaluation.accuracy for evaluation in chosen]),
+        _of_each([evaluation.loss for evaluation in chosen]),
         [peers.losses[peer] for peer in measured],
         distance(peers.shared[measured]),
+        mean_of(chosen).metrics,
     )
+
+
+def _of_each(values: list[float | None]) -> list[float]:
+    """Return a figure of all peers, or of none. Scripts may give it at some owners only."""
+    if all(value is None for value in values):
+        return []
+    return [math.nan if value is None else value for value in values]
 
 
 def _centralized(job: Job, count: int) -> Job:

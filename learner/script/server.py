@@ -157,6 +157,11 @@ class ScriptServer:
         """The script's next message of a kind, if it has arrived."""
         return self._inbox.pop(kind, None)
 
+    def take_segment(self) -> int:
+        """Return the descriptor that came with the script's last message; the caller closes it."""
+        assert self._channel is not None
+        return self._channel.segments.pop()
+
     def serve(self) -> None:
         """Wait up to WAIT_S for a script or a message, and handle it."""
         sources: list[Any] = [self._listener]

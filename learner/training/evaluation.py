@@ -8,7 +8,8 @@ outputs, so they are a second step: `evaluate` keeps at most KEPT_OUTPUTS output
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+import statistics
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -52,6 +53,22 @@ class Evaluation:
     predictions: Predictions | None = field(default=None, compare=False, repr=False)
     scores: Scores | None = None
     counted: int = 0
+
+    @property
+    def metrics(self) -> dict[str, float]:
+        """All its figures by name."""
+        figures = {"accuracy": self.accuracy, "loss": self.loss, **self.figures}
+        return {name: value for name, value in figures.items() if value is not None}
+
+
+def mean_of(evaluations: Iterable[Evaluation]) -> Evaluation:
+    """Average each figure over the evaluations that have it."""
+    values: dict[str, list[float]] = {}
+    for evaluation in evaluations:
+        for name, value in evaluation.metrics.items():
+            values.setdefault(name, []).append(value)
+    means = {name: statistics.fmean(of_each) for name, of_each in values.items()}
+    return Evaluation(means.pop("accuracy", None), means.pop("loss", None), 0, means)
 
 
 def kept_samples(count: int, width: int) -> Tensor | None:

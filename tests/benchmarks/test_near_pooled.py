@@ -8,11 +8,10 @@ import torch
 from benchmarks.near_pooled import lora
 from benchmarks.near_pooled.__main__ import main
 from benchmarks.near_pooled.daemons import train_with_daemons
+from benchmarks.near_pooled.measuring import simulate
 from benchmarks.near_pooled.report import print_report
 from benchmarks.near_pooled.runs import Run, forget, read_results, record
-from benchmarks.near_pooled.simulation import simulate
 from learner import imports
-from learner.lab.run import torch_threads
 from tests import tiny_bases
 
 
@@ -61,11 +60,10 @@ def test_a_fragile_script_may_be_behind_by_the_spread_of_the_seeds(simulated, li
 @pytest.mark.long
 @pytest.mark.parametrize("task", ["heads", "shifted"])
 def test_the_default_does_not_harm_a_fragile_script(task):
-    with torch_threads(1), torch.random.fork_rng(devices=[]):
-        plain, corrected = (
-            simulate(Run("harm", task, method, 3, 7, 450, "30-steps"), Path())
-            for method in ("dpsgd", "scaffold")
-        )
+    plain, corrected = (
+        simulate(Run("harm", task, method, 3, 7, 450, "30-steps"), Path())
+        for method in ("dpsgd", "scaffold")
+    )
     assert corrected < 1.25 * plain
 
 
@@ -133,7 +131,6 @@ def test_real_daemons_end_with_the_simulated_model(monkeypatch):
     monkeypatch.setenv("GOSSIPD_OVERLAY_MAP_PORT", "false")
     run = Run("daemons", "regression", "scaffold", 4, 1, 40)
     figures = train_with_daemons(run, Path())
-    with torch_threads(1), torch.random.fork_rng(devices=[]):
-        assert figures["score"] == pytest.approx(simulate(run, Path()), rel=0.02)
+    assert figures["score"] == pytest.approx(simulate(run, Path()), rel=0.02)
     assert figures["algorithm"] == "scaffold"
     assert figures["round_bytes"] > 0

@@ -18,26 +18,17 @@ from __future__ import annotations
 import math
 import zlib
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from daemon.job.state.messages import Conditions
-from learner.job.planning import MAX_STEPS, Owner, Plan, Workload, last_bits, plan_exchange
-from learner.job.plans import can_overlap
+from learner.job.planning import Owner, Plan, Workload, last_bits, plan_exchange
+from learner.job.plans import Turn, can_overlap, next_turn
 from learner.job.settings import Job
 from overlay.identity.ids import short
 
 GOSSIP = ""
 WHOLE = "whole"
 OF_COPY = "copy "
-
-
-@dataclass(frozen=True, slots=True)
-class Turn:
-    """The steps before an exchange: those of `span` rounds. `overlap` further ones follow while the
-    exchange runs."""
-
-    span: int = 1
-    overlap: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +40,7 @@ class Decision:
 
     form: str = GOSSIP
     bits: float = 0.0
-    next_turn: Turn = Turn()
+    next_turn: Turn = field(default_factory=Turn)
     slowest: str = ""
     is_clique: bool = True
     wants_copies: bool = False
@@ -147,19 +138,6 @@ def _plan(
     overlap = max(note.overlap for note in notes)
     turn = next_turn(job, plan, overlap=overlap, rounds_left=rounds_left)
     return plan.bits[members.index(me)] if plan.bits else 0.0, turn, _slowest(conditions)
-
-
-def next_turn(job: Job, plan: Plan, *, overlap: int, rounds_left: int) -> Turn:
-    """Return the turn after an exchange with so many steps of `overlap`. These steps belong to that
-    turn, and at least one more has to follow them. So the last exchange has no overlap."""
-    steps = job.training.local_steps
-    span = max(1, min(rounds_left, max_span(job), max(plan.rounds, overlap // steps + 1)))
-    return Turn(span, max(0, min(plan.overlap, (rounds_left - span) * steps - 1)))
-
-
-def max_span(job: Job) -> int:
-    """Return the most rounds between two exchanges, whatever a partner says."""
-    return job.plan.rounds if job.plan.is_fixed else max(1, MAX_STEPS // job.training.local_steps)
 
 
 def _rate_of(sender: str, notes: Collection[Conditions]) -> float:

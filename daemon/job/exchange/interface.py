@@ -25,13 +25,13 @@ from typing import ClassVar, Protocol, runtime_checkable
 
 import trio
 
-from daemon.job.exchange.group_plan import Turn
 from daemon.job.exchange.inbox import Gathered
 from daemon.job.exchange.outbox import Outgoing, TakeModel
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Note
+from learner.job.plans import Turn
 from learner.job.settings import Job
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import Configured, LocalDone, Mixed

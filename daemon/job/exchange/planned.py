@@ -33,14 +33,11 @@ from daemon.job.exchange.group_plan import (
     OF_COPY,
     WHOLE,
     Decision,
-    Turn,
     copy_in,
     copy_name,
     decide,
     decide_among_neighbours,
     group_digest,
-    max_span,
-    next_turn,
 )
 from daemon.job.exchange.inbox import Gathered, Unfit, check_fit
 from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
@@ -53,7 +50,7 @@ from daemon.job.state.trust import SIZE
 from daemon.job.state.waiting import MIN_RATE, WaitsForAll
 from gossipd.api.metrics import ExchangePlan
 from learner.job.planning import MIN_MESSAGE_BYTES, Plan, Workload
-from learner.job.plans import has_joint_model
+from learner.job.plans import Turn, has_joint_model, max_span, next_turn
 from learner.job.sections.plan import PLANS_SINCE
 from learner.job.sizes import weighs_records
 from learner.protocol.channel import Buffer

@@ -21,7 +21,6 @@ from itertools import repeat
 
 import trio
 
-from daemon.job.exchange.group_plan import Turn
 from daemon.job.exchange.idle_peers import newest_lag
 from daemon.job.exchange.inbox import Gathered
 from daemon.job.exchange.interface import (
@@ -45,6 +44,7 @@ from daemon.job.round.twins import TWINS, Twins
 from daemon.job.round.work import Work
 from daemon.job.state.round_result import RoundResult
 from daemon.job.state.trust import NOT_FINITE, Trust
+from learner.job.plans import Turn
 from learner.job.settings import Job, Robust
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import LocalDone, Mix, Mixed, RunLocal

@@ -12,7 +12,7 @@ from learner.errors import LearnerError
 from learner.experiments.commands import MODEL_HELP
 from learner.experiments.commands.stored_runs import open_results
 from learner.experiments.landscape import lines
-from learner.experiments.landscape.evaluator import Evaluator
+from learner.experiments.landscape.script_evaluator import open_evaluator
 from learner.experiments.report.curves import DOTS_PER_INCH, figure
 from learner.experiments.report.words import aligned, number
 from learner.experiments.store.results import Results, StoredRun
@@ -24,21 +24,21 @@ def line(given: argparse.Namespace) -> int:
     """Print the loss at points of the line, and its barriers."""
     results = open_results(given)
     (first, one), (second, other) = (_model(results, name) for name in given.models)
-    evaluator = Evaluator(first.job, first.spec.data_dir)
-    if Evaluator(second.job, second.spec.data_dir).layout != evaluator.layout:
-        message = (
-            f"{given.models[0]} and {given.models[1]} are different networks: no line joins them"
-        )
-        raise LearnerError("job", message)
-    samples = evaluator.samples(given.on, given.samples)
-    whole = lines.line(evaluator, one, other, samples)
-    by_layer = lines.layer_lines(evaluator, one, other, samples)
+    with open_evaluator(second) as evaluator:
+        second_layout = evaluator.layout
+    with open_evaluator(first) as evaluator:
+        if second_layout != evaluator.layout or len(one) != len(other):
+            names = " and ".join(given.models)
+            raise LearnerError("job", f"{names} are different networks: no line joins them")
+        samples = evaluator.samples(given.on, given.samples)
+        whole = lines.line(evaluator, one, other, samples)
+        by_layer = lines.layer_lines(evaluator, one, other, samples)
     steps = len(whole.losses) - 1
     print(aligned([
         ["part of the way, %", *(f"{100 * k / steps:.0f}" for k in range(steps + 1))],
         ["loss, nats", *map(number, whole.losses)],
     ]))  # fmt: skip
-    print(f"barrier: {number(whole.barrier)} nats, on {len(samples[1])} samples ({given.on})")
+    print(f"barrier: {number(whole.barrier)} nats, on {evaluator.describe(samples)} ({given.on})")
     for layer, found in by_layer.items():
         print(f"barrier of layer {layer}: {number(found.barrier)}")
     if given.png:

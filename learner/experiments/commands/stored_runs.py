@@ -6,7 +6,9 @@ import argparse
 import json
 import sys
 import time
+from dataclasses import asdict
 from pathlib import Path
+from typing import Any
 
 from gossipd.system import shell
 from gossipd.tasks.metrics import shown, title_of
@@ -15,6 +17,7 @@ from learner.experiments.landscape import drawing
 from learner.experiments.report.words import aligned, number, percent
 from learner.experiments.store.export import write_csv, write_parquet
 from learner.experiments.store.results import Results, StoredRun
+from learner.lab.experiment import Spec
 from learner.lab.run import Outcome
 from learner.schema import flat
 
@@ -64,6 +67,8 @@ def show(given: argparse.Namespace) -> int:
         print(f"run {run.run} of {run.experiment}: {run.spec.label or run.spec.kind}")
         print(f"computed by {run.code or 'an earlier version'} in {run.seconds:.1f} s")
         print(f"job: {run.spec.job.to_json()}")
+        if run.spec.script is not None:
+            print(f"script: {json.dumps(asdict(run.spec.script))}")
         if run.error:
             print(f"ended early: {run.error}")
         if outcome is not None and outcome.rounds:
@@ -72,7 +77,8 @@ def show(given: argparse.Namespace) -> int:
             print(f"round {last.round}: accuracy of each peer in percent: {accuracies or '–'}")
             _show_metrics(outcome)
             if outcome.bytes_sent:
-                print(f"masked sums: a peer has sent at most {outcome.bytes_sent:,} bytes")
+                what = "masked sums: " if run.spec.job.privacy.secure_aggregation else ""
+                print(f"{what}a peer has sent at most {outcome.bytes_sent:,} bytes")
         for round, measures in results.measures(run.run).items():
             _show_measures(round, measures)
         print()
@@ -88,6 +94,9 @@ def _show_metrics(outcome: Outcome) -> None:
     ]
     if rows:
         print(aligned([["figure", "mean of the peers", "constant answer"], *rows]))
+    if not outcome.constant:  # a script's own figures
+        for name, value in outcome.metrics.items():
+            print(f"mean {name}: {number(value)}")
     if outcome.warning:
         print(outcome.warning)
 
@@ -105,7 +114,7 @@ def _show_measures(round: int, measures: dict[str, list[float]]) -> None:
 def compare(given: argparse.Namespace) -> int:
     """`gossipd lab compare`: the settings that differ, and the figures."""
     runs = _found(given, open_results(given))
-    settings = [flat({"kind": run.spec.kind, **json.loads(run.spec.job.to_json())}) for run in runs]
+    settings = [_flat_settings(run.spec) for run in runs]
     names = list(dict.fromkeys(name for one in settings for name in one))
     different = [name for name in names if len({str(one.get(name)) for one in settings}) > 1]
     rows = [[name, *(str(one.get(name, "")) for one in settings)] for name in different]
@@ -113,6 +122,11 @@ def compare(given: argparse.Namespace) -> int:
     rows.append(["seconds", *(f"{run.seconds:.1f}" for run in runs)])
     print(aligned([["", *(f"run {run.run}" for run in runs)], *rows]))
     return 0
+
+
+def _flat_settings(spec: Spec) -> dict[str, Any]:
+    script = {} if spec.script is None else {"script": asdict(spec.script)}
+    return flat({"kind": spec.kind, **json.loads(spec.job.to_json()), **script})
 
 
 def delete(given: argparse.Namespace) -> int:

@@ -140,7 +140,9 @@ def _run_all(
         partial(run_spec, todo[place], threads=options.threads, device=options.device)
         for place, _ in missing
     ]
-    rounds = todo[missing[0][0]].job.training.rounds if len(missing) == 1 else 0
+    rounds = 0  # of a single run, if they are known before it begins
+    if len(missing) == 1 and (spec := todo[missing[0][0]]).script is None:
+        rounds = spec.job.training.rounds
     with Bar(rounds or len(missing), "round" if rounds else "run", options) as bar:
         ended = completed(
             tasks,

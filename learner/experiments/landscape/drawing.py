@@ -11,8 +11,15 @@ import torch
 from torch import Tensor
 
 from learner.errors import LearnerError
-from learner.experiments.landscape.evaluator import AT_ONCE, HELD_OUT, SAMPLES, Evaluator, Samples
+from learner.experiments.landscape.evaluator import (
+    AT_ONCE,
+    HELD_OUT,
+    SAMPLES,
+    ModelLosses,
+    SamplesT,
+)
 from learner.experiments.landscape.planes import Plane, plane_through, principal_plane, random_plane
+from learner.experiments.landscape.script_evaluator import open_evaluator
 from learner.experiments.landscape.surface import Point, Values, explore, filled
 from learner.experiments.store.results import Results, StoredRun
 from learner.lab.run import Snapshot
@@ -47,27 +54,28 @@ def compute(
 ) -> Landscape:
     """The landscape `random`, `models` or `paths` of a run on these samples (`Evaluator.samples`).
     `on_points(count)` is called after so many more points. Raises LearnerError."""
-    evaluator = Evaluator(stored.job, stored.spec.data_dir)
-    chosen = evaluator.samples(on, samples)
-    plane, variance = _plane(results.snapshots(stored), kind, evaluator)
-    about = {
-        "kind": kind, "on": on, "size": size, "samples": samples, "low": plane.low,
-        "high": plane.high, "marks": plane.marks, "variance": variance,
-    }  # fmt: skip
-    surface = results.surface(stored.run, f"{kind} on {on}", about)
+    snapshots = results.snapshots(stored)
+    with open_evaluator(stored) as evaluator:
+        chosen = evaluator.samples(on, samples)
+        plane, variance = _plane(snapshots, kind, evaluator)
+        about = {
+            "kind": kind, "on": on, "size": size, "samples": samples, "low": plane.low,
+            "high": plane.high, "marks": plane.marks, "variance": variance,
+        }  # fmt: skip
+        surface = results.surface(stored.run, f"{kind} on {on}", about)
 
-    def store(found: dict[Point, Values]) -> None:
-        results.add_points(surface, found)
-        on_points(len(found))
+        def store(found: dict[Point, Values]) -> None:
+            results.add_points(surface, found)
+            on_points(len(found))
 
-    _explore(evaluator, plane, chosen, size, results.points(surface), store)
+        _explore(evaluator, plane, chosen, size, results.points(surface), store)
     return read(results, surface, f"{kind} on {on}", about)
 
 
 def on_plane(
-    evaluator: Evaluator,
+    evaluator: ModelLosses[SamplesT],
     plane: Plane,
-    samples: Samples,
+    samples: SamplesT,
     name: str,
     size: int,
     variance: float | None = None,
@@ -78,9 +86,9 @@ def on_plane(
 
 
 def _explore(
-    evaluator: Evaluator,
+    evaluator: ModelLosses[SamplesT],
     plane: Plane,
-    samples: Samples,
+    samples: SamplesT,
     size: int,
     known: Mapping[Point, Values],
     store: Callable[[dict[Point, Values]], None],
@@ -133,7 +141,9 @@ def _at(plane: Plane, axis: int, number: int, size: int) -> float:
     return low + number / (size - 1) * (high - low)
 
 
-def _plane(shots: list[Snapshot], kind: str, evaluator: Evaluator) -> tuple[Plane, float | None]:
+def _plane(
+    shots: list[Snapshot], kind: str, evaluator: ModelLosses[Any]
+) -> tuple[Plane, float | None]:
     last = shots[-1]
     average = last.mixed.mean(0)
     if kind == "random":

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Protocol, TypeVar
 
 import torch
 from torch import Tensor, nn
@@ -17,6 +18,7 @@ from learner.job.columns import OwnTable
 from learner.job.settings import Job
 from learner.lab.run import peer_samples
 from learner.model import networks
+from learner.model.vector import Layout
 from learner.training.assembly import model_for
 from learner.training.evaluation import Evaluation
 from learner.training.gradients import ManyPeers, OneModule, is_plain
@@ -27,6 +29,32 @@ SAMPLES = 500
 AT_ONCE = 64  # vectors in memory
 
 Samples = tuple[Tensor, Tensor]
+SamplesT = TypeVar("SamplesT")
+
+
+class ModelLosses(Protocol[SamplesT]):
+    """What a landscape needs: of `Evaluator`, or of the one for scripts."""
+
+    job: Job
+    layout: Layout
+
+    def samples(self, on: str = HELD_OUT, limit: int = SAMPLES) -> SamplesT:
+        """Choose what `on` names: the held-out samples, or a peer's. Raises LearnerError."""
+
+    def describe(self, samples: SamplesT) -> str:
+        """Say what the losses are of."""
+
+    def evaluate(self, vectors: Tensor, samples: SamplesT) -> list[Evaluation]:
+        """Return each vector's accuracy and loss; vectors float32 [k, d]."""
+
+
+def peer_in(on: str, peers: int) -> int:
+    """Return the number in `peer:3`. Raises LearnerError (job) unless there is such a peer."""
+    word, _, number = on.partition(":")
+    if word != "peer" or not number.isdecimal() or int(number) >= peers:
+        known = f"{HELD_OUT}, peer:0 to peer:{peers - 1}"
+        raise LearnerError("job", f"{on!r} names no samples; known: {known}")
+    return int(number)
 
 
 class Evaluator:
@@ -68,17 +96,21 @@ class Evaluator:
         dataset = self.dataset
         x, y, chosen = dataset.x_test, dataset.y_test, torch.arange(len(dataset.y_test))
         if on != HELD_OUT:
-            word, _, number = on.partition(":")
-            if word != "peer" or not number.isdecimal() or int(number) >= len(self.parts):
-                known = f"{HELD_OUT}, peer:0 to peer:{len(self.parts) - 1}"
-                raise LearnerError("job", f"{on!r} names no samples; known: {known}")
-            x, y, chosen = dataset.x_train, dataset.y_train, self.parts[int(number)]
+            x, y, chosen = (
+                dataset.x_train,
+                dataset.y_train,
+                self.parts[peer_in(on, len(self.parts))],
+            )
         random = seeds.generator(self.job.seed, seeds.SHARED, f"samples {on}")
         kept = chosen[torch.randperm(len(chosen), generator=random)[:limit].sort().values]
         inputs = select(x, kept)
         if not isinstance(inputs, Tensor):
             inputs = inputs.read(torch.arange(len(kept)), 0)
         return inputs, y[kept]
+
+    def describe(self, samples: Samples) -> str:
+        """Say what the losses are of."""
+        return f"{len(samples[1])} samples"
 
     def evaluate(self, vectors: Tensor, samples: Samples) -> list[Evaluation]:
         """Each vector's accuracy and loss; vectors float32 [k, d]."""

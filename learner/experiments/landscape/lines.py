@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor
 
-from learner.experiments.landscape.evaluator import Evaluator, Samples
+from learner.experiments.landscape.evaluator import ModelLosses, SamplesT
 from learner.model.vector import Layout
 
 POINTS = 11
@@ -34,7 +34,11 @@ class Line:
 
 
 def line(
-    evaluator: Evaluator, one: Tensor, other: Tensor, samples: Samples, points: int = POINTS
+    evaluator: ModelLosses[SamplesT],
+    one: Tensor,
+    other: Tensor,
+    samples: SamplesT,
+    points: int = POINTS,
 ) -> Line:
     """The line between two models, float32 [d], with their buffers."""
     shares = torch.linspace(0, 1, points)[:, None]
@@ -43,7 +47,11 @@ def line(
 
 
 def layer_lines(
-    evaluator: Evaluator, one: Tensor, other: Tensor, samples: Samples, points: int = POINTS
+    evaluator: ModelLosses[SamplesT],
+    one: Tensor,
+    other: Tensor,
+    samples: SamplesT,
+    points: int = POINTS,
 ) -> dict[str, Line]:
     """For each layer: only its weights go from one model to the other."""
     found = {}

@@ -1,5 +1,5 @@
-"""The key of a run: a digest of all its settings and of its data. Equal keys give equal results, so
-nothing has to be computed twice.
+"""The key of a run: a digest of all its settings, and of its data or its script. Equal keys give
+equal results, so nothing has to be computed twice.
 
 The formula must not change, nor the fields of `Written`: `reuse` checks the keys of earlier
 releases with it.
@@ -51,7 +51,10 @@ class Keys:
         job = json.loads(spec.job.to_json())
         tables = asdict(spec.conditions), asdict(spec.federation), asdict(spec.liars)
         written = written or Written(spec.kind, job, *tables, spec.snapshots, self.threads)
-        digest = self._data_digest(spec, json.dumps(job["data"], sort_keys=True))
+        if spec.script is None:
+            digest = self._data_digest(spec, json.dumps(job["data"], sort_keys=True))
+        else:  # only the script knows its data
+            digest = json.dumps(asdict(spec.script), sort_keys=True) + spec.script.digest()
         text = json.dumps([*astuple(written), digest], sort_keys=True).encode()
         return hashlib.blake2b(text, digest_size=8).hexdigest()
 

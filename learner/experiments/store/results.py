@@ -30,13 +30,15 @@ from learner.lab.experiment import Spec
 from learner.lab.federated import Federation
 from learner.lab.liars import Liars
 from learner.lab.run import Figures, Outcome, Snapshot
+from learner.lab.scripts.script import Script
 from learner.schema import SchemaError, parse
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS runs (
     run INTEGER PRIMARY KEY, experiment TEXT, kind TEXT, point TEXT, seed INTEGER, job TEXT,
     conditions TEXT, federation TEXT, liars TEXT, ended REAL, seconds REAL, models_sent INTEGER,
-    error TEXT, threads INTEGER, key TEXT, code TEXT, snapshots INTEGER, data_dir TEXT, scores TEXT
+    error TEXT, threads INTEGER, key TEXT, code TEXT, snapshots INTEGER, data_dir TEXT, scores TEXT,
+    script TEXT
 );
 CREATE TABLE IF NOT EXISTS rounds (run INTEGER, round INTEGER, peers INTEGER, distance REAL);
 CREATE TABLE IF NOT EXISTS peers (
@@ -56,7 +58,7 @@ CREATE TABLE IF NOT EXISTS points (
 LATER_COLUMNS = {
     "runs": {
         "threads": "INTEGER", "key": "TEXT", "code": "TEXT", "snapshots": "INTEGER",
-        "data_dir": "TEXT", "scores": "TEXT",
+        "data_dir": "TEXT", "scores": "TEXT", "script": "TEXT",
     },
     "measures": {"round": "INTEGER"},
 }  # fmt: skip
@@ -135,6 +137,7 @@ class Results:
                 "snapshots": spec.snapshots,
                 "data_dir": spec.data_dir,
                 "scores": json.dumps({name: getattr(outcome, name) for name in SCORES}),
+                "script": None if spec.script is None else json.dumps(asdict(spec.script)),
             }
             run = _insert(database, "runs", values)
             for figures in outcome.rounds:
@@ -401,6 +404,7 @@ def _stored(row: sqlite3.Row) -> StoredRun:
         parse(Liars, liars, source=source),
         row["data_dir"] or "",
         snapshots,
+        Script.from_table(json.loads(row["script"])) if row["script"] else None,
     )
     return StoredRun(
         row["run"], row["key"] or "", row["experiment"], spec, row["ended"], row["seconds"],

@@ -24,6 +24,7 @@ from learner.lab.experiment import Spec
 from learner.schema import as_table
 
 OTHER_DATA = "the data, or the way in which they are read, have changed"
+OTHER_SCRIPT = "the script has changed"
 UNKNOWN_DATA = "the release that stored them did not note their data"
 CORRECTED = "an earlier release simulated async peers and slow lines in another way"
 OTHER_HEAD = "an earlier release divided own models into head and body in another way"
@@ -72,7 +73,9 @@ def _objection(run: StoredRun, spec: Spec, keys: Keys) -> str:
     if not run.key:
         return UNKNOWN_DATA if is_local(spec.job.data.source) else ""
     has_key = any(keys.of(spec, written) == run.key for written in _in_its_key(run))
-    return "" if has_key else OTHER_DATA
+    if has_key:
+        return ""
+    return OTHER_DATA if spec.script is None else OTHER_SCRIPT
 
 
 def _in_its_key(run: StoredRun) -> Iterator[Written]:

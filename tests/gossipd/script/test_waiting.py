@@ -28,5 +28,5 @@ def test_each_reason_that_lasts_is_said_once(monkeypatch, capsys):
 def test_ctrl_c_says_that_the_partners_go_on(monkeypatch, capsys, error, is_said):
     monkeypatch.setattr(sys, "last_value", error, raising=False)
     monkeypatch.setattr(process_peers, "_peers", {(1, "socket"): object()})
-    process_peers._end_all()
+    process_peers.end_all()
     assert ("partners go on" in capsys.readouterr().err) is is_said

@@ -6,9 +6,9 @@ import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from gossipd.splits import MINIMUM_SAMPLES
 from learner.data.dataset import Dataset
 from learner.data.partition import RULES, split, take
-from learner.data.splits import MINIMUM_SAMPLES
 from learner.errors import LearnerError
 from learner.job.settings import Partition
 

@@ -6,9 +6,9 @@ import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from gossipd.splits import MINIMUM_SAMPLES
 from learner.data.class_ratios import allocate
 from learner.data.partition import split
-from learner.data.splits import MINIMUM_SAMPLES
 from learner.errors import LearnerError
 from learner.job.checks import check_partition, class_numbers
 from learner.job.reading import job_from_json

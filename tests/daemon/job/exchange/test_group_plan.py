@@ -8,12 +8,12 @@ from daemon.job.exchange.group_plan import (
     OF_COPY,
     WHOLE,
     Decision,
-    Turn,
     decide,
     decide_among_neighbours,
 )
 from daemon.job.state.messages import Conditions
 from learner.job.planning import Workload
+from learner.job.plans import Turn
 from learner.job.reading import job_from_table
 from overlay.identity.ids import short
 

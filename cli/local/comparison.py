@@ -1,0 +1,156 @@
+"""`gossipd local --compare`: run a script's four ways in the laboratory, and show the progress.
+
+The laboratory has a process of its own, because it loads PyTorch.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import json
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from dataclasses import asdict, replace
+from pathlib import Path
+
+from cli.launcher import display
+from cli.local import comparison_report
+from cli.local.daemons import PeerFailed, end_process, interrupt_on_sigterm
+from cli.local.run import check_outputs
+from cli.local.scripts import Script
+from gossipd.client import TIMED_OUT, ControlError
+from gossipd.launch import module_command
+from gossipd.system import processes
+from learner.job.defaults import as_submitted
+from learner.job.settings import Job
+from learner.protocol.comparison import PROGRAM, WAYS, Progress, Request, Result
+from learner.protocol.libraries import NO_TORCH, lacks_torch
+from learner.schema import Problem, SchemaError
+
+IN_EXPERIMENT = "an experiment can have attackers and keep models: gossipd manual laboratory"
+
+
+def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -> Request:
+    """Read the command line of `gossipd local`. Raises SchemaError."""
+
+    def mistake(word: str, finding: str, hint: str) -> SchemaError:
+        return SchemaError([Problem("command line", word, finding, hint)])
+
+    if not arguments.compare:
+        raise mistake("--seeds" if arguments.seeds else "--uplink", "is for --compare", "add that")
+    for flag, value in (("--lie", arguments.lie), ("--export", arguments.export)):
+        if value:
+            raise mistake(flag, "does not go with --compare", IN_EXPERIMENT)
+    if script is None or not job.trains_script:
+        hint = "for a built-in model, write an experiment with `kinds`: gossipd manual laboratory"
+        raise mistake("--compare", "needs a training script", hint)
+
+    if script.is_shown:
+        file = str(arguments.job)
+        words = arguments.arguments
+    else:
+        program, *words = script.command
+        if not (Path(program).name.startswith("python") and words and words[0].endswith(".py")):
+            hint = "write --train 'python train.py'"
+            raise mistake("--train", "--compare needs a Python script, with one process", hint)
+        file = words.pop(0)
+    partition = replace(job.partition, parts=arguments.peers or job.partition.parts)
+    return Request(
+        file,
+        tuple(words),
+        dict(script.values),
+        as_submitted(replace(job, partition=partition)),
+        seeds=arguments.seeds or (job.seed,),
+        uplink_mbit=arguments.uplink or 0.0,
+        wants_curves=arguments.png is not None,
+    )
+
+
+def run_comparison(
+    request: Request, *, as_json: bool, png: Path | None, limit_s: float | None
+) -> int:
+    """Compare, and print the results; also those so far if it fails. Returns the exit code."""
+    interrupt_on_sigterm()
+    results: list[Result] = []
+    code = 0
+    failure = ""
+    try:
+        check_outputs(png, None)
+        with display.open_display("gossipd local") as shown:
+            for event in _events(request, limit_s):
+                if isinstance(event, Result):
+                    results.append(event)
+                elif not as_json:
+                    shown.show(_progress(request, event, len(results)))
+    except ControlError as error:
+        code = error.exit_code
+        failure = str(error)
+    except PeerFailed as error:
+        code = 1
+        failure = str(error)
+    except KeyboardInterrupt:
+        code = 130
+        failure = "interrupted; every process was stopped"
+
+    if results:
+        summary = comparison_report.summarize(request, results)
+        print(json.dumps(summary) if as_json else comparison_report.report(summary), flush=True)
+        try:
+            if png:
+                comparison_report.draw(summary, png)
+        except ControlError as error:
+            code = code or error.exit_code
+            failure = failure or str(error)
+    if failure:
+        print(f"gossipd local: {failure}", file=sys.stderr)
+    return code
+
+
+def _events(request: Request, limit_s: float | None) -> Iterator[Progress | Result]:
+    """Yield what the laboratory reports. Raises PeerFailed, ControlError."""
+    if lacks_torch():
+        raise PeerFailed(NO_TORCH)
+    process = processes.start(
+        module_command(PROGRAM), processes.Kind.APART, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    )
+    processes.end_with_this_process(process.pid)
+    assert process.stdin is not None
+    assert process.stdout is not None
+    is_too_late = threading.Event()
+
+    def end_at_limit() -> None:
+        is_too_late.set()
+        process.terminate()
+
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(process)
+        stack.callback(end_process, process)
+        if limit_s is not None:
+            timer = threading.Timer(min(limit_s, threading.TIMEOUT_MAX), end_at_limit)
+            timer.start()
+            stack.callback(timer.cancel)
+        with process.stdin:
+            process.stdin.write(json.dumps(asdict(request)).encode())
+        for line in process.stdout:
+            match json.loads(line):
+                case {"progress": progress}:
+                    yield Progress(**progress)
+                case {"result": result}:
+                    yield Result(**result)
+                case {"error": error}:
+                    raise PeerFailed(error)
+        code = process.wait()
+    if code and is_too_late.is_set():
+        raise ControlError(TIMED_OUT, f"not finished within {limit_s:g} s; raise --limit")
+    if code:
+        raise PeerFailed(f"the laboratory has ended ({processes.exit_reason(code)})")
+
+
+def _progress(request: Request, progress: Progress, runs_done: int) -> display.Progress:
+    runs = len(WAYS) * len(request.seeds)
+    share = (runs_done + (progress.share or 0.0)) / runs
+    figures = f"{progress.way} (run {runs_done + 1} of {runs}), "
+    figures += "starting" if progress.share is None else f"{100 * progress.share:.0f} %"
+    return display.Progress(share=share, figures=figures)

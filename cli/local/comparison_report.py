@@ -1,0 +1,193 @@
+"""The result of `gossipd local --compare`: as JSON, as a table and as a picture."""
+
+from __future__ import annotations
+
+import statistics
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, TypedDict
+
+from cli.tables import number, percent, size, table
+from gossipd.client import USAGE, ControlError
+from gossipd.printable import printable
+from gossipd.quantities import counted, duration
+from learner.protocol.comparison import Request, Result
+
+MAX_COLUMNS = 4  # of metrics; JSON has all
+SAME_FOR_ALL_SEEDS = (
+    "all seeds give the same result, because the script seeds everything itself. gossipd seeds"
+    " torch, NumPy and gossipd.split: leave the script's own seeds out"
+)
+Metrics = dict[str, float]
+
+
+class Summary(TypedDict):
+    """What --json prints. The tables are by way, and have means over the seeds. A way that has
+    failed with any seed has no metrics, but an entry in `failures`."""
+
+    script: str
+    peers: int
+    seeds: list[int]
+    steps: list[int]  # of each owner, with the first seed
+    local_steps: int
+    algorithm: str
+    main_metric: str
+    comparison: dict[str, Metrics]
+    spread: dict[str, Metrics]  # the standard deviation over several seeds
+    bytes_sent: dict[str, float]
+    failures: dict[str, str]
+    uplink_mbit: float | None
+    step_s: float
+    plan: dict[str, Any]
+    estimated_s: dict[str, float]
+    curves: dict[str, list[dict[str, Any]]]  # the `metrics` after so many `steps`
+    notes: list[str]
+
+
+def summarize(request: Request, results: Sequence[Result]) -> Summary:
+    """Combine the seeds of each way. There is at least one result."""
+    by_way: dict[str, list[Result]] = {}
+    for result in results:
+        by_way.setdefault(result.way, []).append(result)
+    failures = {result.way: result.failure for result in results if result.failure}
+    whole = {way: runs for way, runs in by_way.items() if way not in failures}
+    first = results[0]
+    gossip = by_way.get("gossipd", [first])[0]
+    notes = list(dict.fromkeys(note for result in results for note in result.notes))
+    repeated = [runs for runs in whole.values() if len(runs) > 1]
+    if repeated and all(run.metrics == runs[0].metrics for runs in repeated for run in runs):
+        notes.append(SAME_FOR_ALL_SEEDS)
+    return {
+        "script": request.file,
+        "peers": len(first.steps),
+        "seeds": list(dict.fromkeys(result.seed for result in results)),
+        "steps": next((result.steps for result in results if not result.failure), first.steps),
+        "local_steps": first.local_steps,
+        "algorithm": gossip.algorithm,
+        "main_metric": next((result.main_metric for result in results if result.metrics), ""),
+        "comparison": {way: _means(run.metrics for run in whole.get(way, [])) for way in by_way},
+        "spread": {way: _spreads(run.metrics for run in runs) for way, runs in whole.items()},
+        "bytes_sent": {
+            way: statistics.fmean(run.bytes_sent for run in runs) for way, runs in whole.items()
+        },
+        "failures": failures,
+        "uplink_mbit": request.uplink_mbit or None,
+        "step_s": first.step_s,
+        "plan": {key: value for key, value in gossip.plan.items() if key != "auto"},
+        "estimated_s": {
+            way: statistics.fmean(run.estimated_s or 0.0 for run in runs)
+            for way, runs in whole.items()
+            if request.uplink_mbit
+        },
+        "curves": {way: _curve(runs) for way, runs in whole.items()},
+        "notes": notes,
+    }
+
+
+def _by_name(of_runs: Iterable[Mapping[str, float]]) -> dict[str, list[float]]:
+    values: dict[str, list[float]] = {}
+    for metrics in of_runs:
+        for name, value in metrics.items():
+            values.setdefault(name, []).append(value)
+    return values
+
+
+def _means(of_runs: Iterable[Mapping[str, float]]) -> Metrics:
+    return {name: statistics.fmean(values) for name, values in _by_name(of_runs).items()}
+
+
+def _spreads(of_runs: Iterable[Mapping[str, float]]) -> Metrics:
+    by_name = _by_name(of_runs)
+    return {name: statistics.stdev(values) for name, values in by_name.items() if len(values) > 1}
+
+
+def _curve(runs: Sequence[Result]) -> list[dict[str, Any]]:
+    by_steps: dict[int, list[Metrics]] = {}
+    for run in runs:
+        for steps, metrics in dict(run.curve).items():  # the merge replaces the last round
+            by_steps.setdefault(steps, []).append(metrics)
+    return [{"steps": steps, "metrics": _means(by_steps[steps])} for steps in sorted(by_steps)]
+
+
+def _shown_metrics(summary: Summary) -> list[str]:
+    """Name the main metric first."""
+    names = list(_by_name(summary["comparison"].values()))
+    return sorted(names, key=lambda name: name != summary["main_metric"])[:MAX_COLUMNS]
+
+
+def report(summary: Summary) -> str:
+    """Return a row for each way, and what the rows are of."""
+    names = _shown_metrics(summary)
+    head = ["WAY", *map(printable, names), "SENT"]
+    if summary["uplink_mbit"]:
+        head.append("TIME")
+    rows = []
+    for way in summary["comparison"]:
+        row = [way, *_cells(summary, way, names), size(summary["bytes_sent"].get(way))]
+        if summary["uplink_mbit"]:
+            seconds = summary["estimated_s"].get(way)
+            row.append(None if seconds is None else duration(seconds))
+        rows.append(row)
+    lines = [table(head, rows), "", *_explanation(summary)]
+    lines += [f"{way}: {printable(reason)}" for way, reason in summary["failures"].items()]
+    lines += [f"note: {printable(note)}" for note in summary["notes"]]
+    return "\n".join(lines)
+
+
+def _cells(summary: Summary, way: str, names: Sequence[str]) -> list[str | None]:
+    cells = []
+    for name in names:
+        values = _by_name(summary["comparison"].values())[name]
+        is_fraction = name == "accuracy" and max(values) <= 1
+        mean = summary["comparison"][way].get(name)
+        cell = percent(mean) if is_fraction else number(mean)
+        if (spread := summary["spread"].get(way, {}).get(name)) is not None:
+            cell = f"{cell} ± {100 * spread:.1f}" if is_fraction else f"{cell} ± {spread:.2g}"
+        cells.append(cell)
+    return cells
+
+
+def _explanation(summary: Summary) -> list[str]:
+    steps = summary["steps"]
+    length = counted(max(steps), "step")
+    if min(steps) < max(steps):
+        length = f"{min(steps)} to {length}"
+    means = f"Means over {counted(summary['peers'], 'owner')} with {length} each"
+    if len(summary["seeds"]) > 1:
+        means += f", ± the standard deviation over {len(summary['seeds'])} seeds"
+    lines = [f"{means}. SENT is one owner's upload."]
+    if "gossipd" in summary["comparison"]:
+        each = counted(summary["local_steps"], "step")
+        lines.append(f"A round has {each}. gossipd's algorithm is {summary['algorithm']}.")
+    if summary["uplink_mbit"]:
+        lines.append(
+            f"TIME is an estimate for uplinks of {summary['uplink_mbit']:g} Mbit/s, and steps of"
+            f" {1000 * summary['step_s']:.3g} ms as here. It leaves out latency and downloads."
+        )
+    if plan := summary["plan"]:
+        keys = ", ".join(f"{key} = {value:g}" for key, value in plan.items())
+        lines.append(f"gossipd's plan for this line: {keys} (gossipd manual bandwidth).")
+    return lines
+
+
+def draw(summary: Summary, path: Path) -> None:
+    """Plot each metric over the steps, with a line for each way. Raises ControlError (usage)."""
+    from matplotlib.figure import Figure
+
+    if not (names := _shown_metrics(summary)):
+        raise ControlError(USAGE, f"there are no metrics to draw in {path}")
+    figure = Figure(figsize=(5 * len(names), 4), layout="constrained")
+    for axes, name in zip(figure.subplots(1, len(names), squeeze=False)[0], names, strict=True):
+        for way, curve in summary["curves"].items():
+            points = [point for point in curve if name in point["metrics"]]
+            values = [point["metrics"][name] for point in points]
+            axes.plot([point["steps"] for point in points], values, marker=".", label=way)
+        axes.set_xlabel("steps of each owner")
+        axes.set_ylabel(name, parse_math=False)
+        axes.grid(alpha=0.25)
+    figure.axes[0].legend(frameon=False)
+    figure.suptitle(f"{summary['script']}, mean of {summary['peers']} owners", parse_math=False)
+    try:
+        figure.savefig(path, dpi=120)
+    except (OSError, ValueError) as error:
+        raise ControlError(USAGE, f"cannot write {path}: {error}") from None

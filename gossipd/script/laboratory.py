@@ -1,0 +1,85 @@
+"""A script's side of the laboratory (`learner.lab.scripts`), which stands in for its daemon.
+
+The script takes its turns as with a daemon. Only the beginning differs, because there is no control
+API. Instead the owner's folder has two files:
+
+- SETUP, from the laboratory: the `job` as it was written, and whether the run `pools` gradients;
+- PROPOSAL, from the script: the `job` with the script's length, and what the choice of the
+  algorithm depends on. The laboratory listens for the scripts once it has the first owner's.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from gossipd.client import Target
+from gossipd.script.connecting import try_to_connect
+from gossipd.script.connection import Attachment
+from gossipd.script.evaluations import Metrics
+from gossipd.script.handshake import Hello
+from gossipd.script.optimizers import Optimizers
+from gossipd.script.plan import Planner
+from gossipd.script.pooled_gradients import PooledGradients
+from gossipd.script.unfreezing import TrainedModel
+from gossipd.system.files import write_whole
+
+SETUP = "setup.json"
+PROPOSAL = "proposal.json"
+POLL_S = 0.02
+WITH_DAEMONS = "Try it with real daemons: gossipd local SCRIPT"
+HAS_GROWN = f"the laboratory cannot exchange layers that are unfrozen later. {WITH_DAEMONS}"
+SEVERAL_PROCESSES = f"the laboratory runs one process for each owner. {WITH_DAEMONS}"
+IS_PRIVATE = f"the laboratory counts no privacy budget. {WITH_DAEMONS}"
+HAS_LEFT = "the laboratory has ended this run"
+
+
+class Laboratory:
+    """The laboratory, for one call of `attach`."""
+
+    def __init__(
+        self, folder: Path, planner: Planner, trained: TrainedModel, optimizers: Optimizers | None
+    ) -> None:
+        setup = json.loads((folder / SETUP).read_bytes())
+        self._folder = folder
+        self._job = planner.planned(setup["job"])
+        self._trained = trained
+        self._has_connected = False
+        parameters = [weight for weight in trained.exchanged_parameters() if weight.requires_grad]
+        self._has_gradients = bool(parameters)
+        self._pooled = None
+        if setup["pools"] and parameters:
+            self._pooled = PooledGradients(parameters, optimizers)
+
+    def outside_training(
+        self, evaluate: Callable[[], Metrics] | None
+    ) -> Callable[[], Metrics] | None:
+        """Wrap `evaluate`, so that gradients which it computes are not pooled."""
+        if evaluate is None or self._pooled is None:
+            return evaluate
+        return self._pooled.paused()(evaluate)
+
+    def connect(self, target: Target, hello: Hello) -> Attachment:
+        """Wait until the laboratory listens, and attach. Raises Refused, or SystemExit where a
+        refusal would let the script train on alone."""
+        if self._has_connected:
+            raise SystemExit(f"gossipd: {HAS_GROWN if hello.has_grown else HAS_LEFT}")
+        if hello.processes > 1 or hello.sampling_rate:
+            raise SystemExit(f"gossipd: {IS_PRIVATE if hello.sampling_rate else SEVERAL_PROCESSES}")
+        proposal = {
+            "job": self._job,
+            "uncorrected": hello.why_uncorrected or "",
+            "has_samples": hello.samples > 1,
+            "has_gradients": self._has_gradients,
+            "has_single_steps": hello.follows_clock,
+        }
+        write_whole(self._folder / PROPOSAL, json.dumps(proposal).encode(), sync="nothing")
+        while (attachment := try_to_connect(target, self._trained.weights, hello)) is None:
+            time.sleep(POLL_S)
+        self._has_connected = True
+        if self._pooled is not None:
+            assert attachment.channel is not None
+            self._pooled.begin(attachment.channel)
+        return attachment

@@ -1,0 +1,159 @@
+"""The process of a simulated owner, and the fork server that makes many of them cheaply.
+
+    python -P -m gossipd.script.owner_process run START      one owner; START is a JSON object
+    python -P -m gossipd.script.owner_process serve WORD…    the server for `python WORD…`
+
+Importing PyTorch takes seconds and hundreds of MB. The server does it once, and its forks share
+that memory. It reads requests from standard input, and answers each with a line:
+
+    {"start": START}  →  the id of a new process
+    {"poll": ID}      →  its exit code, or null while it runs
+
+Rules kept here:
+- the server imports only installed packages, and only those with which the script begins. So the
+  script's own modules are read anew, and variables that it sets before an import still count;
+- if that fails, or uses the GPU, which no fork could use afterwards, each owner starts afresh;
+- the server ends with its input, and an owner with its parent;
+- this module is in the script's package, because the script may have its own `learner` or `cli`.
+"""
+
+from __future__ import annotations
+
+import ast
+import gc
+import importlib
+import json
+import os
+import random
+import runpy
+import sys
+import threading
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict, dataclass, replace
+from importlib.machinery import PathFinder
+from pathlib import Path
+
+from gossipd.script.process_peers import end_all
+from gossipd.system import processes
+
+MODULE = "gossipd.script.owner_process"
+# Every optimizer imports torch._dynamo.
+ALWAYS_IMPORTED = ("torch", "torch._dynamo", "gossipd.attaching")
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """An owner runs `python WORDS…` in `directory`, with all output in `log`."""
+
+    words: Sequence[str]
+    directory: str
+    environment: dict[str, str]
+    log: str
+    seed: int
+
+    def command(self) -> list[str]:
+        """Return the command of a new process, which has to get the `environment`."""
+        without_environment = asdict(replace(self, environment={}))  # others can read a command
+        return [sys.executable, "-P", "-m", MODULE, "run", json.dumps(without_environment)]
+
+
+def run(start: Start) -> None:
+    """Run the script in this process, as Python would."""
+    threading.Thread(target=_end_with, args=(os.getppid(),), daemon=True).start()
+    _seed_generators(start.seed)
+    try:
+        if start.words[0] == "-m":
+            sys.argv = list(start.words[1:])
+            runpy.run_module(start.words[1], run_name="__main__", alter_sys=True)
+        else:
+            sys.argv = list(start.words)
+            sys.path.insert(0, str(Path(start.words[0]).resolve().parent))
+            runpy.run_path(start.words[0], run_name="__main__")
+    except SystemExit as exit:
+        if exit.code not in (None, 0):
+            raise
+    end_all()  # now, because `evaluate` can start no threads once Python is exiting
+
+
+def _end_with(parent: int) -> None:
+    processes.wait_for_parent(parent)
+    os._exit(1)
+
+
+def _seed_generators(seed: int) -> None:
+    import numpy
+    import torch
+
+    random.seed(seed)
+    numpy.random.seed(seed % 2**32)
+    torch.manual_seed(seed)
+
+
+def serve(words: Sequence[str]) -> None:
+    """Answer requests until the input ends. Each fork runs the script instead."""
+    answers = os.fdopen(os.dup(sys.stdout.fileno()), "w")
+    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # a package may print when it is imported
+    can_fork = _import_packages(words)
+    gc.freeze()  # or a collection in a fork would copy the pages of all objects
+    for line in sys.stdin:
+        request = json.loads(line)
+        answer: int | None
+        if "poll" in request:
+            answer = processes.poll_fork(request["poll"])
+        elif not (answer := processes.fork()):
+            answers.close()
+            _become_owner(Start(**request["start"]), is_afresh=not can_fork)
+            return
+        print(json.dumps(answer), file=answers, flush=True)
+
+
+def _become_owner(start: Start, *, is_afresh: bool) -> None:
+    with open(os.devnull, "rb") as no_input, open(start.log, "ab") as log:
+        os.dup2(no_input.fileno(), sys.stdin.fileno())
+        os.dup2(log.fileno(), sys.stdout.fileno())
+        os.dup2(log.fileno(), sys.stderr.fileno())
+    os.chdir(start.directory)
+    if is_afresh:
+        processes.replace_process(start.command(), start.environment)
+    os.environ.update(start.environment)
+    run(start)
+
+
+def _import_packages(words: Sequence[str]) -> bool:
+    """Import what all owners need. Returns whether forks can use it."""
+    try:
+        for name in (*ALWAYS_IMPORTED, *_leading_imports(words)):
+            importlib.import_module(name)
+    except Exception:  # each owner's own import shows the error, if it has one
+        return False
+    return not sys.modules["torch"].cuda.is_initialized()
+
+
+def _leading_imports(words: Sequence[str]) -> Iterator[str]:
+    """Name the installed modules that a script imports before its first other statement."""
+    if words[0] == "-m":
+        yield words[1]  # a package, whose __main__ is the script
+        return
+    script = Path(words[0]).resolve()
+    for statement in ast.parse(script.read_bytes()).body:
+        match statement:
+            case ast.Expr(value=ast.Constant()):  # the docstring
+                continue
+            case ast.Import(names=aliases):
+                names = [alias.name for alias in aliases]
+            case ast.ImportFrom(module=str(module), level=0):
+                names = [module]
+            case _:
+                return
+        for name in names:
+            own = PathFinder.find_spec(name.partition(".")[0], [str(script.parent)])
+            if own is not None:
+                return
+            yield name
+
+
+if __name__ == "__main__":
+    if sys.argv[1] == "serve":
+        serve(sys.argv[2:])
+    else:
+        run(Start(**json.loads(sys.argv[2])))

@@ -1,0 +1,224 @@
+"""Splits of a data set that need no table for each part: from labels and a seed to the parts.
+
+The laboratory and the daemons use them for a job's [partition], and scripts through
+`gossipd.split`.
+
+Rules kept here:
+- each function in RULES takes labels int64 [n], and returns the sample indices of each part, in any
+  order. Each sample is in exactly one part;
+- random numbers come from generators that are equal at all owners;
+- the caller has checked the settings. These functions check them against the data.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable
+from typing import Protocol
+
+import numpy
+import torch
+from numpy.typing import NDArray
+from torch import Tensor
+
+from gossipd import seeds
+
+# A part with fewer samples could hardly fill a batch. With strong skew and many parts random draws
+# often miss this minimum; after REDRAWS draws, samples are moved from the largest parts.
+MINIMUM_SAMPLES = 10
+REDRAWS = 20
+
+Counts = NDArray[numpy.int64]
+
+
+class CannotSplit(ValueError):
+    """These labels cannot be split as the settings say. The message has advice."""
+
+
+class Settings(Protocol):
+    """The keys of a job's [partition] that these splits read."""
+
+    @property
+    def parts(self) -> int: ...
+
+    @property
+    def alpha(self) -> float: ...
+
+    @property
+    def gamma(self) -> float: ...
+
+    @property
+    def shards(self) -> int: ...
+
+
+def iid(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
+    """Random parts whose sizes differ by at most one."""
+    return list(_shuffled(labels, seed).tensor_split(partition.parts))
+
+
+def contiguous(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
+    """Blocks of the samples in the data's order; sizes as in numpy's array_split."""
+    return list(torch.arange(len(labels)).tensor_split(partition.parts))
+
+
+def extreme(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
+    """Blocks of the samples sorted by label (`extreme_niid` of ByzFL's DataDistributor)."""
+    return list(_by_label(labels, torch.arange(len(labels))).tensor_split(partition.parts))
+
+
+def gamma_similarity(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
+    """⌊gamma · n⌋ random samples are split iid, the others in blocks sorted by label.
+
+    ByzFL's `gamma_similarity_niid`; the "similarity" of Karimireddy et al. 2020 (SCAFFOLD,
+    arXiv:1910.06378, section 7). gamma 1 is iid, 0 is `extreme`. ByzFL splits the first samples
+    iid, this function random ones; ByzFL's sizes may differ by two, these by one.
+    """
+    order = _shuffled(labels, seed)
+    similar = int(partition.gamma * len(labels) + 1e-9)
+    alike = order[:similar].tensor_split(partition.parts)
+    sizes = [len(block) for block in order.tensor_split(partition.parts)]
+    rest = _by_label(labels, order[similar:].sort().values)
+    lacking = [size - len(block) for size, block in zip(sizes, alike, strict=True)]
+    blocks = torch.split(rest, lacking)
+    return [torch.cat(both) for both in zip(alike, blocks, strict=True)]
+
+
+def shards(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
+    """Sort the samples by label, cut them into parts · shards shards, and give each part `shards`
+    random ones.
+
+    McMahan et al. 2017 (FedAvg, arXiv:1602.05629, section 3), there with two shards per client.
+    """
+    wanted = partition.parts * partition.shards
+    if wanted > len(labels):
+        raise CannotSplit(
+            f"{len(labels)} training samples cannot be cut into {wanted} shards"
+            f" ({partition.parts} parts of {partition.shards}); set partition.shards to at most"
+            f" {len(labels) // partition.parts}",
+        )
+    pieces = _by_label(labels, torch.arange(len(labels))).tensor_split(wanted)
+    order = torch.randperm(wanted, generator=seeds.generator(seed, seeds.SHARED, "shards"))
+    chosen = order.reshape(partition.parts, partition.shards).tolist()
+    return [torch.cat([pieces[shard] for shard in row]) for row in chosen]
+
+
+def dirichlet(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
+    """Label skew: each class is split among the parts in proportions drawn from Dir(alpha).
+
+    Hsu et al. 2019 (arXiv:1909.06335) in the variant of Yurochkin et al. 2019 (ICML, section 4).
+    Every part has at least min(MINIMUM_SAMPLES, ⌊n / parts⌋) samples.
+    """
+    return _dirichlet_split(
+        samples_by_class(labels, seed), partition, numpy_generator(seed, "dirichlet shares")
+    )
+
+
+def quantity(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
+    """Quantity skew: the parts' sizes are drawn from Dir(alpha), and their samples at random.
+
+    Li et al. 2022 (NIID-Bench, arXiv:2102.02079, section on quantity skew). Every part has at least
+    min(MINIMUM_SAMPLES, ⌊n / parts⌋) samples.
+    """
+    return _dirichlet_split(
+        [_shuffled(labels, seed)], partition, numpy_generator(seed, "quantity shares")
+    )
+
+
+def label_separated(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
+    """Every class belongs to one part: the existing classes in order, split as by array_split.
+
+    NVFlare's MNIST example (advanced/distributed_optimization/3-mnist): ten classes in four parts
+    are {0, 1, 2} {3, 4, 5} {6, 7} {8, 9}.
+    """
+    present = torch.bincount(labels).nonzero().flatten()
+    if len(present) < partition.parts:
+        raise CannotSplit(
+            f"{len(present)} classes are too few for {partition.parts} parts without a"
+            f" common class; set partition.parts to at most {len(present)}, or use another kind,"
+            ' such as "shards"',
+        )
+    groups = present.tensor_split(partition.parts)
+    return [torch.isin(labels, group).nonzero().flatten() for group in groups]
+
+
+def numpy_generator(seed: int, purpose: str) -> numpy.random.Generator:
+    """A numpy generator that is equal on all peers. Its Dirichlet sampler also works for very small
+    concentrations, for which all gamma samples underflow to zero."""
+    return numpy.random.default_rng(seeds.integer(seed, seeds.SHARED, purpose))
+
+
+def _shuffled(labels: Tensor, seed: int) -> Tensor:
+    generator = seeds.generator(seed, seeds.SHARED, "partition")
+    return torch.randperm(len(labels), generator=generator)
+
+
+def _by_label(labels: Tensor, indices: Tensor) -> Tensor:
+    """`indices` sorted by label (stable)."""
+    return indices[labels[indices].argsort(stable=True)]
+
+
+def samples_by_class(labels: Tensor, seed: int, *, classes: int = 0) -> list[Tensor]:
+    """The shuffled samples of each class, for at least `classes` classes (the last may be
+    empty)."""
+    order = _shuffled(labels, seed)
+    return [order[labels[order] == label] for label in range(max(int(labels.max()) + 1, classes))]
+
+
+def _dirichlet_split(
+    groups: list[Tensor], partition: Settings, rng: numpy.random.Generator
+) -> list[Tensor]:
+    """Split each group of samples in proportions drawn from Dir(alpha); every part gets at least
+    the minimum number of samples."""
+    sizes = [len(members) for members in groups]
+    minimum = min(MINIMUM_SAMPLES, sum(sizes) // partition.parts)
+    for _ in range(REDRAWS):
+        counts = _draw_counts(rng, sizes, partition)
+        if counts.sum(0).min() >= minimum:
+            break
+    return _with_minimum(split_groups(groups, counts), minimum)
+
+
+def _draw_counts(rng: numpy.random.Generator, sizes: list[int], partition: Settings) -> Counts:
+    """int64 [groups, parts]: the number of samples of each group in each part."""
+    shares = rng.dirichlet([partition.alpha] * partition.parts, size=len(sizes))
+    cuts = numpy.cumsum(shares, axis=1)[:, :-1] * numpy.array(sizes)[:, None]
+    inner = numpy.clip(numpy.rint(cuts).astype(numpy.int64), 0, numpy.array(sizes)[:, None])
+    ends = [numpy.zeros((len(sizes), 1), numpy.int64), inner, numpy.array(sizes)[:, None]]
+    return numpy.diff(numpy.concatenate(ends, axis=1), axis=1)
+
+
+def split_groups(groups: list[Tensor], counts: Counts) -> list[Tensor]:
+    """The parts for the given counts, int64 [groups, parts]. Samples beyond the sum of a row are
+    unused."""
+    parts: list[list[Tensor]] = [[] for _ in range(counts.shape[1])]
+    for members, row in zip(groups, counts, strict=True):
+        pieces = torch.split(members[: int(row.sum())], row.tolist())
+        for part, piece in zip(parts, pieces, strict=True):
+            part.append(piece)
+    return [torch.cat(part) for part in parts]
+
+
+def _with_minimum(parts: list[Tensor], minimum: int) -> list[Tensor]:
+    """Move samples from the largest parts until every part has the minimum."""
+    largest = [(-len(part), index) for index, part in enumerate(parts)]
+    heapq.heapify(largest)
+    for index in range(len(parts)):
+        while (missing := minimum - len(parts[index])) > 0:
+            size, source = heapq.heappop(largest)
+            moved = min(missing, -size - minimum)
+            parts[index] = torch.cat([parts[index], parts[source][:moved]])
+            parts[source] = parts[source][moved:]
+            heapq.heappush(largest, (size + moved, source))
+    return parts
+
+
+RULES: dict[str, Callable[[Tensor, Settings, int], list[Tensor]]] = {
+    "iid": iid,
+    "dirichlet": dirichlet,
+    "contiguous": contiguous,
+    "gamma-similarity": gamma_similarity,
+    "extreme": extreme,
+    "shards": shards,
+    "quantity": quantity,
+    "label-separated": label_separated,
+}

@@ -1,0 +1,6 @@
+"""Training scripts in the laboratory, unchanged and without daemons.
+
+Each owner's script has a process of its own (`processes`), and takes its turns from the same
+`ScriptTrainer` as on a network (`owners`). These trainers replace the built-in ones in the
+laboratory's peers (`run`). `pooling` is the baseline that averages gradients.
+"""

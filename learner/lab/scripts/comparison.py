@@ -1,0 +1,218 @@
+"""Whether training together pays for a script: its four ways, for `gossipd local --compare`.
+
+    python -m learner.lab.scripts.comparison
+
+Standard input has a `Request` as JSON. Each line of standard output is a JSON object with one key:
+`progress`, `result` for a way and a seed, or `error` (`learner.protocol.comparison`).
+
+Rules kept here:
+- for each seed, all ways have the same first weights, the same parts and the same steps;
+- a way that diverges, or that this script cannot have, does not stop the others.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import sys
+from collections.abc import Callable, Iterator
+from dataclasses import asdict, replace
+from typing import Any
+
+from torch import Tensor
+
+from gossipd.cores import usable_cores
+from gossipd.system import signals
+from learner.errors import LearnerError
+from learner.job.planning import ENOUGH_BITS, Owner, Plan, Workload, plan_exchange
+from learner.job.plans import can_overlap, has_joint_model, may_have_plan
+from learner.job.reading import job_from_table
+from learner.job.sections.plan import PlanSettings
+from learner.job.settings import Job
+from learner.lab.scripts.run import CannotPool, ScriptOutcome, run_script
+from learner.lab.scripts.script import Script
+from learner.protocol.comparison import WAYS, Progress, Request, Result
+from learner.schema import SchemaError
+
+KINDS = {"alone": "local", "fedavg": "federated", "gossipd": "gossip", "pooled": "centralized"}
+CURVE_POINTS = 20
+PROBE_ROUNDS = 4  # the first has no changes to compress yet
+
+
+class _Comparison:
+    """The runs of one seed."""
+
+    def __init__(
+        self, request: Request, job: Job, on_progress: Callable[[str, float | None], None]
+    ) -> None:
+        self._request = request
+        self._job = job
+        self._script = Script(request.file, request.arguments, request.config)
+        self._on_progress = on_progress
+        self._first_weights: Tensor | None = None
+        self._planned_job = job  # with the script's length, after the first way
+        self._step_s = 0.0
+
+    def result_of(self, way: str) -> Result:
+        """Run a way. Raises LearnerError."""
+        job = self._job
+        if way == "gossipd" and self._request.uplink_mbit:
+            job = self._with_plan()
+        try:
+            outcome = self._run(way, job)
+        except CannotPool as error:
+            return Result(way, job.seed, failure=str(error))
+        if self._first_weights is None:
+            self._first_weights = outcome.first_weights
+            self._planned_job = outcome.job
+            self._step_s = outcome.step_s
+        training = outcome.job.training
+        plan = outcome.job.plan
+        return Result(
+            way,
+            job.seed,
+            metrics=outcome.metrics,
+            main_metric=outcome.main,
+            failure=outcome.error,
+            algorithm=outcome.job.algorithm.name,
+            local_steps=training.local_steps,
+            steps=outcome.steps,
+            bytes_sent=outcome.bytes_sent,
+            plan=asdict(plan) if plan.is_fixed else {},
+            step_s=self._step_s,
+            estimated_s=self._estimated_s(way, outcome),
+            curve=[
+                (min(figures.round, training.rounds) * training.local_steps, figures.metrics)
+                for figures in outcome.rounds
+            ],
+            notes=outcome.notes,
+        )
+
+    def _run(self, way: str, job: Job, *, is_probe: bool = False) -> ScriptOutcome:
+        rounds = 0
+
+        def on_begin(decided: Job) -> None:
+            nonlocal rounds
+            rounds = decided.training.rounds
+
+        def on_round(round: int) -> None:
+            self._on_progress(way, None if is_probe else round / rounds)
+
+        # Owners that share the cores or a GPU would seem slower than they are.
+        is_timed = self._request.uplink_mbit and self._first_weights is None
+        self._on_progress(way, None)
+        return run_script(
+            self._script,
+            job,
+            kind=KINDS[way],
+            at_once=1 if is_timed else usable_cores(),
+            evaluations=CURVE_POINTS if self._request.wants_curves and not is_probe else 1,
+            first_weights=self._first_weights,
+            on_begin=on_begin,
+            on_round=on_round,
+        )
+
+    @property
+    def _bytes_per_s(self) -> float:
+        return self._request.uplink_mbit * 1e6 / 8
+
+    def _with_plan(self) -> Job:
+        """Return the job with the plan that daemons would make on this line. A few rounds with and
+        without compression show the size of a message, and gossipd's own work."""
+        job = self._job
+        owners = job.partition.parts
+        if not (job.leaves_plan or job.plan.auto) or not may_have_plan(job) or owners == 1:
+            return job
+        training = self._planned_job.training
+        short = replace(
+            job,
+            training=replace(job.training, rounds=PROBE_ROUNDS, merge="never"),
+            length_keys=None,
+        )
+        whole = self._run("gossipd", replace(short, plan=PlanSettings()), is_probe=True)
+        if not whole.follows_plans or whole.error or self._first_weights is None:
+            return job
+        compressed_job = replace(short, plan=PlanSettings(bits=ENOUGH_BITS))
+        compressed = self._run("gossipd", compressed_job, is_probe=True)
+
+        is_joint = has_joint_model(job, owners)
+        sent_messages = whole.bytes_sent / whole.message_bytes
+        neighbours = max(1.0, sent_messages / whole.rounds[-1].round)
+        workload = Workload(
+            weights=self._first_weights.numel(),
+            whole_bytes=whole.message_bytes,
+            round_steps=training.local_steps,
+            rounds=training.rounds,
+            can_overlap=can_overlap(job),
+            can_span=is_joint,
+        )
+        owner = Owner(
+            steps_s=training.local_steps * self._step_s,
+            work_s=compressed.work_s,
+            rate=self._bytes_per_s / (owners - 1 if is_joint else neighbours),
+            whole_work_s=whole.work_s,
+        )
+        plan = plan_exchange(workload, [owner] * owners)
+        return replace(job, plan=_as_fixed(plan))
+
+    def _estimated_s(self, way: str, outcome: ScriptOutcome) -> float | None:
+        """Estimate a run's time if each owner had this machine and the uplink."""
+        if not self._request.uplink_mbit or outcome.error:
+            return None
+        steps_s = max(outcome.steps) * self._step_s
+        exchanges_s = outcome.bytes_sent / self._bytes_per_s
+        if way != "gossipd":
+            return steps_s + exchanges_s
+        job = outcome.job
+        rounds = max(outcome.steps) / job.training.local_steps
+        exchanges_s += rounds * outcome.work_s
+        overlap = job.plan.overlap or job.training.delay
+        overlapped_s = (math.ceil(rounds / job.plan.rounds) - 1) * overlap * self._step_s
+        return steps_s + max(0.0, exchanges_s - overlapped_s)
+
+
+def _as_fixed(plan: Plan) -> PlanSettings:
+    bits = plan.bits[0] if plan.bits else 0.0
+    return PlanSettings(bits=bits, rounds=plan.rounds, overlap=plan.overlap)
+
+
+def compare(request: Request, on_progress: Callable[[Progress], None]) -> Iterator[Result]:
+    """Yield the result of each way with each seed. Raises LearnerError, SchemaError."""
+    job = job_from_table(request.job, source="the job")
+    for seed in request.seeds:
+
+        def on_share(way: str, share: float | None, seed: int = seed) -> None:
+            on_progress(Progress(way, seed, share))
+
+        comparison = _Comparison(request, replace(job, seed=seed), on_share)
+        for way in WAYS:
+            yield comparison.result_of(way)
+
+
+def main() -> int:
+    """Answer the request on standard input. Returns the exit code."""
+    answers = os.fdopen(os.dup(sys.stdout.fileno()), "w")
+    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # the job's own code may print
+
+    def write(**line: Any) -> None:
+        print(json.dumps(line), file=answers, flush=True)
+
+    def interrupt(_number: int) -> None:
+        raise KeyboardInterrupt
+
+    signals.on_termination(interrupt)
+    request = Request.from_json(sys.stdin.read())
+    try:
+        for result in compare(request, lambda progress: write(progress=asdict(progress))):
+            write(result=asdict(result))
+    except (LearnerError, SchemaError) as error:
+        write(error=str(error))
+        return 1
+    except (KeyboardInterrupt, BrokenPipeError):  # the command has ended
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,305 @@
+"""The owners of a simulated run: each one's script in its process, and its trainer.
+
+Rules kept here:
+- the first owner's script starts alone, so that it is the one to download data and to report a
+  mistake. As a network's founder, it decides the run's length and gives the first weights;
+- no script is told that the run has finished. It is ended instead, so that it saves no model of a
+  trial. Only a script whose own loop ends before the run gets to the code behind that loop;
+- a script that fails ends the run, with its last lines of output.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from gossipd.client import LABORATORY
+from gossipd.parts import PART, SEED
+from gossipd.script.config_values import SET
+from gossipd.script.laboratory import POLL_S, PROPOSAL, SETUP
+from gossipd.script.owner_process import Start
+from gossipd.system.files import remove_tree
+from gossipd.system.processes import exit_reason, may_have_lacked_memory
+from gossipd.system.shared_memory import map_memory
+from learner import seeds
+from learner.data.dataset import Dataset
+from learner.errors import LearnerError
+from learner.job.lengths import leaving_length_open
+from learner.job.settings import Job
+from learner.lab.scripts.pooling import GradientPool
+from learner.lab.scripts.processes import OwnerProcess, common_environment
+from learner.lab.scripts.script import Script
+from learner.script.attachment import NOT_FINITE
+from learner.script.trainer import ScriptTrainer
+from learner.training.evaluation import Evaluation, scored, scoring_of
+from learner.training.local_training import Progress
+
+EXIT_S = 5.0  # for a script that has closed its connection, to print its error
+NO_RECORDS = Dataset(*[torch.empty(0)] * 4, classes=0)  # type: ignore[arg-type, misc]
+NO_EVALUATE = (
+    "the script gives gossipd.attach no `evaluate`, so its models cannot be scored. Write"
+    ' gossipd.attach(…, evaluate=lambda: {"accuracy": …, "loss": …})'
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Proposal:
+    """What the first owner's script says before the run (`gossipd.script.laboratory`)."""
+
+    job: dict[str, Any]
+    uncorrected: str
+    has_samples: bool
+    has_gradients: bool
+    has_single_steps: bool
+
+
+class Owner(ScriptTrainer):
+    """One owner's trainer. `steps` and `step_times_s` are of all its turns so far."""
+
+    def __init__(
+        self, job: Job, number: int, folder: Path, process: OwnerProcess, pool: GradientPool
+    ) -> None:
+        """Wait until the script has attached. Raises LearnerError."""
+        self.number = number
+        self.process = process
+        self.steps = 0
+        self.step_times_s: list[float] = []
+        self.guard_warnings: list[str] = []
+        self._pool = pool
+        self._gradients: Tensor | None = None
+        self._scoring = scoring_of(job, NO_RECORDS)
+        try:
+            super().__init__(
+                job,
+                part=number,
+                path=folder / "control.script",
+                run=folder,
+                known=None,
+                wait=lambda reason: check_running(process, number),
+            )
+        except BaseException:
+            if hasattr(self, "_server"):
+                self.close()
+            raise
+        self._script.warnings.clear()  # they are about a network's partners
+        self.between_steps = self._serve_pool
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the script trains no further."""
+        return self._script.has_ended
+
+    def check_same_model(self, other: Owner) -> None:
+        """Raise LearnerError (layout) unless a network would train both owners' models together."""
+        try:
+            self.model.admit(other._script.hello)
+        except LearnerError as error:
+            finding = str(error).partition(". Start the run's")[0]
+            hint = "All owners must build the same model, with the same frozen weights"
+            raise LearnerError("layout", f"owner {other.number}: {finding}. {hint}") from None
+
+    def run(self, steps: int) -> None:
+        try:
+            super().run(steps)
+        except LearnerError as error:
+            if str(error) == NOT_FINITE:
+                raise LearnerError("model", f"owner {self.number}: {NOT_FINITE}") from None
+            raise self._failure() from error
+        finally:
+            self._pool.end_turn(self.number)
+        if self.guard is not None and (warning := self.guard.take_warning(self._round)):
+            self.guard_warnings.append(str(warning))
+
+    def _serve_pool(self) -> None:
+        if (shared := self._server.take("pool")) is not None:
+            segment = self._server.take_segment()
+            memory = map_memory(segment, shared["size_bytes"])
+            os.close(segment)
+            self._gradients = torch.frombuffer(memory, dtype=torch.float32)
+        if (offer := self._server.take("gradients")) is not None:
+            assert self._gradients is not None
+            is_changed = self._pool.average(
+                self.number,
+                self._gradients,
+                weight=self._script.hello.batch_size or 1,
+                is_step=offer["is_step"],
+            )
+            self._server.send("pooled", changed=is_changed)
+
+    def take_progress(self) -> Progress:
+        progress = super().take_progress()
+        self.steps += progress.steps
+        if progress.step_s:
+            self.step_times_s.append(progress.step_s)
+        return progress
+
+    def evaluate(self, data: Dataset = NO_RECORDS, *, keeps: bool = False) -> list[Evaluation]:
+        """Return what the script's `evaluate` gives, with the metrics of its outputs."""
+        evaluations = super().evaluate(data)
+        if not evaluations:
+            raise self._failure()
+        evaluation = scored(evaluations[0], self._scoring, NO_RECORDS)
+        return [replace(evaluation, predictions=None)]
+
+    def _failure(self) -> LearnerError:
+        """Explain why the script does not answer."""
+        return _failure_of(self.process, self.number, wait_s=EXIT_S)
+
+
+def check_running(process: OwnerProcess, number: int) -> None:
+    """Raise LearnerError (script) if a script that has not attached yet has ended."""
+    if process.exit_code() == 0:
+        hint = "It must call gossipd.attach, without alone=True (gossipd manual scripts)"
+        raise LearnerError("script", f"the script has ended without training together. {hint}")
+    if process.exit_code() is not None:
+        raise _failure_of(process, number)
+
+
+def _failure_of(process: OwnerProcess, number: int, *, wait_s: float = 0.0) -> LearnerError:
+    code = process.exit_code(wait_s)
+    finding = f"the script of owner {number} has left its run, or does not answer"
+    if code:
+        finding = f"the script of owner {number} has failed ({exit_reason(code)})"
+    if code and may_have_lacked_memory(code):
+        finding += "; if memory was short, take fewer owners"
+    output = process.last_output()
+    return LearnerError("script", f"{finding}:\n{output}" if output else finding)
+
+
+@dataclass(frozen=True, slots=True)
+class Owners:
+    """All owners of a run of `job`. `executor` has threads for those that work at the same time."""
+
+    job: Job
+    trainers: list[Owner]
+    executor: ThreadPoolExecutor
+    pool: GradientPool
+
+    def evaluate(self, numbers: Sequence[int]) -> list[Evaluation]:
+        """Let these owners evaluate their models. Raises LearnerError (script)."""
+        return list(self.executor.map(lambda number: self.trainers[number].evaluate()[0], numbers))
+
+    def put(self, model: Tensor, numbers: Sequence[int] = ()) -> None:
+        """Give these owners, or all, a model of float32 [1, d] in place of their own."""
+        for number in numbers or range(len(self.trainers)):
+            self.trainers[number].put(model)
+            self.trainers[number].reset_optimizer()
+
+
+@contextmanager
+def open_owners(
+    script: Script,
+    written: Job,
+    decide: Callable[[Proposal], Job],
+    *,
+    pools: bool = False,
+    threads: int = 1,
+    at_once: int = 1,
+) -> Iterator[Owners]:
+    """Start the script for each part of the job as it was `written`, and end them all after the
+    block. `decide` returns the job that is run. `at_once` owners work at a time, each with so many
+    `threads`; but all do if the run `pools` gradients. Raises LearnerError."""
+    count = written.partition.parts
+    pool = GradientPool()
+    with ExitStack() as stack:
+        folder = Path(tempfile.mkdtemp(prefix="gossipd-lab-"))
+        stack.callback(remove_tree, folder, ignore_errors=True)
+        starter = _Starter(script, written, folder, pools=pools, threads=threads)
+        stack.callback(starter.close)
+        starting = stack.enter_context(ThreadPoolExecutor(at_once))
+        working = stack.enter_context(ThreadPoolExecutor(count if pools else at_once))
+        stack.callback(starter.kill)  # first, because the threads wait for the scripts
+
+        first_process = starter.start(0)
+        job = decide(starter.await_proposal(first_process))
+        first = starter.attach(job, 0, first_process, pool)
+        if not first.evaluates:
+            raise LearnerError("script", NO_EVALUATE)
+
+        def start_other(number: int) -> Owner:
+            return starter.attach(job, number, starter.start(number), pool)
+
+        others = list(starting.map(start_other, range(1, count)))
+        for other in others:
+            first.check_same_model(other)
+        owners = Owners(job, [first, *others], working, pool)
+        owners.put(first.x)
+        yield owners
+
+
+class _Starter:
+    """Starts the owners of one run, from several threads, and keeps all that it has to end."""
+
+    def __init__(
+        self, script: Script, written: Job, folder: Path, *, pools: bool, threads: int
+    ) -> None:
+        job_table = leaving_length_open(json.loads(written.to_json()), written)
+        self._setup = json.dumps({"job": job_table, "pools": pools})
+        self._script = script
+        self._job = written
+        self._folder = folder
+        self._environment = common_environment(threads)
+        self._processes: list[OwnerProcess] = []
+        self._trainers: list[Owner] = []
+        self._lock = threading.Lock()
+        self._is_killed = False
+
+    def start(self, number: int) -> OwnerProcess:
+        folder = self._folder / str(number)
+        folder.mkdir()
+        (folder / SETUP).write_text(self._setup, "utf-8")
+        variables = {
+            LABORATORY: str(folder),
+            PART: f"{number + 1}/{self._job.partition.parts}",
+            SEED: str(self._job.seed),
+            SET: json.dumps(self._script.config),
+        }
+        start = Start(
+            self._script.words,
+            str(Path(self._script.directory).absolute()),
+            self._environment | variables,
+            str(folder / "script.log"),
+            seeds.integer(self._job.seed, number, "script"),
+        )
+        with self._lock:
+            if self._is_killed:
+                raise LearnerError("script", "the run has ended")
+            self._processes.append(OwnerProcess(start, self._environment))
+            return self._processes[-1]
+
+    def await_proposal(self, process: OwnerProcess) -> Proposal:
+        path = self._folder / "0" / PROPOSAL
+        while not path.exists():
+            check_running(process, 0)
+            time.sleep(POLL_S)
+        return Proposal(**json.loads(path.read_bytes()))
+
+    def attach(self, job: Job, number: int, process: OwnerProcess, pool: GradientPool) -> Owner:
+        trainer = Owner(job, number, self._folder / str(number), process, pool)
+        self._trainers.append(trainer)
+        return trainer
+
+    def kill(self) -> None:
+        with self._lock:
+            self._is_killed = True
+        for process in self._processes:
+            process.kill()
+
+    def close(self) -> None:
+        for trainer in self._trainers:
+            trainer.close()
+        for process in self._processes:
+            with suppress(LearnerError):
+                process.exit_code(EXIT_S)

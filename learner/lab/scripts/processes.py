@@ -1,0 +1,172 @@
+"""Start and end the processes of a script's simulated owners (`gossipd.script.owner_process`).
+
+On Linux they are forks of one server, which stays for this process's next run of the same script.
+macOS cannot safely fork PyTorch, and Windows cannot fork at all, so there each starts afresh.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import json
+import os
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from gossipd.script.owner_process import MODULE, Start
+from gossipd.system import processes
+from learner.errors import LearnerError
+
+SHOWN_LINES = 40  # enough for a traceback through PyTorch
+SHOWN_BYTES = 1 << 16
+POLL_S = 0.01
+
+
+class _ForkServer:
+    """The server for one command. Several threads may use it."""
+
+    def __init__(self, start: Start, environment: dict[str, str]) -> None:
+        self.key = _key_of(start, environment)
+        self._lock = threading.Lock()
+        self._process = processes.start(
+            [sys.executable, "-P", "-m", MODULE, "serve", *_program_of(start)],
+            processes.Kind.APART,
+            cwd=start.directory,
+            env=environment,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+        )
+        atexit.register(self.close)
+
+    @property
+    def has_ended(self) -> bool:
+        return self._process.poll() is not None
+
+    def ask(self, **request: Any) -> Any:
+        """Return the answer to a request. Raises LearnerError (script) if the server has ended."""
+        requests = self._process.stdin
+        answers = self._process.stdout
+        assert requests is not None
+        assert answers is not None
+        with self._lock, contextlib.suppress(OSError, ValueError):
+            requests.write(json.dumps(request).encode() + b"\n")
+            requests.flush()
+            return json.loads(answers.readline())
+        reason = processes.exit_reason(self._process.wait())
+        raise LearnerError("script", f"the process that starts the scripts has ended ({reason})")
+
+    def close(self) -> None:
+        atexit.unregister(self.close)
+        self._process.kill()
+        with contextlib.suppress(OSError), self._process:  # it closes the pipes, and waits
+            pass
+
+
+def _program_of(start: Start) -> Sequence[str]:
+    """Return the words of its command without the arguments."""
+    return start.words[:2] if start.words[0] == "-m" else start.words[:1]
+
+
+def _key_of(start: Start, environment: dict[str, str]) -> str:
+    return json.dumps([_program_of(start), start.directory, environment], sort_keys=True)
+
+
+_server: _ForkServer | None = None
+_server_lock = threading.Lock()
+
+
+def _server_for(start: Start, environment: dict[str, str]) -> _ForkServer:
+    global _server
+    with _server_lock:
+        if _server is None or _server.has_ended or _server.key != _key_of(start, environment):
+            if _server is not None:
+                _server.close()
+            _server = _ForkServer(start, environment)
+        return _server
+
+
+def common_environment(threads: int) -> dict[str, str]:
+    """Return the variables of all owners, without those for the user's own daemon."""
+    inherited = {
+        name: value for name, value in os.environ.items() if not name.startswith("GOSSIPD_")
+    }
+    return inherited | {
+        "OMP_NUM_THREADS": str(threads),
+        "PYTHONUNBUFFERED": "1",  # or a log would have the traceback before the prints
+        "PYTORCH_NVML_BASED_CUDA_CHECK": "1",  # or torch.cuda.is_available would rule out forks
+    }
+
+
+class OwnerProcess:
+    """A running script, with all processes that it starts."""
+
+    def __init__(self, start: Start, common: dict[str, str]) -> None:
+        """`common` is the part of its environment that all owners have. Raises LearnerError
+        (script)."""
+        self._log = Path(start.log)
+        self._exit_code: int | None = None
+        self._lock = threading.Lock()
+        self._poll: Callable[[], int | None]
+        try:
+            if processes.CAN_FORK:
+                self._pid = self._fork(start, common)
+            else:
+                self._pid = self._start_afresh(start)
+            self._tree = processes.ProcessTree(self._pid)
+        except OSError as error:
+            raise LearnerError("script", f"cannot start the script: {error}") from None
+
+    def _fork(self, start: Start, common: dict[str, str]) -> int:
+        server = _server_for(start, common)
+        pid: int = server.ask(start=asdict(start))
+        self._poll = lambda: server.ask(poll=pid)
+        return pid
+
+    def _start_afresh(self, start: Start) -> int:
+        with processes.open_log(self._log) as log:
+            process = processes.start(
+                start.command(),
+                processes.Kind.TREE,
+                cwd=start.directory,
+                env=start.environment,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
+        self._poll = process.poll
+        return process.pid
+
+    def exit_code(self, wait_s: float = 0.0) -> int | None:
+        """Return None if it still runs after `wait_s`. Raises LearnerError (script)."""
+        deadline = time.monotonic() + wait_s
+        while True:
+            with self._lock:
+                if self._exit_code is None:
+                    self._exit_code = self._poll()
+            if self._exit_code is not None or time.monotonic() >= deadline:
+                return self._exit_code
+            time.sleep(POLL_S)
+
+    def kill(self) -> None:
+        """End all its processes at once, without waiting for that."""
+        self._tree.kill()
+        with contextlib.suppress(LearnerError):  # without the server, it ends by itself
+            if self.exit_code() is None:  # a new fork has no process group yet
+                processes.kill(self._pid)
+
+    def output(self) -> list[str]:
+        """Return all lines that it has printed."""
+        with contextlib.suppress(OSError):
+            return self._log.read_text("utf-8", errors="replace").splitlines()
+        return []
+
+    def last_output(self) -> str:
+        """Return the end of its output."""
+        return "\n".join(self.output()[-SHOWN_LINES:])[-SHOWN_BYTES:]

@@ -1,0 +1,292 @@
+"""Run a job whose owners train with a script, or one of its baselines.
+
+| kind | what the owners do |
+|---|---|
+| gossip | as on a network: the job's algorithm or the default one, its guard, and the merge |
+| local | each trains alone |
+| federated | FedAvg, weighted by `samples`. Each script keeps its optimizer's state |
+| centralized | they average their gradients in every step (`pooling`) |
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import statistics
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+
+import torch
+from torch import Tensor
+
+from learner.errors import LearnerError
+from learner.job.defaults import PLAIN, ScriptTraits, choose, open_keys
+from learner.job.sections.plan import PlanSettings
+from learner.job.settings import Algorithm, Gossip, Job, Robust
+from learner.job.wires import chosen, with_wire
+from learner.lab.conditions import Conditions
+from learner.lab.federated import Federated, Federation
+from learner.lab.liars import Liars
+from learner.lab.rounds import Lockstep
+from learner.lab.run import Outcome, Peers, check_kind, complete, mixing_peers, torch_threads
+from learner.lab.scripts.owners import NO_RECORDS, Owners, Proposal, open_owners
+from learner.lab.scripts.script import Script, check_script
+from learner.lab.weights import Weights
+from learner.training.evaluation import Evaluation, mean_of
+
+BYTES_PER_WEIGHT = 4
+MAX_NOTES = 5  # of the scripts' own warnings
+PREFIX = "gossipd: "  # of those
+ROUTINE = ("waiting: ", "this script has ended in round")
+NO_SINGLE_STEPS = "a Flower client trains a whole round at once, so its gradients cannot be pooled"
+NO_GRADIENTS = "the script takes its steps without a backward pass or an optimizer of PyTorch"
+
+
+class CannotPool(LearnerError):
+    """A script has no pooled baseline."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__("job", reason)
+
+
+@dataclass(slots=True)
+class ScriptOutcome(Outcome):
+    """Its `job` has the script's length, and the algorithm that gossipd has chosen. Its `metrics`
+    are means over the owners, and `warning` has all `notes`.
+
+    `steps` has each owner's. `step_s` is the slowest owner's usual step, and `work_s` the CPU time
+    that gossipd needs for one owner's round. `message_bytes` is the size of the last whole
+    message. `first_weights` is float32 [1, d]."""
+
+    steps: list[int] = field(default_factory=list)
+    step_s: float = 0.0
+    work_s: float = 0.0
+    message_bytes: int = 0
+    follows_plans: bool = False
+    first_weights: Tensor | None = None
+    notes: list[str] = field(default_factory=list)
+
+
+def run_script(
+    script: Script,
+    job: Job,
+    *,
+    kind: str = "gossip",
+    conditions: Conditions = Conditions(),  # noqa: B008 (frozen)
+    federation: Federation = Federation(),  # noqa: B008 (frozen)
+    liars: Liars = Liars(),  # noqa: B008 (frozen)
+    threads: int = 1,
+    at_once: int = 1,
+    snapshots: int = 0,
+    evaluations: int = 0,
+    first_weights: Tensor | None = None,
+    on_begin: Callable[[Job], None] = lambda job: None,
+    on_round: Callable[[int], None] = lambda round: None,
+) -> ScriptOutcome:
+    """Do `learner.lab.run` with `job.partition.parts` processes of a script.
+
+    `at_once` owners compute at the same time, which changes no result. With `evaluations`, they
+    evaluate only about so many times. `first_weights` replace those of the first owner. `on_begin`
+    gets the job with its length. Raises LearnerError for a job or a script that cannot run."""
+    _check_run(script, job, kind, conditions, liars)
+    began = time.perf_counter()
+    notes: list[str] = []
+
+    def decide(proposal: Proposal) -> Job:
+        decided = _job_for(kind, job, script, proposal, notes)
+        if evaluations:
+            every = math.ceil(decided.training.rounds / evaluations)
+            decided = replace(decided, training=replace(decided.training, evaluate_every=every))
+        return decided
+
+    pools = kind == "centralized"
+    with (
+        torch_threads(threads),
+        open_owners(script, job, decide, pools=pools, threads=threads, at_once=at_once) as owners,
+    ):
+        if first_weights is not None:
+            owners.put(first_weights)
+        outcome = ScriptOutcome(owners.job, kind, threads=threads, notes=notes)
+        outcome.first_weights = owners.trainers[0].x.clone()
+        on_begin(owners.job)
+        peers = _peers(owners, kind, conditions, federation, liars)
+        cpu_before_s = time.process_time()
+        complete(peers, outcome, snapshots, on_round, is_over=lambda: _have_ended(owners, peers))
+        outcome.work_s = (time.process_time() - cpu_before_s) / len(owners.trainers) / peers.round
+        outcome.models = peers.x.clone()
+        _summarize(outcome, owners, peers)
+    outcome.seconds = time.perf_counter() - began
+    return outcome
+
+
+def _check_run(script: Script, job: Job, kind: str, conditions: Conditions, liars: Liars) -> None:
+    """Refuse what can be refused before any script starts."""
+    check_kind(kind)
+    conditions.check(job.partition.parts)
+    liars.check(job.partition.parts)
+    if problems := check_script(script, job, "job"):
+        raise LearnerError("job", "\n".join(map(str, problems)))
+    if liars.flip_labels:
+        raise LearnerError(
+            "job",
+            "liars.attack: LabelFlipping cannot reach a script's labels. Take another attack, or"
+            " let the script flip them for some values of gossipd.part()",
+        )
+
+
+def _job_for(kind: str, written: Job, script: Script, proposal: Proposal, notes: list[str]) -> Job:
+    """Return the job that the owners run, and add to `notes` how it differs from the usual one."""
+    length = proposal.job["training"]
+    training = replace(written.training, rounds=length["rounds"], local_steps=length["local_steps"])
+    job = replace(written, training=training)
+    if kind == "gossip":
+        return _as_on_a_network(job, script, proposal, notes)
+
+    training = replace(training, guard=False, delay=0, merge="never")
+    if kind == "centralized" and not proposal.has_single_steps:
+        raise CannotPool(NO_SINGLE_STEPS)
+    if kind == "centralized" and not proposal.has_gradients:
+        notes.append("the model is not PyTorch's, so pooling averages its weights after each step")
+        training = replace(
+            training,
+            rounds=training.rounds * training.local_steps,
+            local_steps=1,
+            evaluate_every=max(1, training.evaluate_every) * training.local_steps,
+        )
+    return replace(
+        job,
+        training=training,
+        algorithm=Algorithm(name=PLAIN),
+        gossip=Gossip(topology="complete"),
+        robust=Robust(),
+        plan=PlanSettings(),
+    )
+
+
+def _as_on_a_network(job: Job, script: Script, proposal: Proposal, notes: list[str]) -> Job:
+    """Give a job the defaults that daemons give it."""
+    keys = script.open_keys or open_keys(job)
+    weighting = proposal.job["algorithm"].get("weighting", "equal")  # a Flower client sets it
+    if weighting != job.algorithm.weighting:
+        job = replace(job, algorithm=replace(job.algorithm, weighting=weighting))
+        keys = tuple(key for key in keys if key != "weighting")
+    if keys:
+        traits = ScriptTraits(proposal.uncorrected, proposal.has_samples)
+        job, reason = choose(job, keys, script=traits)
+        if reason:
+            notes.append(f"the algorithm is {job.algorithm.name}, not scaffold: {reason}")
+    training = replace(job.training, merge=job.training.merge or "end")
+    return with_wire(replace(job, training=training), chosen(job).wire)
+
+
+def _peers(
+    owners: Owners, kind: str, conditions: Conditions, federation: Federation, liars: Liars
+) -> Lockstep | Federated:
+    # Only their lengths count.
+    parts = [torch.zeros(1).expand(trainer.samples[0]) for trainer in owners.trainers]
+    peers: Peers
+    if kind == "federated":
+        peers = _FederatedScripts(owners, parts, federation, liars)
+    elif kind == "centralized":
+        peers = _PooledScripts(owners, parts)
+    else:
+        peers = mixing_peers(
+            owners.job,
+            NO_RECORDS,
+            parts,
+            kind=kind,
+            conditions=conditions,
+            liars=liars,
+            trainers=owners.trainers,
+        )
+    assert isinstance(peers, Lockstep | Federated)
+    peers.for_each = owners.executor.map
+    return peers
+
+
+class _FederatedScripts(Federated):
+    """The server's model is scored by all owners."""
+
+    def __init__(
+        self, owners: Owners, parts: Sequence[Tensor], federation: Federation, liars: Liars
+    ) -> None:
+        super().__init__(
+            owners.job,
+            NO_RECORDS,
+            parts,
+            federation=federation,
+            liars=liars,
+            trainers=owners.trainers,
+        )
+        self._owners = owners
+
+    def evaluate(self, *, keeps: bool = False) -> list[Evaluation]:
+        self._owners.put(self.model)
+        return [mean_of(self._owners.evaluate(range(self.count)))]
+
+
+class _PooledScripts(Lockstep):
+    """Their weights stay equal by their gradients. The rounds average BatchNorm's statistics."""
+
+    def __init__(self, owners: Owners, parts: Sequence[Tensor]) -> None:
+        super().__init__(
+            owners.job,
+            NO_RECORDS,
+            parts,
+            weights=Weights(owners.job, len(parts), seed=str(owners.job.seed)),
+            conditions=Conditions(),
+            trainers=owners.trainers,
+        )
+        self._pool = owners.pool
+
+    def step(self) -> None:
+        self._pool.begin_round(self.present)
+        super().step()
+        if not self._pool.means and self._job.training.local_steps > 1:
+            raise CannotPool(NO_GRADIENTS)
+
+
+def _have_ended(owners: Owners, peers: Lockstep | Federated) -> bool:
+    numbers = peers.present if isinstance(peers, Lockstep) else range(peers.count)
+    return all(owners.trainers[number].has_ended for number in numbers)
+
+
+def _summarize(outcome: ScriptOutcome, owners: Owners, peers: Lockstep | Federated) -> None:
+    trainers = owners.trainers
+    outcome.steps = [trainer.steps for trainer in trainers]
+    step_times_s = [trainer.step_times_s or [0.0] for trainer in trainers]
+    outcome.step_s = max(map(statistics.median, step_times_s))
+    outcome.follows_plans = all(trainer.follows_plans for trainer in trainers)
+    model_bytes = BYTES_PER_WEIGHT * trainers[0].layout.dimension
+    if outcome.kind == "centralized":
+        outcome.models_sent = max(outcome.steps)
+    if isinstance(peers, Lockstep) and outcome.kind != "centralized":
+        outcome.bytes_sent = max(peers.bytes_sent)
+        outcome.message_bytes = peers.message_bytes
+    else:  # as a server's client
+        outcome.bytes_sent = outcome.models_sent * model_bytes
+    if not outcome.error:
+        outcome.metrics = outcome.rounds[-1].metrics
+        outcome.main = _main_metric(outcome.metrics, outcome.job)
+    outcome.notes += _warnings_of(owners)
+    outcome.warning = "; ".join(outcome.notes)
+
+
+def _main_metric(metrics: dict[str, float], job: Job) -> str:
+    """Name the metric that the job chooses models by, the accuracy, or the script's own first."""
+    candidates = (job.training.best_by.removeprefix("-"), *metrics)
+    return next((name for name in candidates if name in metrics and name != "loss"), "loss")
+
+
+def _warnings_of(owners: Owners) -> list[str]:
+    """Collect what gossipd has told the scripts' owners, who see none of their output."""
+    warnings: dict[str, None] = {}
+    for trainer in owners.trainers:
+        for line in trainer.process.output():
+            text = line.removeprefix(PREFIX)
+            if line.startswith(PREFIX) and not text.startswith(ROUTINE):
+                warnings[text] = None
+        if trainer.guard_warnings:
+            warnings[f"owner {trainer.number}: {trainer.guard_warnings[0]}"] = None
+    return list(itertools.islice(warnings, MAX_NOTES))

@@ -1,0 +1,128 @@
+"""Which script a run trains, and which jobs the laboratory can run with it. No torch."""
+
+from __future__ import annotations
+
+import ast
+import hashlib
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from learner.errors import LearnerError
+from learner.job.settings import Job
+from learner.schema import Problem, setting
+
+FLOWER_PROJECT = "pyproject.toml"
+WITH_DAEMONS = "run it with real daemons: gossipd local JOB.toml --train COMMAND"
+BY_CONFIG = "the script decides that; declare it with gossipd.config, and set script.config.KEY"
+
+
+@dataclass(frozen=True, slots=True)
+class ScriptSettings:
+    """The section `script` of an experiment."""
+
+    file: str = setting("", "a training script or a Flower app's folder, relative to this file")
+    arguments: tuple[str, ...] = setting((), "the script's command line")
+    config: dict[str, Any] = setting({}, "values for keys of its gossipd.config, as with --set")
+
+
+@dataclass(frozen=True, slots=True)
+class Script:
+    """A training script or a Flower app's folder, with its command line. It runs in `directory`,
+    to which `file` is relative. `config` is as with --set.
+
+    `open_keys` are those of [algorithm] that the job leaves to gossipd. They are here because a
+    stored job has values for all keys."""
+
+    file: str
+    arguments: tuple[str, ...] = ()
+    config: dict[str, Any] = field(default_factory=dict)
+    directory: str = "."
+    open_keys: tuple[str, ...] = ()
+
+    @classmethod
+    def from_table(cls, table: dict[str, Any]) -> Script:
+        """Invert `dataclasses.asdict`, also after JSON."""
+        script = cls(**table)
+        return replace(script, arguments=tuple(script.arguments), open_keys=tuple(script.open_keys))
+
+    @property
+    def path(self) -> Path:
+        """Where it is."""
+        return Path(self.directory, self.file)
+
+    @property
+    def words(self) -> tuple[str, ...]:
+        """What follows `python` in its command."""
+        program = ("-m", "gossipd.flower") if self.path.is_dir() else ()
+        return (*program, self.file, *self.arguments)
+
+    def digest(self) -> str:
+        """Hash its code, with the modules beside it that it imports. Raises LearnerError (job)."""
+        digest = hashlib.blake2b(digest_size=16)
+        try:
+            for path in sorted(self._code_files()):
+                digest.update(path.read_bytes())
+        except OSError as error:
+            raise LearnerError("job", f"cannot read {error.filename}: {error.strerror}") from None
+        return digest.hexdigest()
+
+    def _code_files(self) -> set[Path]:
+        if self.path.is_dir():
+            modules = [*self.path.glob("*.py"), *self.path.glob("[!.]*/*.py")]
+            return {self.path / FLOWER_PROJECT, *modules}
+        files = {self.path}
+        unread = [self.path]
+        while unread:
+            for name in _imported_packages(unread.pop()):
+                package = self.path.parent / name
+                modules = [*self.path.parent.glob(f"{name}.py"), *package.rglob("*.py")]
+                unread += set(modules) - files
+                files.update(modules)
+        return files
+
+
+def _imported_packages(file: Path) -> Iterator[str]:
+    try:
+        tree = ast.parse(file.read_bytes())
+    except (SyntaxError, ValueError):  # the run reports that
+        return
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            yield from (alias.name.partition(".")[0] for alias in node.names)
+        elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
+            yield node.module.partition(".")[0]
+
+
+def check_script(script: Script, job: Job, source: str) -> list[Problem]:
+    """List what the laboratory cannot simulate with a script, and what would have no effect."""
+    problems = []
+    if not (script.path.is_file() or (script.path / FLOWER_PROJECT).is_file()):
+        message = f"there is no script or Flower app {script.path}"
+        problems.append(Problem(source, "script.file", message, "check the path"))
+    if not job.trains_script:
+        problems.append(Problem(source, "model.name", "does not go with a script", "leave it out"))
+
+    training = job.training
+    needs_daemons = {
+        "training.mode": training.mode != "sync",
+        "training.round_s": training.round_s > 0,
+        "privacy.mechanism": job.privacy.active,
+        "privacy.secure_aggregation": job.privacy.secure_aggregation,
+    }
+    for key, applies in needs_daemons.items():
+        if applies:
+            problems.append(Problem(source, key, "is not simulated with a script", WITH_DAEMONS))
+
+    default = Job()
+    unsplit = replace(default.partition, parts=job.partition.parts)
+    is_ignored = {
+        "optimizer": job.optimizer != default.optimizer,
+        "training.batch_size": training.batch_size != default.training.batch_size,
+        "partition": job.partition not in (unsplit, replace(unsplit, kind="none")),
+    }
+    for key, applies in is_ignored.items():
+        if applies:
+            problems.append(Problem(source, key, "would have no effect", BY_CONFIG))
+    return problems

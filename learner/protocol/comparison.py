@@ -1,0 +1,63 @@
+"""What `gossipd local --compare` and the laboratory's process tell each other, as JSON."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+PROGRAM = "learner.lab.scripts.comparison"
+WAYS = ("alone", "fedavg", "gossipd", "pooled")  # in the order in which they run
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """Compare the ways of a script or a Flower app in `file`, with the `job` as it was written.
+    `config` has the values of --set. `uplink_mbit` is each owner's, or 0."""
+
+    file: str
+    arguments: tuple[str, ...]
+    config: dict[str, str]
+    job: dict[str, Any]
+    seeds: tuple[int, ...]
+    uplink_mbit: float = 0.0
+    wants_curves: bool = False
+
+    @classmethod
+    def from_json(cls, text: str) -> Request:
+        """Invert `json.dumps(asdict(request))`."""
+        request = cls(**json.loads(text))
+        return replace(request, arguments=tuple(request.arguments), seeds=tuple(request.seeds))
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """The `share` of a run's rounds that are done; None while it starts."""
+
+    way: str
+    seed: int
+    share: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """One way's run. `metrics` are means over the owners, and empty after a `failure`.
+
+    `steps` has each owner's, and `bytes_sent` the most that one has sent. `plan` is a job's [plan].
+    `step_s` is the time of a step, and `estimated_s` that of the run with the request's uplink.
+    `curve` has the metrics after so many steps."""
+
+    way: str
+    seed: int
+    metrics: dict[str, float] = field(default_factory=dict)
+    main_metric: str = ""
+    failure: str = ""
+    algorithm: str = ""
+    local_steps: int = 0
+    steps: list[int] = field(default_factory=list)
+    bytes_sent: int = 0
+    plan: dict[str, Any] = field(default_factory=dict)
+    step_s: float = 0.0
+    estimated_s: float | None = None
+    curve: list[tuple[int, dict[str, float]]] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
