@@ -1,8 +1,8 @@
-"""The process that `gossipd.start` creates: a daemon that ends with the program that started it.
+"""A daemon in the background (`gossipd.daemon_process`), which may end with its parent.
 
 Standard input has a JSON object with the `flags` of `gossipd start`, the control `socket`, and the
-process id of the `parent` (null for a detached daemon). The argument is the data directory, only so
-that `ps` tells daemons apart.
+process id of the `parent` (null if it does not watch that). The argument is the data directory,
+only so that `ps` tells daemons apart.
 """
 
 from __future__ import annotations

@@ -1,20 +1,15 @@
 """Start a daemon from a Python program or a notebook.
 
 Rules kept here:
-- the daemon has its own session, so Ctrl-C and an interrupted cell do not reach it;
-- it ends with the program, however that ends (`cli.child`), unless it is detached;
-- its flags pass through a pipe. Other users could read a ticket on its command line, and a job's
-  code could read it in the environment;
+- the daemon ends with the program, however that ends, unless it is detached;
 - only the process that has started a daemon stops it, and a `with` block only stops a daemon that
-  did not run before;
-- a start that fails or is interrupted leaves no process.
+  did not run before.
 """
 
 from __future__ import annotations
 
 import atexit
 import contextlib
-import json
 import logging
 import os
 import subprocess
@@ -23,7 +18,7 @@ import warnings
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import BinaryIO, Self
+from typing import Self
 
 from gossipd.client import (
     REFUSED,
@@ -37,21 +32,14 @@ from gossipd.client import (
     locate,
 )
 from gossipd.daemon import Daemon
-from gossipd.launch import module_command
+from gossipd.daemon_process import POLL_S, Lifetime, LogWarning, start_daemon
 from gossipd.messages import Message
 from gossipd.system import processes
-from gossipd.system.private import make_private_folder, open_private
 
 log = logging.getLogger("gossipd")
 
-LOG_NAME = "daemon.log"  # the daemon limits the size of this file
-# A daemon waits a minute for readers of its directory, and one for a ticket's issuer. Then it ends
-# with a reason, which is worth waiting for.
-START_S = 180.0
 STOP_S = 60.0  # enough to save a large model
 ENDING_S = 2.0  # from the end of its control API to that of its process
-POLL_S = 0.02  # a small part of the fastest start
-SHOWN_LINES = 20  # of the log of a failed start: enough for a traceback
 
 
 @dataclass(frozen=True, slots=True)
@@ -218,13 +206,6 @@ def ask_to_stop(pid: int, target: Target) -> bool:
     return False
 
 
-def open_log(path: Path) -> BinaryIO:
-    """Open the file for a new daemon's output, and make its data directory. Raises OSError."""
-    make_private_folder(path.parent)
-    os.close(open_private(path, os.O_WRONLY | os.O_CREAT))
-    return processes.open_log(path)
-
-
 def _reuse(target: Target, flags: Sequence[str], tickets: Sequence[str]) -> StartedDaemon:
     """Return the daemon that runs already, as when a cell is run again."""
     folder = target.socket_path.parent
@@ -246,77 +227,19 @@ def _reuse(target: Target, flags: Sequence[str], tickets: Sequence[str]) -> Star
 def _launch(target: Target, flags: Sequence[str], *, detach: bool) -> subprocess.Popen[bytes]:
     """Start the process, and wait until it is ready. Raises ControlError."""
     folder = target.socket_path.parent
-    log_file = folder / LOG_NAME
     environment = {**os.environ, "GOSSIPD_CONTROL_SOCKET": str(target.socket_path)}
     environment.pop("GOSSIPD_SOCKET", None)
-    request = {
-        "flags": ["--log-format=text", *flags, "--json", f"--data-dir={folder}"],
-        "socket": str(target.socket_path),
-        "parent": None if detach else os.getpid(),
-    }
-    try:
-        output = open_log(log_file)
-    except OSError as error:
-        message = Message(f"cannot write {log_file}: {error.strerror}", "name another data_dir")
-        raise ControlError(REFUSED, message) from None
-    with output:
-        offset = output.tell()
-        process = processes.start(
-            [*module_command("cli.child"), str(folder)],
-            stdin=subprocess.PIPE,
-            stdout=output,
-            stderr=output,
-            env=environment,
-            kind=processes.Kind.DETACHED if detach else processes.Kind.APART,
-        )
-    assert process.stdin is not None
-    try:
-        with contextlib.suppress(OSError), process.stdin:  # then its log has the reason
-            process.stdin.write(json.dumps(request).encode())
-        _await_ready(process, log_file, offset)
-    except BaseException:
-        process.kill()  # it has nothing to save yet
-        process.wait()
-        raise
-    return process
 
+    def log_warnings(new_warnings: list[LogWarning]) -> None:
+        for warning in new_warnings:
+            log.warning("%s", warning)
 
-def _await_ready(process: subprocess.Popen[bytes], log_file: Path, offset: int) -> None:
-    """Read the log from `offset` until the daemon is ready, and pass its warnings on.
-
-    Its socket answers earlier, before the job is posted. Raises ControlError."""
-    deadline = time.monotonic() + START_S
-    lines: list[str] = []
-    while True:
-        exit_code = process.poll()
-        with log_file.open("rb") as file:
-            if file.seek(0, os.SEEK_END) < offset:  # the daemon has shortened it
-                offset = 0
-            file.seek(offset)
-            complete = [line for line in file if line.endswith(b"\n")]
-        for raw in complete:
-            offset += len(raw)
-            line = raw.decode(errors="replace").rstrip()
-            if _announces(line, process.pid):
-                return
-            if warning := line.partition(" WARNING ")[2]:
-                log.warning("%s", warning)
-            elif " INFO " not in line:
-                lines.append(line.removeprefix("gossipd: "))
-        if exit_code is not None:
-            reason = "\n".join(lines[-SHOWN_LINES:])
-            unexplained = f"the daemon has ended with code {exit_code}; see {log_file}"
-            raise ControlError(USAGE if exit_code == USAGE else REFUSED, reason or unexplained)
-        if time.monotonic() > deadline:
-            message = Message(f"the daemon was not ready within {START_S:g} s", f"see {log_file}")
-            raise ControlError(TIMED_OUT, message)
-        time.sleep(POLL_S)
-
-
-def _announces(line: str, pid: int) -> bool:
-    """Check whether a line is the output of `gossipd start --json` in this process."""
-    try:
-        facts = json.loads(line)
-    except ValueError:
-        return False
-    return isinstance(facts, dict) and facts.get("pid") == pid
+    started = start_daemon(
+        folder,
+        [*flags, f"--data-dir={folder}"],
+        Lifetime.DETACHED if detach else Lifetime.WITH_PARENT,
+        socket_path=target.socket_path,
+        environment=environment,
+        on_waiting=log_warnings,
+    )
+    return started.process

@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Iterator
 
-from cli.launcher.daemon_warnings import LogReader, warning_of
+from cli.launcher.daemon_warnings import logged_warnings, warning_of
 from cli.launcher.display import Display, Progress
 from cli.launcher.partners import Partners
 from cli.tables import number, size
@@ -18,6 +18,7 @@ from gossipd.api.events import WARNINGS, Event
 from gossipd.api.training import TimeUse, TrainStatus
 from gossipd.client import UNREACHABLE, ControlError, Target
 from gossipd.daemon import Daemon
+from gossipd.daemon_process import DaemonLog
 from gossipd.quantities import plan_in_words
 
 BAR_POLL_S = 0.5
@@ -32,7 +33,7 @@ RUN_BOUNDARIES = ("starting", "finished", "finished alone")  # states
 
 
 @contextlib.contextmanager
-def watching(target: Target, display: Display, log: LogReader | None) -> Iterator[None]:
+def watching(target: Target, display: Display, log: DaemonLog | None) -> Iterator[None]:
     """Show what the daemon does during the block. `log` is that of a daemon which the launcher has
     started; of any other, earlier events are left out. Raises ControlError."""
     watcher = Watcher(Daemon(target._replace(timeout_s=CALL_TIMEOUT_S)), display, log)
@@ -58,7 +59,7 @@ def watching(target: Target, display: Display, log: LogReader | None) -> Iterato
 class Watcher:
     """What is known of one daemon's training."""
 
-    def __init__(self, daemon: Daemon, display: Display, log: LogReader | None) -> None:
+    def __init__(self, daemon: Daemon, display: Display, log: DaemonLog | None) -> None:
         self._daemon = daemon
         self._display = display
         self._log = log
@@ -98,7 +99,7 @@ class Watcher:
 
     def _show_log(self, *, with_events: bool) -> None:
         if self._log is not None:
-            for warning in self._log.new_warnings(with_events=with_events):
+            for warning in logged_warnings(self._log.read(), with_events=with_events):
                 self._display.warn(warning)
 
     def _on_event(self, event: Event) -> None:

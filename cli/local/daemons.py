@@ -9,7 +9,6 @@ Rules kept here:
 
 from __future__ import annotations
 
-import json
 import math
 import subprocess
 import sys
@@ -21,8 +20,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from gossipd.client import ControlError, Target, call
+from gossipd.daemon_process import Lifetime, start_daemon
 from gossipd.launch import python_arguments
-from gossipd.starting import ask_to_stop, open_log
+from gossipd.starting import ask_to_stop
 from gossipd.system import processes, signals
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ class LocalPeer:
 
     @property
     def log(self) -> str:
-        """Its standard error output so far."""
+        """Its output so far."""
         return (self.data_dir / "daemon.log").read_text("utf-8", errors="replace")
 
     def call(self, method: str, **params: Any) -> Any:
@@ -111,7 +111,7 @@ class LocalPeer:
         if self.process.poll() is not None:
             return
         processes.resume(self.process)
-        if signals.CAN_SEND_SIGTERM or not self.facts:
+        if signals.CAN_SEND_SIGTERM:
             self.process.terminate()
         else:
             ask_to_stop(self.facts["pid"], self.target._replace(timeout_s=STOP_S))
@@ -155,28 +155,23 @@ def local_peer(
     `prefix` is put before the command, for example `ip netns exec NAME`. `program` replaces
     gossipd, for example by a script that calls it.
     """
-    command = [
-        *prefix, sys.executable, "-P", *program, "start", "--json", "--name", name,
-        "--data-dir", str(data_dir), "--listen", "127.0.0.1:0", "--threads", "1", "--device", "cpu",
-        "--log-format", "text",
-        *flags,
-    ]  # fmt: skip
-    with open_log(data_dir / "daemon.log") as log:
-        # Ctrl-C only reaches this script, which then stops the daemons.
-        process = processes.start(command, processes.Kind.APART, stdout=subprocess.PIPE, stderr=log)
-    processes.end_with_this_process(process.pid)
-    peer = LocalPeer(name, data_dir, process, {})
-    assert process.stdout is not None
+    all_flags = [
+        *(f"--name={name}", f"--data-dir={data_dir}", "--listen=127.0.0.1:0"),
+        *("--threads=1", "--device=cpu"),
+        *map(str, flags),
+    ]
+    is_wrapped = prefix or tuple(program) != GOSSIPD
+    wrapper = [*prefix, sys.executable, "-P", *program] if is_wrapped else []
     try:
-        line = process.stdout.readline()
-        if not line:
-            process.wait()
-            raise PeerFailed(f"{name} did not start: {peer.log[-500:].strip()}")
-        peer.facts = json.loads(line)
+        started = start_daemon(data_dir, all_flags, Lifetime.WITH_PARENT, wrapper=wrapper)
+    except ControlError as error:
+        raise PeerFailed(f"{name} did not start: {error}") from None
+    processes.end_with_this_process(started.process.pid)
+    peer = LocalPeer(name, data_dir, started.process, started.facts)
+    try:
         yield peer
     finally:
         peer.end()
-        process.stdout.close()
 
 
 def wait_until(

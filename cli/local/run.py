@@ -46,9 +46,9 @@ from gossipd.installing import install_command
 from gossipd.printable import printable, unescaped
 from gossipd.system.files import remove_tree
 from gossipd.system.names import is_name, portable
-from learner.job.byzantine.attacks import parse_attack
+from learner.job.byzantine.attacks import parse_attack, why_cannot_act
+from learner.job.defaults import as_submitted
 from learner.job.edges import peer_names
-from learner.job.lengths import leaving_length_open
 from learner.job.reading import job_from_table
 from learner.job.settings import Job
 from learner.schema import Problem, SchemaError
@@ -177,17 +177,10 @@ def run_local(
 
 
 def script_job(peers: int) -> Job:
-    """Return the job for a script without a job file. Raises SchemaError."""
-    return job_from_table(_script_table(peers), source="command line")
-
-
-def _script_table(peers: int) -> dict[str, Any]:
-    """It names no algorithm and no length, so the script decides them as with `gossipd run`."""
-    return {
-        "model": {"name": "script"},
-        "partition": {"parts": peers},
-        "training": {"min_peers": peers},
-    }
+    """Return the job for a script without a job file. It names no algorithm and no length, so the
+    script decides them as with `gossipd run`. Raises SchemaError."""
+    table = {"model": {"name": "script"}, "partition": {"parts": peers}}
+    return job_from_table(table, source="command line")
 
 
 def plan(job: Job, *, peers: int | None, source: str, attack: str = "", liars: int = 0) -> Plan:
@@ -210,6 +203,8 @@ def plan(job: Job, *, peers: int | None, source: str, attack: str = "", liars: i
             parse_attack(attack)
         except ValueError as error:
             problems.append(Problem("command line", "--lie", str(error)))
+        if reason := why_cannot_act(attack, job):
+            problems.append(Problem("command line", "--lie", reason))
     if problems:
         raise SchemaError(problems)
     training = dataclasses.replace(job.training, min_peers=count)
@@ -292,9 +287,7 @@ def start(plan: Plan, folder: Path, stack: ExitStack, *, data_dir: str) -> list[
         others = [pool.submit(one, index, *join) for index in range(1, len(plan.names))]
     peers = [first, *(future.result() for future in others)]
     wait_until(lambda: all_there(peers), 30 + len(peers), "all daemons know each other")
-    has_no_file = plan.script is not None and plan.script.is_shown
-    of_file = leaving_length_open(json.loads(plan.job.to_json()), plan.job)
-    first.daemon.call("job.submit", job=_script_table(len(peers)) if has_no_file else of_file)
+    first.daemon.call("job.submit", job=as_submitted(plan.job))
     if plan.job.brings_code or plan.job.model.base:
         for peer in peers[1:]:
             peer.daemon.approve()

@@ -11,25 +11,23 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import json
 import os
 import subprocess
-import threading
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 from cli.launcher import lifeline
-from cli.launcher.daemon_warnings import LogReader
+from cli.launcher.daemon_warnings import EVENT_LOGGER, logged_warnings
 from cli.launcher.display import Display
 from cli.local.daemons import end_process
 from cli.peer.start import FLAGS
 from daemon.config.remembered import recall
 from gossipd.client import REFUSED, TIMED_OUT, USAGE, ControlError, locate
 from gossipd.daemon import Daemon, connect
-from gossipd.launch import module_command
-from gossipd.starting import LOG_NAME, START_S, STOP_S, open_log, stop_daemon
+from gossipd.daemon_process import LOG_NAME, START_S, DaemonLog, Lifetime, LogWarning, start_daemon
+from gossipd.starting import STOP_S, stop_daemon
 from gossipd.system import processes
 
 POLL_S = 0.1
@@ -47,7 +45,7 @@ class ScriptDaemon:
     """A running daemon. `log` is None if it ran before the launcher."""
 
     daemon: Daemon
-    log: LogReader | None = None
+    log: DaemonLog | None = None
 
     @property
     def is_new(self) -> bool:
@@ -128,71 +126,47 @@ def _new_daemon(
     arguments: argparse.Namespace, data_dir: Path, signals: list[int], display: Display
 ) -> Iterator[ScriptDaemon]:
     """Start a daemon, and end it with the block. Raises Interrupted, ControlError."""
-    flags = ["--json", "--launched", "--log-format=text"]
+    flags = []
     # A daemon that joins posts its job only if the network has none.
     joins_with_job = ("job",) if arguments.join else ()
     for name in ("data_dir", *ONLY_AT_START, *joins_with_job):
         given = getattr(arguments, name)
         for value in given if isinstance(given, list) else [given]:
             flags += [] if value is None else [f"--{name.replace('_', '-')}={value}"]
+    early_events: list[str] = []
+
+    def on_waiting(warnings: list[LogWarning]) -> None:
+        for warning in warnings:
+            if warning.logger == EVENT_LOGGER:  # a daemon that starts shows them by its API
+                early_events.extend(logged_warnings([warning], with_events=True))
+            else:
+                display.warn(warning.message)
+        if signals:
+            raise Interrupted
+
+    display.say(f"the daemon's log is {data_dir / LOG_NAME}")
     try:
-        output = open_log(data_dir / LOG_NAME)
-    except OSError as error:
-        raise _unusable(data_dir, error) from None
-    with output:
-        log = LogReader(data_dir / LOG_NAME, output.tell())
-        process = processes.start(
-            [*module_command("cli.gossipd"), "start", *flags],
-            processes.Kind.APART,  # Ctrl-C is for the script; the daemon ends after it
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=output,
-        )
-    assert process.stdout is not None
+        started = start_daemon(data_dir, flags, Lifetime.WITH_LAUNCHER, on_waiting=on_waiting)
+    except ControlError as error:
+        for sentence in early_events:
+            display.warn(sentence)
+        raise ControlError(REFUSED, str(error)) from None
+    daemon = Daemon(locate(socket_path=started.facts["control"][0].removeprefix("unix:")))
     try:
-        display.say(f"the daemon's log is {log.path}")
-        socket = _await_socket(process, log, signals, display)
-        daemon = Daemon(locate(socket_path=socket))
-        try:
-            yield ScriptDaemon(daemon, log)
-        finally:
-            _stop(process, daemon, log, display)
+        yield ScriptDaemon(daemon, started.log)
     finally:
-        end_process(process)
-        process.stdout.close()
-
-
-def _await_socket(
-    process: subprocess.Popen[bytes], log: LogReader, signals: list[int], display: Display
-) -> str:
-    """Wait until a new daemon names its socket, and show its warnings meanwhile. Raises
-    Interrupted, and ControlError if it ends."""
-    output = process.stdout
-    assert output is not None
-    lines: list[bytes] = []
-    # A thread reads, because Windows cannot wait for a pipe with a timeout.
-    reader = threading.Thread(target=lambda: lines.append(output.readline()), daemon=True)
-    reader.start()
-    while reader.is_alive() and not signals:
-        reader.join(POLL_S)
-        for warning in log.new_warnings(with_events=False):
-            display.warn(warning)
-    if any(lines):
-        return str(json.loads(lines[0])["control"][0].removeprefix("unix:"))
-    if signals:
-        raise Interrupted
-    ending = processes.exit_reason(process.wait())
-    for warning in log.new_warnings(with_events=True):
-        display.warn(warning)
-    raise ControlError(REFUSED, log.failure or f"the daemon has not started ({ending})")
+        try:
+            _stop(started.process, daemon, started.log, display)
+        finally:
+            end_process(started.process)
 
 
 def _stop(
-    process: subprocess.Popen[bytes], daemon: Daemon, log: LogReader, display: Display
+    process: subprocess.Popen[bytes], daemon: Daemon, log: DaemonLog, display: Display
 ) -> None:
     """Stop the daemon, and tell the owner what went wrong at its end."""
     has_stopped = stop_daemon(process, daemon.target._replace(url="", job=""))
-    for warning in log.new_warnings(with_events=True):
+    for warning in logged_warnings(log.read(), with_events=True):
         display.warn(warning)
     hint = "gossipctl model list shows its last checkpoint"
     if not has_stopped:

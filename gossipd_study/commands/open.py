@@ -6,24 +6,18 @@ import argparse
 import json
 import os
 import sys
-import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from cli.arguments import described
 from cli.peer import start
 from cli.printable import printable_lines
-from gossipd.client import REFUSED, ControlError, Target, call
-from gossipd.launch import module_command
+from gossipd.client import ControlError, Target, call
 from gossipd.system import shell
 
 if TYPE_CHECKING:
     from daemon.config.settings import Config
     from gossipd.api.tokens import DashboardLink
-
-POLL_S = 0.1
-MAX_EXIT_CODE = 255  # Windows reports a crash with a larger one
-SHOWN_LINES = 20  # of the log of a start that has failed
 
 
 def add_commands(commands: Any) -> None:
@@ -130,38 +124,18 @@ def _unused(flags: list[str]) -> str:
 
 
 def _start_daemon(config: Config, flags: list[str]) -> None:
-    """Return when it answers. It has a session of its own, so it outlives the terminal. Raises
-    ControlError with what the daemon said, if that ends."""
-    import subprocess  # imported here: --help should not wait for it
+    """Return when a daemon answers. Raises ControlError with the reason if the new one ends."""
+    # Imported here: --help should not wait for them.
+    from gossipd.daemon_process import Lifetime, LogWarning, start_daemon
+    from gossipd.starting import is_running
 
-    from gossipd.starting import is_running, open_log
-    from gossipd.system import processes
+    def print_warnings(warnings: list[LogWarning]) -> None:  # joining may be tried for a minute
+        for warning in warnings:
+            print(printable_lines(str(warning)), file=sys.stderr)
 
-    file = config.background_log
+    print(f"starting gossipd; its log is {config.background_log}", file=sys.stderr)
     try:
-        with open_log(file) as log:
-            begins_at = log.tell()
-            daemon = processes.start(
-                [*module_command("cli.gossipd"), "start", "--log-format=text", *flags],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                kind=processes.Kind.DETACHED,
-            )
-    except OSError as error:
-        message = f"cannot write {file}: {error.strerror}; name another folder with --data-dir"
-        raise ControlError(REFUSED, message) from None
-    print(f"starting gossipd; its log is {file}", file=sys.stderr)
-    shown = 0
-    while not is_running(Target(config.control_socket)):
-        has_ended = daemon.poll() is not None
-        lines = file.read_bytes()[begins_at:].decode(errors="replace").splitlines()
-        if has_ended:
-            said = "\n".join(line.removeprefix("gossipd: ") for line in lines[-SHOWN_LINES:])
-            exit_code = daemon.returncode if daemon.returncode <= MAX_EXIT_CODE else REFUSED
-            raise ControlError(max(exit_code, REFUSED), said or "the daemon has ended")
-        for line in lines[shown:]:  # joining may be tried for a minute
-            if warning := line.partition(" WARNING ")[2]:
-                print(printable_lines(warning), file=sys.stderr)
-        shown = len(lines)
-        time.sleep(POLL_S)
+        start_daemon(config.data_dir, flags, Lifetime.DETACHED, on_waiting=print_warnings)
+    except ControlError:
+        if not is_running(Target(config.control_socket)):  # as after a second click on the icon
+            raise

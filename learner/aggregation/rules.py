@@ -2,7 +2,7 @@
 
 Rules kept here:
 - a rule takes the own message [m], the neighbours' messages [k, m] and their mixing weights, and
-  returns a new message; it does not change its input and has no state;
+  returns a new message; it does not change its input. Only a class from outside may have state;
 - the own message is trusted and never left out;
 - messages with NaN or infinity are removed before a rule is called (`guard`), and their weight is
   added to the own weight.
@@ -10,10 +10,12 @@ Rules kept here:
 
 from __future__ import annotations
 
+import inspect
 import logging
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 import torch
 from torch import Tensor
@@ -25,7 +27,7 @@ from learner.aggregation.coordinatewise import Median, TrMean
 from learner.aggregation.distances import exact_norm, gram, squares_from
 from learner.aggregation.mean import weighted_mean
 from learner.aggregation.reweighing import Neighbourhood, Reweighing
-from learner.job.references import call, check_tensor, is_code_reference
+from learner.job.references import call, calling, check_tensor, is_code_reference, load
 from learner.job.settings import Job, Robust
 
 # 2**18 float32 are 1 MiB, which stays in the L2 cache.
@@ -92,16 +94,42 @@ def average_of(
 
 def _from_outside(settings: Robust) -> Rule:
     """A function of own [m], received [k, m], k ≥ 1, and the weights, float32 [k], that gives a new
-    message [m]."""
+    message [m]. Or a class whose objects are such functions, or take all messages at once, [k + 1,
+    m] with the own one first, as ByzFL's do. Its object may have state."""
+    reference = settings.rule
+    code = load(reference, kind="job")
+    takes_all = False
+    if inspect.isclass(code):
+        options = dict(settings.options)
+        if "f" in inspect.signature(code).parameters and settings.liars:
+            options.setdefault("f", settings.liars)
+        function = call(reference, options)
+        takes_all = not _takes_three_arguments(getattr(function, "forward", function))
+    else:
+        function = partial(code, **settings.options)
 
     def rule(own: Tensor, received: Tensor, weights: Sequence[float], round: int) -> Mixture:
-        if not len(received):
-            return mean(own, received, weights, round)
-        mixed = call(settings.rule, settings.options, own, received, torch.tensor(weights))
-        check_tensor(mixed, own.shape, settings.rule)
-        return Mixture(mixed, None)
+        is_outnumbered = takes_all and len(received) < 2 * settings.liars
+        if not len(received) or is_outnumbered:
+            return mean(own, received, [0.0] * len(received), round)
+        with calling(reference):
+            if takes_all:
+                mixed = function(torch.cat([own[None], received]))
+            else:
+                mixed = function(own, received, torch.tensor(weights))
+        check_tensor(mixed, own.shape, reference)
+        # An object may keep its result, as CenteredClipping does, and the caller may change it.
+        return Mixture(mixed.clone() if inspect.isclass(code) else mixed, None)
 
     return rule
+
+
+def _takes_three_arguments(function: Callable[..., object]) -> bool:
+    try:
+        inspect.signature(function).bind(None, None, None)
+    except TypeError:
+        return False
+    return True
 
 
 def _by_distance(reweigh: Reweighing, settings: Robust, rounds: int) -> Rule:

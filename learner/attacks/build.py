@@ -8,8 +8,10 @@ from typing import Any
 
 from learner.attacks import common, targeted
 from learner.attacks.attack import Attack
+from learner.attacks.outside import OutsideAttack
 from learner.errors import LearnerError
 from learner.job.byzantine import attacks as names
+from learner.job.references import is_code_reference
 
 CLASSES: dict[str, type[Any]] = {
     "SignFlipping": common.SignFlipping,
@@ -28,9 +30,6 @@ CLASSES: dict[str, type[Any]] = {
 assert CLASSES.keys() == names.ATTACKS.keys()
 
 
-LABEL_FLIPPING = "LabelFlipping"
-
-
 def from_text(text: str, more: Mapping[str, Any] = MappingProxyType({}), *, where: str) -> Attack:
     """The attack that `text` names (see `names.parse_attack`), with `more` parameters. Raises
     LearnerError (job); its message begins with `where`, the setting that holds the text."""
@@ -47,5 +46,7 @@ def build(name: str, parameters: dict[str, Any]) -> Attack:
         names.check_attack(name, parameters)
     except ValueError as error:
         raise LearnerError("job", str(error)) from None
+    if is_code_reference(name):
+        return OutsideAttack(name, parameters)
     attack: Attack = CLASSES[name](**parameters)
     return attack

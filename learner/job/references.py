@@ -1,5 +1,6 @@
 """Code from outside that a job names as `package.module:name`: a model factory, a data source, an
-algorithm, an aggregation rule or a topology (docs/algorithms.md); and code that it brings along.
+algorithm, an aggregation rule, an attack or a topology (docs/algorithms.md); and code that it
+brings along.
 
 Importing a module runs its code, so the daemon asks its owner first (its configuration lists what
 is allowed); by the time a reference is loaded here it has been allowed. Free of torch, for the
@@ -13,7 +14,8 @@ import linecache
 import re
 import sys
 import traceback
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from types import ModuleType
 from typing import Any
 
@@ -93,8 +95,15 @@ def call(reference: str, options: Mapping[str, Any], *given: Any) -> Any:
     """What the callable makes of `given` and the job's options. Raises LearnerError (job), also for
     whatever the callable raises."""
     function = load(reference, kind="job")
-    try:
+    with calling(reference):
         return function(*given, **options)
+
+
+@contextmanager
+def calling(reference: str) -> Iterator[None]:
+    """Turn whatever this code raises in the block into a LearnerError (job)."""
+    try:
+        yield
     except LearnerError:
         raise
     except (Exception, SystemExit) as error:

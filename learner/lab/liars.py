@@ -17,11 +17,12 @@ import torch
 from torch import Tensor
 
 from learner.attacks.attack import Attack, Knowledge
-from learner.attacks.build import LABEL_FLIPPING, from_text
+from learner.attacks.build import from_text
 from learner.attacks.common import flip_labels
 from learner.data.dataset import Dataset
 from learner.data.disk.readers import select
 from learner.errors import LearnerError
+from learner.job.byzantine.attacks import LABEL_FLIPPING
 from learner.lab.weights import Round
 from learner.schema import setting
 

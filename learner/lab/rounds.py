@@ -74,7 +74,8 @@ class Lockstep:
         trainers = trainers or many_peers(job, dataset, parts, singly=singly, device=device)
         self.groups = [algorithms.build(trainer, job) for trainer in trainers]
         self.paces = Paces(job, self.groups, conditions.work, alone=alone)
-        self._rule, self._inboxes = rule_of(job), Inboxes(liars, len(parts))
+        self._rules = [rule_of(job) for _ in parts]  # one from outside may have state
+        self._inboxes = Inboxes(liars, len(parts))
         self._by_rows = job.robust.active or liars.active
         self._weights = weights
         self._faults = Faults(conditions, len(parts), job.seed)
@@ -339,7 +340,7 @@ class Lockstep:
         mixed = message.clone()
         for peer, (received, weights) in inboxes.items():
             good = guard(received, weights)
-            found = self._rule(message[peer], good.received, good.weights, self.round)
+            found = self._rules[peer](message[peer], good.received, good.weights, self.round)
             mixed[peer] = found.vector
             if self._top_k is None:
                 continue

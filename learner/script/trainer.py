@@ -97,6 +97,8 @@ class ScriptTrainer:
         self._unmixed: UnmixedTurn | None = None
         self._is_working = False  # whether a turn is under way
         self._rests = False
+        self._given_steps = 0  # by this round's calls of `run`
+        self._steps_of_turns = 0  # what the script has taken of them
         self._last_turn_s = 0.0
         self._noise = 0.0  # of a private script
         self._planned_rate = 0.0  # the sampling rate for which the noise was chosen
@@ -180,7 +182,7 @@ class ScriptTrainer:
     @property
     def steps_done(self) -> int:
         """The number of steps done in this round."""
-        return self._server.steps
+        return self._steps_of_turns + (self._server.steps if self._is_working else 0)
 
     @property
     def drawn(self) -> int:
@@ -194,8 +196,8 @@ class ScriptTrainer:
 
     @property
     def steps_left(self) -> int:
-        """All of them: a script repeats an interrupted turn."""
-        return 0 if self._rests else self._job.training.local_steps
+        """Those that no `run` has given yet. A script repeats an interrupted turn."""
+        return 0 if self._rests else max(0, self._job.training.local_steps - self._given_steps)
 
     @property
     def rate(self) -> float:
@@ -227,6 +229,8 @@ class ScriptTrainer:
             self.tell("say", ONLY_MIXING)
         self._round = round - self._command.span + 1
         self._rests = rests
+        self._given_steps = 0
+        self._steps_of_turns = 0
         self.is_held_back = False
         if self.clock is not None:
             self.clock.begin_round()
@@ -237,6 +241,11 @@ class ScriptTrainer:
 
     def run(self, steps: int) -> None:
         """One turn of the script. Raises LearnerError (script) if it is not there or ends."""
+        if steps:
+            self._run_turn(steps)
+            self._given_steps += steps
+
+    def _run_turn(self, steps: int) -> None:
         if not self.model.has_weights:
             raise LearnerError("script", NO_SCRIPT)
         if self._script.has_ended:
@@ -350,13 +359,16 @@ class ScriptTrainer:
             self._drawn = 0
         has_loss = done["loss"] is not None and math.isfinite(done["loss"])
         losses = torch.tensor([done["loss"]]) if has_loss else None
-        self._progress = Progress(
+        progress = Progress(
             losses,
             done["steps"],
             finite_metrics(done["figures"]),
             steps_s=done.get("steps_s", 0.0),
             step_s=done.get("step_s", 0.0),
         )
+        # An algorithm from outside may cut a round into several turns.
+        self._progress = self._progress.followed_by(progress) if self._given_steps else progress
+        self._steps_of_turns += done["steps"]
 
     def _take_turn(self, done: Message) -> bool:
         """Take in the script's weights. Returns False if the guard holds them back."""
@@ -480,6 +492,8 @@ class ScriptTrainer:
         self._script.reload_model()
         self._drops_momentum = True
         self._progress = Progress(None, 0)
+        self._given_steps = 0
+        self._steps_of_turns = 0
 
     def take_progress(self) -> Progress:
         """The loss and the metrics that the script reported in its last turn."""

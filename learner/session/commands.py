@@ -30,6 +30,7 @@ from learner.exchange.interface import NO_PAYLOAD, Answer, Exchange
 from learner.exchange.merging import Merging
 from learner.exchange.peer import GossipExchange
 from learner.exchange.planned import PlannedExchange
+from learner.job.byzantine.attacks import why_cannot_act
 from learner.job.plans import may_have_plan
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
@@ -81,7 +82,7 @@ class Session:
         """All parts, with the data split for a model that `continues` this earlier run."""
         self._run_data = RunData(self._job, command, continues, self._pauses.for_features)
         self._data = self._run_data.dataset
-        if command.lie:
+        if command.lie and not self._job.trains_script:
             self._data = training_data(self._data, command.lie)
         self._script = self._script_trainer(command) if self._job.trains_script else None
         self._trainer: LocalTraining
@@ -463,7 +464,7 @@ def _attacker(job: Job, command: messages.Configure) -> Attacker | None:
         reason = "a peer cannot lie with privacy.secure_aggregation"
     elif (job.gossip.wire, job.gossip.fragments) != ("fp32", 1):
         reason = "a peer cannot lie with gossip.wire or gossip.fragments"
-    else:
+    elif not (reason := why_cannot_act(command.lie, job)):
         return Attacker(command.lie, command.accomplices, number=command.part)
     raise LearnerError("job", Message(reason, "leave lie.attack out"))
 

@@ -33,6 +33,16 @@ class Progress:
     steps_s: float = field(default=0.0, compare=False)
     step_s: float = field(default=0.0, compare=False)
 
+    def followed_by(self, later: Progress) -> Progress:
+        """Return the progress of both. Of other figures, the later ones count."""
+        steps = self.steps + later.steps
+        losses = self.losses if later.losses is None else later.losses
+        if self.losses is not None and later.losses is not None and steps:
+            losses = self.losses.lerp(later.losses, later.steps / steps)
+        figures = self.figures | later.figures
+        steps_s = self.steps_s + later.steps_s
+        return Progress(losses, steps, figures, later.ended, steps_s, later.step_s)
+
 
 @runtime_checkable
 class FollowsSites(Protocol):
@@ -117,7 +127,7 @@ class LocalTraining(Protocol):
 
     @property
     def steps_left(self) -> int:
-        """The number of steps left in this round."""
+        """The number of steps left in this round: 0 once `run` has been given them all."""
 
     @property
     def drawn(self) -> int:

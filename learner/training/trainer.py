@@ -115,6 +115,7 @@ class Trainer:
         self._optimizer = self._new_optimizer()
         self._round = 0  # the current round, from 1
         self._steps = 0  # steps of the learning rate schedule
+        self._steps_at_begin = 0
         self._losses: list[Tensor] = []
         self._rests = False
         self.drawn = 0  # samples of the first peer, since the round began or was resumed
@@ -144,12 +145,13 @@ class Trainer:
 
     @property
     def steps_left(self) -> int:
-        """The number of batches left in this round: fewer than `round_steps` only if the round was
-        resumed from a checkpoint. At least 1, because a round reports a loss; 0 if it rests."""
+        """The number of batches left in this round; 0 if it rests. After `begin` it is at least 1,
+        also if the round was resumed from a checkpoint, because a round reports a loss."""
         if self._rests:
             return 0
         left = self.round_steps - self.steps_done
-        return min(self.round_steps, max(1, left)) if self._round else self.round_steps
+        min_left = 1 if self._steps <= self._steps_at_begin else 0
+        return min(self.round_steps, max(min_left, left)) if self._round else self.round_steps
 
     @property
     def lr(self) -> float:
@@ -209,6 +211,7 @@ class Trainer:
             self._losses += ahead.losses
             if ahead.round == round:  # not after a jump to the round of other peers
                 self._steps += ahead.steps
+        self._steps_at_begin = self._steps
 
     @contextmanager
     def ahead(self) -> Iterator[int]:
@@ -374,7 +377,7 @@ class Trainer:
         self._take_sites(None if sites is None else (int(sites[0]), int(sites[1])))
         for number, batches in enumerate(self._batches):
             batches.restore(select_prefix(f"batches.{number}.", state))
-        self._steps = int(state["steps"])
+        self._steps = self._steps_at_begin = int(state["steps"])
         self._round = int(state["round"]) if "round" in state else 0  # older checkpoints have none
         ahead = select_prefix("ahead.", state)
         self._ahead = Ahead.restored(ahead) if ahead else None

@@ -24,6 +24,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 SETTINGS = "TESTS_FORKS"  # a variable with the result of `settings`; without it, all start cold
+CALLER = "TESTS_FORKS_CALLER"  # for a program that ends with its parent
 READ_BY_FORK = ("PYTHONPATH", "PYTHONIOENCODING", "PYTHONUNBUFFERED")
 READ_AT_START = re.compile(r"PYTHON|LD_|LC_|LANG|TZ$|OMP_|MKL_|CUDA_")
 
@@ -47,6 +48,7 @@ TRAINERS = (*SCRIPT, "torchvision", "lightning", "peft", "transformers.trainer")
 # What runs with `-m`, and its server.
 PROGRAMS = {
     "cli.gossipd": DAEMON,
+    "cli.child": DAEMON,
     "cli.gossipctl": DAEMON,
     "daemon.reader": DAEMON,
     "learner.worker": LEARNER,
@@ -165,6 +167,8 @@ def _request(args, cwd, env):
     source = next(filter(Path.exists, daemons)).resolve().parents[1]
     if not (modules := _modules(argv, cwd, source)):
         return None
+    if argv[:2] == ["-m", "cli.child"]:
+        env[CALLER] = str(os.getpid())
     return dict(source=str(source), modules=modules, argv=argv, cwd=cwd, env=env, path=path)
 
 

@@ -124,12 +124,21 @@ def prepare(cwd, env, path):
     sys.path[:0] = path
     signal.signal(signal.SIGINT, signal.default_int_handler)
     os.nice = lambda _: 0  # at a low priority, it would wait for every other test
+    if caller := os.environ.pop("TESTS_FORKS_CALLER", None):
+        os.getppid = lambda: int(caller) if is_running(caller) else 1
     if torch := sys.modules.get("torch"):
         torch.default_generator.seed()
     if random := sys.modules.get("numpy.random"):
         random.seed()
     if rounds := env.get("TESTS_DRAFTED_ROUNDS"):
         shorten_drafts(rounds)
+
+
+def is_running(pid):
+    try:
+        return Path("/proc", pid, "stat").read_text().rpartition(") ")[2][0] != "Z"
+    except OSError:
+        return False
 
 
 def shorten_drafts(rounds):

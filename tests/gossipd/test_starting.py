@@ -12,7 +12,7 @@ import pytest
 
 import gossipd
 from cli.local.daemons import local_peer, wait_until
-from gossipd import starting
+from gossipd import daemon_process
 from gossipd.client import REFUSED, USAGE
 
 pytestmark = [pytest.mark.long, pytest.mark.cold, pytest.mark.posix("fork and /proc")]
@@ -108,7 +108,7 @@ def test_an_interrupted_start_leaves_no_process(monkeypatch):
         pids.append(process.pid)
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(starting, "_await_ready", interrupt)
+    monkeypatch.setattr(daemon_process, "_await_ready", interrupt)
     with pytest.raises(KeyboardInterrupt):
         gossipd.start("a", listen=FREE)
     assert has_ended(pids[0])

@@ -39,6 +39,7 @@ def test_systemd_is_told_when_it_is_ready_how_it_goes_and_when_it_ends(manager, 
         while "STOPPING=1" not in heard:
             heard.append(listener.recv(1000).decode())
         entries = [json.loads(line) for line in a.log.splitlines()]
+        entries.remove(a.facts)
         assert {"time", "level", "logger", "message"} <= entries[0].keys()
 
 

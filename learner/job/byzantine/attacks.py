@@ -1,15 +1,21 @@
 """The attacks' names and parameters, and parsing of NAME or NAME:key=value,key=value. No torch.
 
-ByzFL's attacks have ByzFL's names, parameters and defaults.
+ByzFL's attacks have ByzFL's names, parameters and defaults. A NAME may also be
+`package.module:name` (`learner.attacks.outside`).
 """
 
 from __future__ import annotations
 
 import math
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from learner.job.byzantine.aggregators import AGGREGATORS, PRE_AGGREGATORS, check_info
+from learner.job.references import is_code_reference
 
+if TYPE_CHECKING:
+    from learner.job.settings import Job
+
+LABEL_FLIPPING = "LabelFlipping"
 # The types of each attack's parameters. ByzFL's Optimal attacks also take the aggregator that they
 # attack, as `aggregator_info` and `pre_agg_list`.
 _SEARCH: dict[str, type[Any]] = {
@@ -35,6 +41,10 @@ Parsed = tuple[str, dict[str, Any]]
 def parse_attack(text: str) -> Parsed:
     """The name and the parameters in `text`. Raises ValueError."""
     name, _, rest = text.partition(":")
+    attribute, _, after_reference = rest.partition(":")
+    if name.strip() not in ATTACKS and is_code_reference(f"{name}:{attribute}"):
+        name = f"{name}:{attribute}"
+        rest = after_reference
     parameters: dict[str, Any] = {}
     for pair in filter(None, rest.split(",")):
         key, equals, value = pair.partition("=")
@@ -48,8 +58,20 @@ def parse_attack(text: str) -> Parsed:
     return name.strip(), parameters
 
 
+def why_cannot_act(text: str, job: Job) -> str:
+    """Say why the attack in `text` would change nothing in this job; '' if it would."""
+    if job.trains_script and text.partition(":")[0].strip() == LABEL_FLIPPING:
+        return (
+            f"{LABEL_FLIPPING} cannot reach a script's labels. Take another attack, or let the"
+            " script flip them for some values of gossipd.part()"
+        )
+    return ""
+
+
 def check_attack(name: str, parameters: dict[str, Any]) -> None:
     """Raises ValueError for an unknown attack or invalid parameters."""
+    if is_code_reference(name):  # its code checks them
+        return
     tables = {}
     if ATTACKS.get(name) is _SEARCH:
         tables = {k: parameters[k] for k in ("aggregator_info", "pre_agg_list") if k in parameters}

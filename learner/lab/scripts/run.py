@@ -21,6 +21,7 @@ import torch
 from torch import Tensor
 
 from learner.errors import LearnerError
+from learner.job.byzantine.attacks import why_cannot_act
 from learner.job.defaults import PLAIN, ScriptTraits, choose, open_keys
 from learner.job.sections.plan import PlanSettings
 from learner.job.settings import Algorithm, Gossip, Job, Robust
@@ -127,12 +128,8 @@ def _check_run(script: Script, job: Job, kind: str, conditions: Conditions, liar
     liars.check(job.partition.parts)
     if problems := check_script(script, job, "job"):
         raise LearnerError("job", "\n".join(map(str, problems)))
-    if liars.flip_labels:
-        raise LearnerError(
-            "job",
-            "liars.attack: LabelFlipping cannot reach a script's labels. Take another attack, or"
-            " let the script flip them for some values of gossipd.part()",
-        )
+    if liars.active and (reason := why_cannot_act(liars.attack, job)):
+        raise LearnerError("job", f"liars.attack: {reason}")
 
 
 def _job_for(kind: str, written: Job, script: Script, proposal: Proposal, notes: list[str]) -> Job:

@@ -6,12 +6,13 @@ import logging
 import pytest
 
 from cli import gossipd
-from cli.launcher.daemon_warnings import LogReader, warning_of
+from cli.launcher.daemon_warnings import logged_warnings, warning_of
 from cli.launcher.display import Display, Progress
 from cli.launcher.partners import Partners
 from cli.logs import TextFormatter
 from daemon.events import EventLog
 from gossipd.api.events import WARNINGS
+from gossipd.daemon_process import DaemonLog
 from gossipd.system.status_line import StatusLine
 
 
@@ -62,7 +63,7 @@ def test_each_warning_is_a_sentence_with_its_reason(kind):
 def test_the_log_gives_warnings_and_the_reason_of_a_failure(tmp_path):
     path = tmp_path / "daemon.log"
     path.write_text("gossipd: of an earlier start\n")
-    reader = LogReader(path, path.stat().st_size)
+    reader = DaemonLog(path, path.stat().st_size)
     handler = logging.FileHandler(path)
     handler.setFormatter(TextFormatter())
     log = logging.getLogger("gossipd")
@@ -71,7 +72,7 @@ def test_the_log_gives_warnings_and_the_reason_of_a_failure(tmp_path):
         for with_events in (False, True):
             log.warning("the issuer is away")
             EventLog().report("checkpoint.failed", {"reason": "disk full"})
-            warnings = reader.new_warnings(with_events=with_events)
+            warnings = logged_warnings(reader.read(), with_events=with_events)
             assert warnings[0] == "the issuer is away"
             assert len(warnings) == 1 + with_events
         assert warnings[1] == "the model could not be saved: disk full"
@@ -80,7 +81,7 @@ def test_the_log_gives_warnings_and_the_reason_of_a_failure(tmp_path):
         handler.close()
     assert not reader.failure
     path.write_text("gossipd: cannot start\n")  # shortened
-    assert reader.new_warnings(with_events=True) == []
+    assert logged_warnings(reader.read(), with_events=True) == []
     assert reader.failure == "cannot start"
 
 

@@ -131,8 +131,8 @@ def test_a_point_that_is_not_a_valid_job_is_refused(make_experiment, grid, compl
     assert str(error.value).startswith("file at {")
 
 
-def test_training_scripts_are_for_real_daemons(make_experiment):
-    with pytest.raises(SchemaError, match=r"gossipd local JOB\.toml --train"):
+def test_a_job_for_scripts_needs_a_script(make_experiment):
+    with pytest.raises(SchemaError, match=r'write script = "train\.py"'):
         specs(make_experiment(job={"model": {"name": "script"}}))
 
 

@@ -29,7 +29,8 @@ import gossipd
 
 model = {"w": np.zeros(50_000, np.float32)}
 target = np.linspace(0, 1, 50_000) * gossipd.part()[0]
-peer = gossipd.attach(model, steps=20, evaluate=lambda: {"error": np.abs(model["w"] - target).mean()})
+evaluate = lambda: {"error": np.abs(model["w"] - target).mean()}
+peer = gossipd.attach(model, steps=20, evaluate=evaluate)
 while not peer.finished:
     time.sleep(0.002)
     model["w"] += 0.1 * (target - model["w"])

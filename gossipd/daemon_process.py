@@ -1,0 +1,206 @@
+"""Start a daemon in the background: for `gossipd.start`, `gossipd run`, `open` and `local`.
+
+Rules kept here:
+- the daemon has its own session, so Ctrl-C and an interrupted cell do not reach it;
+- its flags pass through a pipe (`cli.child`). Other users could read a ticket on its command line,
+  and a job's code could read it in the environment;
+- all its output goes to the log in its data directory, also the line which says that it is ready;
+- a start that fails or is interrupted leaves no process.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import json
+import os
+import re
+import subprocess
+import time
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, BinaryIO
+
+from gossipd.client import REFUSED, TIMED_OUT, USAGE, ControlError
+from gossipd.launch import module_command
+from gossipd.messages import Message
+from gossipd.system import processes
+from gossipd.system.private import make_private_folder, open_private
+
+LOG_NAME = "daemon.log"  # the daemon limits the size of this file
+# A daemon waits a minute for readers of its directory, and one for a ticket's issuer. Then it ends
+# with a reason, which is worth waiting for.
+START_S = 180.0
+POLL_S = 0.02  # a small part of the fastest start
+SHOWN_LINES = 20  # of the log of a failed start: enough for a traceback
+# A line of `cli.logs.TextFormatter`.
+ENTRY = re.compile(r"\d{4}-\S+ \S+ (?P<level>[A-Z]+) +(?P<logger>\S+): (?P<message>.*)")
+
+
+class Lifetime(enum.Enum):
+    """When a daemon stops by itself."""
+
+    WITH_PARENT = enum.auto()  # when this process ends, however that happens
+    WITH_LAUNCHER = enum.auto()  # the same, by the locks of `cli.launcher.lifeline`
+    DETACHED = enum.auto()  # never: it outlives this process and the terminal
+
+
+@dataclass(frozen=True, slots=True)
+class LogWarning:
+    """An entry of a log with the level WARNING, or a higher one."""
+
+    logger: str
+    message: str
+
+    def __str__(self) -> str:
+        return f"{self.logger}: {self.message}"
+
+
+class DaemonLog:
+    """Reads what a daemon appends to its log, from the byte `offset` on."""
+
+    def __init__(self, path: Path, offset: int) -> None:
+        self.path = path
+        self.announcements: list[dict[str, Any]] = []
+        """What `gossipd start --json` has printed."""
+        self._offset = offset
+        self._other_lines: deque[str] = deque(maxlen=SHOWN_LINES)
+
+    @property
+    def failure(self) -> str:
+        """The last lines that were read and are no entries: why the daemon has ended, if it has."""
+        return "\n".join(self._other_lines)
+
+    def read(self) -> list[LogWarning]:
+        """Read the new lines, and return the warnings among them."""
+        warnings = []
+        for line in self._new_lines():
+            if entry := ENTRY.fullmatch(line):
+                if entry["level"] not in ("DEBUG", "INFO"):
+                    warnings.append(LogWarning(entry["logger"], entry["message"]))
+            elif facts := _announcement_in(line):
+                self.announcements.append(facts)
+            else:
+                self._other_lines.append(line.removeprefix("gossipd: "))
+        return warnings
+
+    def _new_lines(self) -> list[str]:
+        try:
+            with self.path.open("rb") as file:
+                if file.seek(0, os.SEEK_END) < self._offset:  # the daemon has shortened it
+                    self._offset = 0
+                file.seek(self._offset)
+                lines = [line for line in file if line.endswith(b"\n")]
+        except OSError:  # the owner has moved it
+            return []
+        self._offset += sum(map(len, lines))
+        return [line.decode(errors="replace").rstrip() for line in lines]
+
+
+def _announcement_in(line: str) -> dict[str, Any] | None:
+    with contextlib.suppress(ValueError):
+        match json.loads(line):
+            case {"pid": int(), "control": list()} as facts:
+                return dict(facts)
+    return None
+
+
+@dataclass(frozen=True, slots=True)
+class DaemonProcess:
+    """A daemon that is ready. `facts` is what `gossipd start --json` prints."""
+
+    process: subprocess.Popen[bytes]
+    facts: dict[str, Any]
+    log: DaemonLog
+
+
+def start_daemon(
+    data_dir: Path,
+    flags: Sequence[str],
+    lifetime: Lifetime,
+    *,
+    socket_path: Path | None = None,
+    environment: Mapping[str, str] | None = None,
+    wrapper: Sequence[str] = (),
+    on_waiting: Callable[[list[LogWarning]], None] = lambda warnings: None,
+) -> DaemonProcess:
+    """Run `gossipd start FLAGS`, whose data directory is `data_dir`, and wait until it is ready.
+
+    `socket_path` is its control socket, if that is not the default. `on_waiting` is called
+    regularly with the new warnings, and may raise to give up. For tests, a `wrapper` is a command
+    that stands for `gossipd`. It gets the flags on its command line, and does not end by itself.
+
+    Raises ControlError with the reason why the daemon cannot start."""
+    flags = ["--log-format=text", *flags, "--json"]
+    if lifetime is Lifetime.WITH_LAUNCHER:
+        flags.append("--launched")
+    request = {
+        "flags": flags,
+        "socket": str(socket_path or data_dir.absolute() / "control.sock"),
+        "parent": os.getpid() if lifetime is Lifetime.WITH_PARENT else None,
+    }
+    command = [*module_command("cli.child"), str(data_dir)]
+    if wrapper:
+        command = [*wrapper, "start", *flags]
+    try:
+        output = open_log(data_dir / LOG_NAME)
+    except OSError as error:
+        message = Message(
+            f"the data directory {data_dir} cannot be used: {error.strerror or error}",
+            "name a folder of your own, on a disk that has space",
+        )
+        raise ControlError(REFUSED, message) from None
+    with output:
+        log = DaemonLog(data_dir / LOG_NAME, output.tell())
+        process = processes.start(
+            command,
+            processes.Kind.DETACHED if lifetime is Lifetime.DETACHED else processes.Kind.APART,
+            stdin=subprocess.DEVNULL if wrapper else subprocess.PIPE,
+            stdout=output,
+            stderr=output,
+            env=environment,
+        )
+    try:
+        if process.stdin is not None:
+            with contextlib.suppress(OSError), process.stdin:  # then its log has the reason
+                process.stdin.write(json.dumps(request).encode())
+        return DaemonProcess(process, _await_ready(process, log, on_waiting, bool(wrapper)), log)
+    except BaseException:
+        process.kill()  # it has nothing to save yet
+        process.wait()
+        raise
+
+
+def _await_ready(
+    process: subprocess.Popen[bytes],
+    log: DaemonLog,
+    on_waiting: Callable[[list[LogWarning]], None],
+    is_wrapped: bool,
+) -> dict[str, Any]:
+    """Return the daemon's facts. Its socket answers earlier, before its job is posted. Raises
+    ControlError."""
+    deadline = time.monotonic() + START_S
+    while True:
+        exit_code = process.poll()
+        on_waiting(log.read())
+        for facts in log.announcements:
+            # Another start may have come first. A wrapper may run the daemon as its child.
+            if facts["pid"] == process.pid or is_wrapped:
+                return facts
+        if exit_code is not None:
+            ending = processes.exit_reason(exit_code)
+            reason = log.failure or f"the daemon has not started ({ending}); see {log.path}"
+            raise ControlError(USAGE if exit_code == USAGE else REFUSED, reason)
+        if time.monotonic() > deadline:
+            message = Message(f"the daemon was not ready within {START_S:g} s", f"see {log.path}")
+            raise ControlError(TIMED_OUT, message)
+        time.sleep(POLL_S)
+
+
+def open_log(path: Path) -> BinaryIO:
+    """Open the file for a new daemon's output, and make its data directory. Raises OSError."""
+    make_private_folder(path.parent)
+    os.close(open_private(path, os.O_WRONLY | os.O_CREAT))
+    return processes.open_log(path)

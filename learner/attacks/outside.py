@@ -1,0 +1,43 @@
+"""An attack from outside, which is named as `package.module:name`."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Any, ClassVar
+
+from torch import Tensor
+
+from learner.attacks.attack import Knowledge
+from learner.job.references import call, calling, check_tensor, load
+
+
+class OutsideAttack:
+    """A class with the method `forge` of `Attack`; or one whose objects are called with the honest
+    messages and return one for all victims, as ByzFL's; or a function of these."""
+
+    varies: ClassVar[bool] = True  # nothing is known about it
+
+    def __init__(self, reference: str, parameters: Mapping[str, Any]) -> None:
+        """Raises LearnerError (job)."""
+        self._reference = reference
+        code = load(reference, kind="job")
+        self._attack = (
+            call(reference, parameters) if inspect.isclass(code) else partial(code, **parameters)
+        )
+
+    def forge(self, known: Knowledge) -> Tensor:
+        """See `Attack`. It gets a copy of the honest messages, which it may change."""
+        honest = known.honest.clone()
+        shape = (len(known.victims), honest.shape[1])
+        if hasattr(self._attack, "forge"):
+            with calling(self._reference):
+                forged: Tensor = self._attack.forge(replace(known, honest=honest))
+            check_tensor(forged, shape, f"{self._reference}.forge")
+            return forged
+        with calling(self._reference):
+            message: Tensor = self._attack(honest)
+        check_tensor(message, shape[1:], self._reference)
+        return message.expand(shape)
