@@ -148,8 +148,8 @@ def start_daemon(
         output = open_log(data_dir / LOG_NAME)
     except OSError as error:
         message = Message(
-            f"the data directory {data_dir} cannot be used: {error.strerror or error}",
-            "name a folder of your own, on a disk that has space",
+            f"cannot write {data_dir / LOG_NAME}: {error.strerror or error}",
+            "name another data directory, of your own and on a disk that has space",
         )
         raise ControlError(REFUSED, message) from None
     with output:

@@ -21,7 +21,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from gossipd import seeds
+from gossipd.seeds import SHARED, generator, integer
 
 # A part with fewer samples could hardly fill a batch. With strong skew and many parts random draws
 # often miss this minimum; after REDRAWS draws, samples are moved from the largest parts.
@@ -97,7 +97,7 @@ def shards(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
             f" {len(labels) // partition.parts}",
         )
     pieces = _by_label(labels, torch.arange(len(labels))).tensor_split(wanted)
-    order = torch.randperm(wanted, generator=seeds.generator(seed, seeds.SHARED, "shards"))
+    order = torch.randperm(wanted, generator=generator(seed, SHARED, "shards"))
     chosen = order.reshape(partition.parts, partition.shards).tolist()
     return [torch.cat([pieces[shard] for shard in row]) for row in chosen]
 
@@ -144,12 +144,11 @@ def label_separated(labels: Tensor, partition: Settings, seed: int) -> list[Tens
 def numpy_generator(seed: int, purpose: str) -> numpy.random.Generator:
     """A numpy generator that is equal on all peers. Its Dirichlet sampler also works for very small
     concentrations, for which all gamma samples underflow to zero."""
-    return numpy.random.default_rng(seeds.integer(seed, seeds.SHARED, purpose))
+    return numpy.random.default_rng(integer(seed, SHARED, purpose))
 
 
 def _shuffled(labels: Tensor, seed: int) -> Tensor:
-    generator = seeds.generator(seed, seeds.SHARED, "partition")
-    return torch.randperm(len(labels), generator=generator)
+    return torch.randperm(len(labels), generator=generator(seed, SHARED, "partition"))
 
 
 def _by_label(labels: Tensor, indices: Tensor) -> Tensor:

@@ -179,7 +179,11 @@ def run_local(
 def script_job(peers: int) -> Job:
     """Return the job for a script without a job file. It names no algorithm and no length, so the
     script decides them as with `gossipd run`. Raises SchemaError."""
-    table = {"model": {"name": "script"}, "partition": {"parts": peers}}
+    table = {
+        "model": {"name": "script"},
+        "partition": {"parts": peers},
+        "training": {"min_peers": peers},
+    }
     return job_from_table(table, source="command line")
 
 
@@ -203,7 +207,7 @@ def plan(job: Job, *, peers: int | None, source: str, attack: str = "", liars: i
             parse_attack(attack)
         except ValueError as error:
             problems.append(Problem("command line", "--lie", str(error)))
-        if reason := why_cannot_act(attack, job):
+        if reason := why_cannot_act(attack, trains_script=job.trains_script):
             problems.append(Problem("command line", "--lie", reason))
     if problems:
         raise SchemaError(problems)

@@ -11,7 +11,6 @@ from learner.attacks.attack import Attack
 from learner.attacks.outside import OutsideAttack
 from learner.errors import LearnerError
 from learner.job.byzantine import attacks as names
-from learner.job.references import is_code_reference
 
 CLASSES: dict[str, type[Any]] = {
     "SignFlipping": common.SignFlipping,
@@ -46,7 +45,7 @@ def build(name: str, parameters: dict[str, Any]) -> Attack:
         names.check_attack(name, parameters)
     except ValueError as error:
         raise LearnerError("job", str(error)) from None
-    if is_code_reference(name):
+    if names.is_from_outside(name):
         return OutsideAttack(name, parameters)
     attack: Attack = CLASSES[name](**parameters)
     return attack

@@ -15,7 +15,7 @@ from learner.lab.experiment import Experiment, Line, Spec, load, outcomes, specs
 from learner.lab.federated import Federation
 from learner.lab.liars import Liars
 from learner.lab.run import Figures, Outcome, build, measure, run
-from learner.lab.scripts.run import run_script
+from learner.lab.script_run import run_script
 from learner.lab.scripts.script import Script
 from learner.lab.weights import Weights
 

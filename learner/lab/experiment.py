@@ -36,7 +36,7 @@ from learner.lab.federated import Federation
 from learner.lab.liars import Liars
 from learner.lab.queue import completed
 from learner.lab.run import KINDS, Outcome, run
-from learner.lab.scripts.run import run_script
+from learner.lab.script_run import run_script
 from learner.lab.scripts.script import Script, ScriptSettings, check_script
 from learner.schema import Problem, SchemaError, as_table, found, parse, section, setting
 

@@ -6,7 +6,7 @@ import json
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-PROGRAM = "learner.lab.scripts.comparison"
+PROGRAM = "learner.lab.comparison"
 WAYS = ("alone", "fedavg", "gossipd", "pooled")  # in the order in which they run
 
 

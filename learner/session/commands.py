@@ -464,7 +464,7 @@ def _attacker(job: Job, command: messages.Configure) -> Attacker | None:
         reason = "a peer cannot lie with privacy.secure_aggregation"
     elif (job.gossip.wire, job.gossip.fragments) != ("fp32", 1):
         reason = "a peer cannot lie with gossip.wire or gossip.fragments"
-    elif not (reason := why_cannot_act(command.lie, job)):
+    elif not (reason := why_cannot_act(command.lie, trains_script=job.trains_script)):
         return Attacker(command.lie, command.accomplices, number=command.part)
     raise LearnerError("job", Message(reason, "leave lie.attack out"))
 

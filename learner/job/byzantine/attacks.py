@@ -7,13 +7,9 @@ ByzFL's attacks have ByzFL's names, parameters and defaults. A NAME may also be
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from learner.job.byzantine.aggregators import AGGREGATORS, PRE_AGGREGATORS, check_info
-from learner.job.references import is_code_reference
-
-if TYPE_CHECKING:
-    from learner.job.settings import Job
 
 LABEL_FLIPPING = "LabelFlipping"
 # The types of each attack's parameters. ByzFL's Optimal attacks also take the aggregator that they
@@ -42,7 +38,8 @@ def parse_attack(text: str) -> Parsed:
     """The name and the parameters in `text`. Raises ValueError."""
     name, _, rest = text.partition(":")
     attribute, _, after_reference = rest.partition(":")
-    if name.strip() not in ATTACKS and is_code_reference(f"{name}:{attribute}"):
+    is_reference = all(word.isidentifier() for word in (*name.split("."), attribute))
+    if is_reference and name not in ATTACKS:
         name = f"{name}:{attribute}"
         rest = after_reference
     parameters: dict[str, Any] = {}
@@ -58,9 +55,14 @@ def parse_attack(text: str) -> Parsed:
     return name.strip(), parameters
 
 
-def why_cannot_act(text: str, job: Job) -> str:
-    """Say why the attack in `text` would change nothing in this job; '' if it would."""
-    if job.trains_script and text.partition(":")[0].strip() == LABEL_FLIPPING:
+def is_from_outside(name: str) -> bool:
+    """Whether an attack's name is `package.module:name`."""
+    return ":" in name
+
+
+def why_cannot_act(text: str, *, trains_script: bool) -> str:
+    """Say why the attack in `text` would change nothing in a job; '' if it would."""
+    if trains_script and text.partition(":")[0].strip() == LABEL_FLIPPING:
         return (
             f"{LABEL_FLIPPING} cannot reach a script's labels. Take another attack, or let the"
             " script flip them for some values of gossipd.part()"
@@ -70,7 +72,7 @@ def why_cannot_act(text: str, job: Job) -> str:
 
 def check_attack(name: str, parameters: dict[str, Any]) -> None:
     """Raises ValueError for an unknown attack or invalid parameters."""
-    if is_code_reference(name):  # its code checks them
+    if is_from_outside(name):  # its code checks them
         return
     tables = {}
     if ATTACKS.get(name) is _SEARCH:

@@ -1,6 +1,6 @@
 """Whether training together pays for a script: its four ways, for `gossipd local --compare`.
 
-    python -m learner.lab.scripts.comparison
+    python -m learner.lab.comparison
 
 Standard input has a `Request` as JSON. Each line of standard output is a JSON object with one key:
 `progress`, `result` for a way and a seed, or `error` (`learner.protocol.comparison`).
@@ -30,7 +30,7 @@ from learner.job.plans import can_overlap, has_joint_model, may_have_plan
 from learner.job.reading import job_from_table
 from learner.job.sections.plan import PlanSettings
 from learner.job.settings import Job
-from learner.lab.scripts.run import CannotPool, ScriptOutcome, run_script
+from learner.lab.script_run import CannotPool, ScriptOutcome, run_script
 from learner.lab.scripts.script import Script
 from learner.protocol.comparison import WAYS, Progress, Request, Result
 from learner.schema import SchemaError

@@ -5,7 +5,7 @@
 | gossip | as on a network: the job's algorithm or the default one, its guard, and the merge |
 | local | each trains alone |
 | federated | FedAvg, weighted by `samples`. Each script keeps its optimizer's state |
-| centralized | they average their gradients in every step (`pooling`) |
+| centralized | they average their gradients in every step (`scripts.pooling`) |
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ def _check_run(script: Script, job: Job, kind: str, conditions: Conditions, liar
     liars.check(job.partition.parts)
     if problems := check_script(script, job, "job"):
         raise LearnerError("job", "\n".join(map(str, problems)))
-    if liars.active and (reason := why_cannot_act(liars.attack, job)):
+    if liars.active and (reason := why_cannot_act(liars.attack, trains_script=True)):
         raise LearnerError("job", f"liars.attack: {reason}")
 
 
