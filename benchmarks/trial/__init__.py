@@ -1,0 +1,1 @@
+"""A script in the laboratory: what that costs, and a yardstick from outside."""
