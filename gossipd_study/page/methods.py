@@ -7,7 +7,7 @@ or write files of this machine.
 from __future__ import annotations
 
 import functools
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -25,7 +25,7 @@ class PageService:
 
     async def methods(self, job: str) -> Mapping[str, Method]:
         """Raises RpcError."""
-        return {name: _limited(one) for name, one in (await self.whole.methods(job)).items()}
+        return _LimitedMethods(await self.whole.methods(job))
 
     async def events_of(self, job: str) -> EventLog:
         """Raises RpcError."""
@@ -34,6 +34,22 @@ class PageService:
     async def metrics(self) -> str:
         """As for other clients."""
         return await self.whole.metrics()
+
+
+@dataclass(frozen=True, eq=False)
+class _LimitedMethods(Mapping[str, Method]):
+    """Limits a method when it is looked up: each call gets a new table, and needs one method."""
+
+    whole: Mapping[str, Method]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.whole)
+
+    def __len__(self) -> int:
+        return len(self.whole)
+
+    def __getitem__(self, name: str) -> Method:
+        return _limited(self.whole[name])
 
 
 def _limited(method: Method) -> Method:
