@@ -21,6 +21,7 @@ import socket
 import sys
 import tempfile
 import threading
+import weakref
 from contextlib import suppress
 from pathlib import Path
 
@@ -39,6 +40,12 @@ def load(source, modules):
             importlib.import_module(name)
     sys.meta_path += [finder for finder in finders if finder not in sys.meta_path]
     sys.path.remove(source)
+
+
+def skip_finalizers_at_exit():
+    """PyTorch would unregister all its operators in each fork, which takes half a second."""
+    for finalizer in weakref.finalize._registry:
+        finalizer.atexit = False
 
 
 def serve(listener, owner):
@@ -178,6 +185,7 @@ def main(owner, source, *modules):
     gc.disable()
     runpy.run_path(str(HERE / "client.py"))["install"]()  # a release has other `tests`
     load(source, modules)
+    skip_finalizers_at_exit()
     gc.freeze()
     gc.enable()
     request = serve(socket.socket(fileno=os.dup(0)), owner)
