@@ -36,11 +36,15 @@ DAEMON = (
     "cli.local.commands",
     "gossipd_study.application",
 )
+# With what today's daemon imports at its first call or job. A test's own program gets only DAEMON,
+# because it may replace a function before these modules import it.
+WHOLE_DAEMON = (*DAEMON, "daemon.api.*", "daemon.job.*", "gossipd_study.api.*")
+GRAPHS = ("numpy", "networkx", "overlay.topology.mixing_matrix", "gossipd.api.network")
 LEARNER = ("learner.learner",)
 # What today's learners import when a job needs it. Those of releases get few such jobs.
 ON_DEMAND = (
     *("torch._dynamo", "pyarrow.csv", "pyarrow.compute", "pyarrow.parquet", "pandas", "opacus"),
-    *("learner.data.tables.source", "gossipd_study.learner_commands"),
+    *("learner.data.loading", "learner.data.tables.source", "gossipd_study.learner_commands"),
     *("gossipd_study.drafts.answers", "gossipd_study.drafts.proposals.previews"),
 )
 SCRIPT = ("torch", "torch._dynamo", "sklearn.datasets")
@@ -51,6 +55,7 @@ PROGRAMS = {
     "cli.child": DAEMON,
     "cli.gossipctl": DAEMON,
     "daemon.reader": DAEMON,
+    "daemon.advice.graph_report": GRAPHS,
     "learner.worker": LEARNER,
     "learner.programs": LEARNER,
     "learner.experiments": LEARNER,
@@ -184,7 +189,11 @@ def _modules(argv, cwd, source):
         modules = next((BY_PACKAGE[name] for name in BY_PACKAGE if name in packages), ())
     else:
         return ()
-    return modules + ON_DEMAND * (modules is LEARNER and source == ROOT.resolve())
+    if source != ROOT.resolve():
+        return modules
+    if modules is DAEMON and argv[0] == "-m" and argv[1] in PROGRAMS:
+        return WHOLE_DAEMON
+    return modules + ON_DEMAND if modules is LEARNER else modules
 
 
 def _connect(source, modules, env):

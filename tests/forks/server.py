@@ -2,6 +2,8 @@
 
     python server.py OWNER SOURCE MODULE…
 
+A MODULE that ends in `.*` stands for a whole package.
+
 The standard input is the listening socket. A connection brings a request and its open files. It
 gets the fork's id, and later its wait status. When the process OWNER has ended, the server kills
 its forks and ends.
@@ -14,6 +16,7 @@ import importlib
 import io
 import json
 import os
+import pkgutil
 import runpy
 import select
 import signal
@@ -37,7 +40,10 @@ def load(source, modules):
         with suppress(ImportError):  # a fork that needs the module reports it
             if name == "torchvision":
                 importlib.import_module("gossipd.bases.libraries").torchvision()
-            importlib.import_module(name)
+            module = importlib.import_module(name.removesuffix(".*"))
+            if name.endswith(".*"):
+                for inner in pkgutil.walk_packages(module.__path__, f"{module.__name__}."):
+                    importlib.import_module(inner.name)
     sys.meta_path += [finder for finder in finders if finder not in sys.meta_path]
     sys.path.remove(source)
 
