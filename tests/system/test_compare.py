@@ -30,7 +30,8 @@ def test_each_figure_is_that_of_a_model_that_can_be_exported(network, tmp_path, 
     own, other = (save(ward.table(500, random), tmp_path / f"{n}.parquet") for n in "ab")
     job = network.job()
     text = draft_job(own, [TARGET], "", OwnTable(), 2)
-    job.write_text(text.replace("[training]\n", "[training]\nrounds = 10\nevaluate_every = 1\n"))
+    assert "passes = 30" in text
+    job.write_text(text.replace("passes = 30", "rounds = 10\nlocal_steps = 2\nevaluate_every = 1"))
     north = network.start("north", "--job", str(job), "--data", own)
     south = network.start("south", "--data", other)
     for site in (north, south):

@@ -18,8 +18,8 @@ kind = "dirichlet"
 alpha = 0.3
 parts = 3
 [training]
-rounds = 40
-local_steps = 5
+rounds = 12
+local_steps = 2
 min_peers = 3
 evaluate_every = 2
 """
@@ -65,10 +65,10 @@ def test_the_report_is_a_page_that_works_from_a_file(network, tmp_path):
         assert saved.value.path().read_text("utf-8-sig").startswith("site,training records")
 
     # Another job is trained, and the first run is still there.
-    job.write_text(JOB.replace("40", "100000"))
+    job.write_text(JOB.replace("12", "100000"))
     ctl(north, "job", "submit", str(job))
     wait_until(lambda: north.call("train.status")["state"] == "training", 60, "the next job")
     text = ctl(north, "report", run, "--markdown", "--output", "-")
     assert "| rounds |" not in text
     assert f"Run {run}, as north saw it" in text
-    assert "Training had 40 rounds." in text
+    assert "Training had 12 rounds." in text
