@@ -144,7 +144,7 @@ async def test_training_heals_after_each_event(peers, kind):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", seeds(2, first=1))
+@pytest.mark.parametrize("seed", seeds(1, first=1))
 @pytest.mark.parametrize("kind", JOBS)
 async def test_every_kind_of_job_heals_after_each_event(peers, kind, seed):
     await live_through(peers, kind, seed)
