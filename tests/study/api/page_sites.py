@@ -167,9 +167,9 @@ async def ask_in_process(question):
 
 
 async def shortened_job(config, table, toml):
-    """Check a drafted job, with few rounds and the cheapest evaluation."""
+    """Check a drafted job, with few steps and the cheapest evaluation."""
     if "training" in table:
-        table["training"] |= {"rounds": 3, "local_steps": 2}
+        table["training"] |= {"rounds": 3, "local_steps": 2, "passes": 1}
     if table["study"].get("evaluation") == "cross-validation":
         table["study"]["evaluation"] = "held-out"
     return await checked_job(config, table, toml)
