@@ -1,4 +1,4 @@
-"""The examples that use `average`, with real daemons."""
+"""The examples that use `average`, with real daemons, and the types of the one in Node.js."""
 
 import json
 import re
@@ -9,9 +9,25 @@ import sys
 import pytest
 
 from benchmarks.rounds.network import open_daemons
+from cli.local.daemons import local_peer
 from tests.examples.node_project import ROOT, build, needs_node
 
 pytestmark = [pytest.mark.long, pytest.mark.process]
+
+TYPE_CHECKS = """
+import type { Errors, Events, Params, Results } from "./gossipd.js";
+
+declare const status: Results["train.status"];
+const round: number = status.round;
+// @ts-expect-error: there is no such key
+status.rouds;
+// @ts-expect-error: it is null without a job
+status.job.name;
+// @ts-expect-error: the address is required
+const join: Params["overlay.join"] = {};
+const gap: Events["gap"] = { lost: 3, cause: "overflow" };
+const invalid: Errors["job_invalid"] = { kind: "job_invalid", problems: [] };
+"""
 
 
 def test_three_owners_learn_all_digits_with_local_sgd(capfd):
@@ -58,12 +74,30 @@ def test_a_killed_owner_of_local_sgd_ends_with_its_partner():
     assert float(theirs.split()[-1]) > 0.9
 
 
+@pytest.fixture(scope="module")
+def node_project(tmp_path_factory):
+    """The example in Node.js, built once: its types come from a real daemon."""
+    folder = tmp_path_factory.mktemp("node")
+    project = folder / "project"
+    project.mkdir()
+    examples = json.loads((ROOT / "docs" / "programs" / "answers.json").read_text())
+    (project / "check.ts").write_text(f"{TYPE_CHECKS}const real: Results = {json.dumps(examples)};")
+    with local_peer("a", folder / "a", ["--no-learner"]) as peer:
+        build(project, peer.data_dir)
+    return project
+
+
 @needs_node
-def test_a_node_program_trains_with_a_python_peer_and_resumes_after_a_kill(tmp_path):
+def test_the_types_fit_real_answers_and_find_wrong_keys(node_project):
+    """A daemon's document is valid OpenRPC, and a public generator makes TypeScript of it."""
+    assert (node_project / "build" / "check.js").exists()
+
+
+@needs_node
+def test_a_node_program_trains_with_a_python_peer_and_resumes_after_a_kill(node_project):
     with open_daemons(2, flags=lambda _: ["--no-learner"]) as (a, b):
-        build(tmp_path, a.data_dir)
-        python = [sys.executable, tmp_path / "peer.py", b.data_dir]
-        node = ["node", tmp_path / "build/average.js", a.data_dir]
+        python = [sys.executable, node_project / "peer.py", b.data_dir]
+        node = ["node", node_project / "build/average.js", a.data_dir]
         theirs, ours = map(json.loads, run_with_a_kill(python, node))
     assert ours["peers"] == theirs["peers"] == [ours["name"], theirs["name"]]
     assert ours["weights"] == theirs["weights"] == pytest.approx([2, -3, 1], abs=0.01)
