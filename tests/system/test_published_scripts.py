@@ -48,7 +48,7 @@ torch.save(model.state_dict(), "model.pt")
 UNFREEZE = """
 model[0].requires_grad_(False)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.02)
-peer, steps = gossipd.attach(model), 0
+peer, steps = gossipd.attach(model, steps=100), 0
 torch.manual_seed(int(sys.argv[1]))
 while not peer.finished:
     if steps == 20:
@@ -60,7 +60,7 @@ torch.save(model.state_dict(), "model.pt")
 """
 
 
-def run_two(folder, text, arguments):
+def run_two(folder, text, arguments, **variables):
     """Train with two peers, and return what they saved and said."""
     (folder / "script.py").write_text(START + text)
     join, running, logs = [], [], []
@@ -75,7 +75,7 @@ def run_two(folder, text, arguments):
             with logs[-1].open("wb") as log:
                 running.append(
                     subprocess.Popen(
-                        command, cwd=folder / name, stderr=log, env={**os.environ, "LC_ALL": "C"}
+                        command, cwd=folder / name, stderr=log, env=os.environ | variables
                     )
                 )
             if not join:
@@ -103,7 +103,8 @@ def are_equal(one, other):
 
 
 def test_owners_with_unequal_data_finish_with_the_same_model(tmp_path_factory):
-    (one, two), logs = run_two(tmp_path_factory.mktemp("e"), EPOCHS, ["20", "50"])
+    # With another locale, all programs start as new interpreters.
+    (one, two), logs = run_two(tmp_path_factory.mktemp("e"), EPOCHS, ["20", "50"], LC_ALL="C")
     assert "this run has 6 rounds of 10 steps, as the script plans" in logs[0]
     assert "the job ends after" in logs[1]
     assert are_equal(one, two)
