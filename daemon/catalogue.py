@@ -48,10 +48,12 @@ from daemon.job.processes.kept_learner import StartLearner
 from daemon.job.state.average_notes import AverageNote
 from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import JOBS_SINCE, NOTES, InJob, JobOffer, JobRequest, JobState
+from daemon.job.state.timeline import Timeline
 from daemon.job.training.places import Places
 from daemon.member_names import MemberNames
 from daemon.results.run_record import keep_record
 from daemon.results.script_runs import adopt_earlier_runs
+from daemon.snapshots import MARKED_EVENTS, Snapshots
 from daemon.storage.sent import SentLog
 from daemon.storage.store import Store
 from learner.job.settings import Job
@@ -117,7 +119,9 @@ class Catalogue:
             touch=self._touch,
         )
         self.sent = SentLog(store, self.report)
-        self._local = LocalPeer(overlay, store, events, self.sent, PlannedSteps())
+        self.snapshots = Snapshots(store, config.data_dir, self.jobs)
+        timeline = Timeline(self.snapshots.mark, self.snapshots.on_unknown_word)
+        self._local = LocalPeer(overlay, store, events, self.sent, PlannedSteps(), timeline)
         self.bases = BaseDirectory(config.bases_dir)
         self.first = LocalJob(
             self._local,
@@ -193,6 +197,7 @@ class Catalogue:
                 self.versions.announce,
                 self._places.run,
                 self.averages.run,
+                self.snapshots.run,
             ):
                 self._nursery.start_soon(task)
             while True:
@@ -321,6 +326,8 @@ class Catalogue:
             await before.ended.wait()
             self._places.want(job.id, None)
             await self._begin(added)
+        if not terms.joined:
+            self.snapshots.mark()
         return added.job
 
     async def resume(self, job: LocalJob) -> None:
@@ -360,6 +367,8 @@ class Catalogue:
     def report(self, kind: str, data: dict[str, Any]) -> None:
         """An event of the whole peer, such as of a member or a link. The log has it once."""
         self._local.report(kind, data)
+        if kind in MARKED_EVENTS:
+            self.snapshots.mark()
         for added in self._added.values():
             if added.terms.joined:
                 added.peer.events.add(kind, data)

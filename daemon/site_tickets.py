@@ -192,6 +192,8 @@ class SiteTickets:
         until cancelled."""
         retry_s = FIRST_RETRY_S
         retry_at = trio.current_time()
+        snapshots = self._catalogue.snapshots
+        set_backs = snapshots.count  # each cancels all tickets
         while True:
             site = self._founders_site()
             if site and trio.current_time() >= retry_at:
@@ -206,7 +208,8 @@ class SiteTickets:
                         log.warning(NO_SITE, site, error, shell.quote(site))
                     retry_at = trio.current_time() + retry_s
                     retry_s = min(2 * retry_s, LOOK_S)
-            if self._open is None:
+            if self._open is None or set_backs != snapshots.count:
+                set_backs = snapshots.count
                 self._open = self._unused()
             self._tell(self._open)
             self._listen()

@@ -32,7 +32,7 @@ from daemon.job.training.extension import (
 from daemon.storage.store import Store
 from gossipd.api.approval import DataChange, LowerThreshold
 from gossipd.messages import Message
-from gossipd_study.totals.journal import Journal
+from gossipd_study.totals.journal import Journal, remove_journals
 from gossipd_study.totals.other_groups import LAST_GROUP, is_added, note_version, sites_that_differ
 from gossipd_study.totals.record_states import RecordStates
 from learner.job.reading import job_from_json
@@ -102,6 +102,15 @@ class StudyExtension(Extension):
         if study.follows_earlier_totals:
             study.records.after_earlier_totals()
         return study.ways
+
+    def on_set_back(self) -> None:
+        if self._study is not None:
+            self._study.close()
+            self._study = None
+        self._board.changed_records = {}
+        remove_journals(self._config.data_dir)
+        if (study := self.current()) is not None and study.follows_earlier_totals:
+            study.records.after_earlier_totals()
 
     def last_group(self) -> str:
         return self._local.store.get(LAST_GROUP)

@@ -48,8 +48,8 @@ ADDED = (
     " totals, the difference of the two runs shows your own counts and sums, even with masks."
 )
 RESTORED = (
-    "Your site was restored from a backup, which does not know whether you have withdrawn since."
-    " If you have, withdraw again."
+    "Your site was restored from a backup or snapshot, which does not know whether you have"
+    " withdrawn or blocked a member since. If you have, do that again."
 )
 WITHDRAWING = "You can withdraw at any time, but you cannot take back what was sent."
 

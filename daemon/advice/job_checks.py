@@ -130,7 +130,7 @@ def training(job: LocalJob) -> Finding:
         remedy = Remedy("look at it: gossipctl job approve", page="review it under Operations")
         text = "the job waits for your approval"
         if job.board.is_restored:
-            text += ", because this site was restored from a backup"
+            text += ", because this site was restored from a backup or snapshot"
         return Finding("training", "problem", Message(text, remedy, read_again(job)))
     if (failing := failing_learner(progress)) is not None:
         return failing

@@ -56,6 +56,7 @@ async def revoke(node: Node, /, name: Annotated[str, "from token.list"]) -> Revo
         if all(one.name != name for one in tokens.every()):
             raise RpcError(Code.BAD_NAME, "no token has this name; see: gossipctl token list")
         tokens.revoke(name)
+    node.catalogue.snapshots.mark()
     node.application.on_token_revoked(NAMED + name)
     return {"revoked": name}
 

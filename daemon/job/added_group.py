@@ -61,7 +61,7 @@ class AddedPeer(LocalPeer):
         self.group = group
         own_store = PrefixedStore(store, group.job, COMMON)
         events = first.events.of_job(group.job)
-        super().__init__(group, own_store, events, first.sent, first.planned_steps)
+        super().__init__(group, own_store, events, first.sent, first.planned_steps, first.timeline)
         self.sites = first.sites
         self.notice_turns = first.notice_turns
 

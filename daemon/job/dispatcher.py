@@ -65,6 +65,8 @@ class Dispatcher:
         if kind == "member.revoked":
             self._spreader.check_author()
             self._orders.obey()
+        if kind == "link.down" and "peer" in data:
+            self._local.greeted_by.discard(data["peer"])
         if kind == "link.down" and "peer" in data and self._may_return(data):
             self._local.view.on_lost(data["peer"])
         elif kind in ("link.down", "member.dead", "member.expired") and "peer" in data:
@@ -89,6 +91,7 @@ class Dispatcher:
                     self._spreader.on_note(peer, note)
             case TrainState():
                 self._check_round(note)
+                local.greeted_by.add(peer)  # see the order in `linked`
                 state = note.from_version(local.overlay.version_of(peer))
                 has_restarted = local.view.on_state(peer, state, now)
                 if has_restarted:
@@ -172,7 +175,9 @@ class Dispatcher:
                 await local.news()
 
     def linked(self, peer: str) -> None:
-        """Tell a new neighbour the current job and this peer's state of training."""
+        """Tell a new neighbour the current job and this peer's state of training.
+
+        The state comes after the notices, so the neighbour knows by then if it was set back."""
         self._spreader.on_linked(peer)
         self._notices.on_linked(peer)
         self._local.view.on_linked(peer)

@@ -69,6 +69,9 @@ from overlay.wire.messages import Want
 if TYPE_CHECKING:
     from daemon.job.training.run import Run
 
+# A neighbour greets before it asks for a blob, but over another connection, which may be slower.
+GREETING_S = 10.0
+
 MakeExtension = Callable[[LocalPeer, Notices, JobBoard, Config], Extension]
 
 
@@ -340,6 +343,8 @@ class LocalJob:
         next start of the daemon. Raises StoreFailed."""
         await self._supervisor.stop(stopped)
         self.local.paused = False
+        if stopped:
+            self.local.timeline.mark()
 
     async def withdraw(self, kind: str) -> None:
         """Decline the job or withdraw from it, and wait for the learner's end.
@@ -353,6 +358,13 @@ class LocalJob:
             self.local.report("job.withdrawn", {"run": self.run, "withdrawal": kind})
             await self._supervisor.end_learner(f"this peer's owner has {kind}")
 
+    def on_set_back(self) -> None:
+        """This peer counts as restored (`daemon.snapshots`): stop at once, and ask the owner."""
+        self.spreader.forget_decisions(waits=not self.id or self._has_learner)
+        self.withdrawals.cancel_requests()
+        self.extension.on_set_back()
+        self._supervisor.restart()
+
     async def load_again(self) -> None:
         """Save a checkpoint and start a new learner, which reads the data again."""
         with trio.CancelScope(shield=True):  # a client that disconnects must not interrupt this
@@ -364,6 +376,7 @@ class LocalJob:
         """Exclude a peer from this peer's training, or include it again. Raises StoreFailed."""
         await self.local.trust.block(peer, blocked)
         if blocked:
+            self.local.timeline.mark()
             for exchange in self.dispatcher.exchanges:
                 exchange.on_lost(peer)
         self.local.touch()
@@ -417,7 +430,15 @@ class LocalJob:
         if want.stream == COLUMNS:  # part of the job, which every member passes on
             return await self._provide(peer, want)
         with self.withdrawals.serving():
+            await self._await_greeting(peer)
             return await self._provide(peer, want)
+
+    async def _await_greeting(self, peer: str) -> None:
+        """Give a new neighbour the time to show that this peer was set back."""
+        with trio.move_on_after(GREETING_S):
+            while peer not in self.local.greeted_by:
+                await self.local.changed()
+        self.local.greeted_by.add(peer)
 
     async def _provide(self, peer: str, want: Want) -> Blob:
         """Check that the neighbour may have the blob, get it from the part that has it, and record

@@ -78,12 +78,20 @@ class Database:
         """Execute statements, each for its rows, in one transaction. A `durable` one also survives
         a loss of power."""
 
+        def execute(db: sqlite3.Connection) -> None:
+            for statement, rows in statements:
+                db.executemany(statement, rows)
+
+        self.change(execute, durable=durable)
+
+    def change(self, call: Callable[[sqlite3.Connection], None], *, durable: bool) -> None:
+        """Let a function write, in one transaction as in `write`."""
+
         def write() -> None:
             try:
                 self._connection.execute(f"PRAGMA synchronous = {'FULL' if durable else 'NORMAL'}")
                 self._connection.execute("BEGIN")
-                for statement, rows in statements:
-                    self._connection.executemany(statement, rows)
+                call(self._connection)
                 self._connection.execute("COMMIT")
             finally:
                 if self._connection.in_transaction:

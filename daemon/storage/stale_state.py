@@ -1,8 +1,9 @@
 """The one rule for state that comes back from the past: trust nothing that may have changed since.
 
-Older state comes back in three ways: from a backup, from the copy that `gossipd downgrade` returns
-to, and from the remains of a damaged database. Each calls `distrust` before the database is used,
-and says which parts are stale. `ITEMS` lists what grants or protects something in those parts:
+Older state comes back from a backup, from the copy that `gossipd downgrade` returns to, and from
+the remains of a damaged database. Each calls `distrust` before the database is used, and says which
+parts are stale. A snapshot of the machine shows only while the daemon runs (`daemon.snapshots`).
+`ITEMS` lists what grants or protects something in those parts:
 
     item             what happens                            way forward
     tickets          all are cancelled                       network.invite
@@ -84,6 +85,12 @@ def distrust(db: sqlite3.Connection, stale_parts: Collection[str]) -> dict[str, 
     items = [item for item in ITEMS if any(part in stale_parts for part in item.parts)]
     sentences = {item.name: item.distrust(db) for item in items}
     return {name: sentence for name, sentence in sentences.items() if sentence}
+
+
+def distrust_running(db: sqlite3.Connection, at: float) -> None:
+    """As `distrust` for all parts, at this Unix time. The caller deals with the files."""
+    distrust(db, (*TABLES, FILES))
+    _put(db, STALE_AT, repr(at))
 
 
 def stale_at(store: Values) -> float:

@@ -191,9 +191,14 @@ class Store:
         rows = self._db.read("SELECT value FROM meta WHERE key = ?", (key,))
         return str(rows[0][0]) if rows else default
 
-    def put(self, values: dict[str, str]) -> None:
-        """Store the values of several keys, atomically."""
-        self._db.write(("INSERT OR REPLACE INTO meta VALUES (?, ?)", list(values.items())))
+    def put(self, values: dict[str, str], *, durable: bool = False) -> None:
+        """Store the values of several keys, atomically. `durable` as in `Database.write`."""
+        rows = list(values.items())
+        self._db.write(("INSERT OR REPLACE INTO meta VALUES (?, ?)", rows), durable=durable)
+
+    def change(self, call: Callable[[sqlite3.Connection], None]) -> None:
+        """Let a function write to the tables, in one durable transaction."""
+        self._db.change(call, durable=True)
 
     def keys_like(self, pattern: str) -> list[str]:
         """Return the keys that match a pattern with * and ?."""

@@ -151,6 +151,7 @@ class FixedGroup:
             if lowest > FIRST_TOTALS:
                 await in_thread(journal.keep_first, GROUP_VERSION, b"%d" % lowest)
             self._local.remember({LAST_GROUP: ",".join(self.sites)})
+            self._local.timeline.mark()
             await in_thread(journal.keep_first, "keys", keys)
         self.version = _stored_version(await in_thread(journal.read, GROUP_VERSION))
         self.keys = cut(keys, len(self.sites))

@@ -15,6 +15,15 @@ log = logging.getLogger("gossipd.train")
 TIMES_KEY = "answer_times"  # in the store: see `study_run.answer_times`
 
 
+def remove_journals(data_dir: Path) -> None:
+    """Remove those of all runs, whose secrets may have masked other terms. Logs a failure."""
+    try:
+        for folder in (data_dir / "totals").glob("*"):
+            remove_tree(folder)
+    except OSError as error:
+        log.error("outdated totals cannot be removed; repeat the study: %s", error)
+
+
 class Journal:
     """Named values, each of which is on the disk completely or not at all."""
 

@@ -38,6 +38,8 @@ from learner.job.settings import Job
 from learner.metadata.totals import asked_threshold, has_totals
 from learner.schema import SchemaError
 
+RESTORED = "this site was restored from a backup or snapshot"
+
 
 class JobRejected(ValueError):
     """A job that is invalid or cannot be posted."""
@@ -210,7 +212,7 @@ class JobBoard:
 
     def _why_job_waits(self, posted: PostedJob) -> str:
         if self.is_restored:
-            return f"this site was restored from a backup, so {posted.job.name} needs your approval"
+            return f"{RESTORED}, so {posted.job.name} needs your approval"
         if posted.run == self.approval.run:
             return ""
         if weakened := self._weakened_protection(posted.job):

@@ -9,6 +9,7 @@ A peer passes a new notice to its neighbours, and all notices to a new neighbour
 sent unasked, as whole `Notice` messages:
 - a peer's own notices, which so arrive before its later messages;
 - all notices in a network of at most MAX_FLOODED members;
+- a new neighbour's own binding notices, from which it learns if it was set back;
 - new notices on an URGENT topic, in a network of at most MAX_PROGRAMS members.
 
 A *revoked* member has been removed from the whole network. A *blocked* one is ignored only here, by
@@ -45,11 +46,12 @@ import trio
 
 from daemon.job.posting.notice_table import Key, NoticeTable
 from daemon.job.posting.notice_transfer import NoticeTransfer
+from daemon.job.posting.own_notices import OwnNotices
 from daemon.job.record.statements import NOTICE
 from daemon.job.state.gate import is_for_all_members
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Notice, NoticeOffer, NoticePage, NoticeRequest, Proof
-from daemon.job.state.topics import FINAL, MERGE, ORDER, PACE, PROGRAM, RESULTS, Topic
+from daemon.job.state.topics import FINAL, MERGE, ORDER, PACE, PROGRAM, RESULTS, Topic, topic_named
 from daemon.storage.store import StoreFailed
 from overlay.identity.certificates import is_relay
 from overlay.membership.signatures import Forged
@@ -75,6 +77,7 @@ class Notices:
     def __init__(self, local: LocalPeer) -> None:
         self._local = local
         self.table = NoticeTable()
+        self._own = OwnNotices(local.store, self.table)
         self._transfer = NoticeTransfer(local, self.table, self._may_send)
         # The notices to forward, with the neighbour that sent each; '' for this peer's own.
         self._to_forward: dict[Key, str] = {}
@@ -188,6 +191,11 @@ class Notices:
     def send(self, notice: Notice, *, at_once: bool = False) -> None:
         """Queue a notice from `signed` for all members. With `at_once`, send it now, even during
         its topic's pause."""
+        if topic_named(notice.topic).is_binding:
+            try:
+                self._own.add(notice)
+            except StoreFailed as error:
+                self._local.report(error.kind, {"reason": str(error)})
         self._accept(notice, sender="")
         self._save()
         if at_once:
@@ -200,6 +208,9 @@ class Notices:
         self._has_work.set()  # other offers may have waited for this page
         try:
             for notice in notices:
+                if self._is_lost(notice):
+                    self._verify(notice)
+                    self._local.timeline.on_unknown_word(notice.proof.at)
                 known = self.table.get(notice.key)
                 if known is not None and _rank(known) >= _rank(notice):
                     continue
@@ -218,6 +229,13 @@ class Notices:
         """Send a neighbour the offered notices that it lacks. Raises WireError."""
         self._transfer.on_request(sender, request)
         self._has_work.set()
+
+    def _is_lost(self, notice: Notice) -> bool:
+        """Whether a notice is a binding one in this peer's name, and unknown to its store."""
+        if not _binds(notice, self._local.overlay.my_id):
+            return False
+        is_forgotten = _is_superseded(notice.run, self._local.progress.run)
+        return not is_forgotten and self._own.is_unknown(notice)
 
     def _verify(self, notice: Notice) -> None:
         """Raise WireError unless the notice's member has signed it."""
@@ -239,7 +257,7 @@ class Notices:
         is_small = self._local.network_size <= MAX_FLOODED
         # The end of a queue goes first.
         for notice in sorted(self.table, key=lambda notice: notice.topic in URGENT):
-            self._pass_on(notice, [peer], unasked=is_small)
+            self._pass_on(notice, [peer], unasked=is_small or _binds(notice, peer))
         self._has_work.set()
 
     def begin_run(self, run: str) -> None:
@@ -337,6 +355,10 @@ def _with_values(topic: Topic[T], notices: Iterable[Notice]) -> Iterator[tuple[N
     for notice in notices:
         if (value := topic.value_of(notice.text)) is not None:
             yield notice, value
+
+
+def _binds(notice: Notice, peer: str) -> bool:
+    return notice.peer == peer and topic_named(notice.topic).is_binding
 
 
 def _rank(notice: Notice) -> tuple[int, str]:

@@ -192,6 +192,8 @@ class JobSpreader:
         entries = _approval_entries(approval) | {WITHDRAWAL_UNKNOWN: ""}
         entries |= self.approval_keeper.entries_for_approval(posted, members)
         await self._store.in_thread(self._store.put, entries)
+        if self.board.approval.kind and not later:
+            self._local.timeline.mark()
         self.board.approval = approval
         self.board.is_restored = False
         self.approval_keeper.load()
@@ -202,10 +204,19 @@ class JobSpreader:
         self.board.approval = Approval()
         self._local.remember(_approval_entries(self.board.approval))
 
+    def forget_decisions(self, *, waits: bool) -> None:
+        """Drop from memory what `stale_state` drops from the store. The job `waits` for a new
+        approval, whatever the settings."""
+        self.board.approval = Approval()
+        self.board.is_restored = self.board.is_restored or waits
+        self._allowed_by_command = set()
+        self._apply_allowed_names()
+
     async def end_standing_approval(self) -> None:
         """Let the last approval cover no later jobs of its kind. Raises StoreFailed."""
         self.board.approval = replace(self.board.approval, kind="")
         await self._store.in_thread(self._store.put, _approval_entries(self.board.approval))
+        self._local.timeline.mark()
 
     async def approve_members(self, posted: PostedJob, members: Collection[str] | None) -> None:
         """Store the approved partners in secure sums, and leave the job's own approval as it is."""
@@ -223,6 +234,8 @@ class JobSpreader:
         )
         await self._store.in_thread(self._store.put, {PERMITTED: json.dumps(sorted(new_permitted))})
         self._allowed_by_command = new_permitted
+        if not allowed:
+            self._local.timeline.mark()
         self._apply_allowed_names()
         return sorted({*self._allowed_by_settings, *new_permitted})
 
@@ -355,6 +368,8 @@ class JobSpreader:
         if objection := self._authors.objection(offer):
             self._local.report("job.unauthorised", {"from": short(peer), "reason": objection})
             return
+        if posted.brief()["author"] == self._local.overlay.my_id and not self.board.is_void:
+            self._local.timeline.on_unknown_word(posted.proof.at)
         previous = self.board.posted
         self.board.post(posted)
         if previous is not None and previous.run == posted.run:

@@ -10,7 +10,7 @@ Rules kept here:
   damaged database;
 - it takes effect before it is stored, so a full disk does not keep an owner from stopping;
 - its notice belongs to no run and is stored by all members, so they still know it when this peer
-  is offline, and in later versions. A peer whose backup lacks it gets it back from them.
+  is offline, and in later versions. A peer whose backup or snapshot lacks it gets it back.
 """
 
 from __future__ import annotations
@@ -61,11 +61,15 @@ class Withdrawals:
     def begin(self, kind: str) -> None:
         """Stop serving the other members, tell them, and store the withdrawal. Raises OSError."""
         self._board.withdrawal = kind
-        for request in self._requests:
-            request.cancel()
+        self.cancel_requests()
         self._update()
         make_private_folder(self._file.parent)
         write_secret(self._file, f"{kind}\n".encode())
+
+    def cancel_requests(self) -> None:
+        """Refuse the members' requests that wait for a blob."""
+        for request in self._requests:
+            request.cancel()
 
     def end(self) -> None:
         """Take the withdrawal back, if there is one. Raises OSError."""
@@ -78,7 +82,7 @@ class Withdrawals:
     def serving(self) -> Iterator[None]:
         """Guard the answer to a member's request, which may wait long for its blob.
 
-        Raises FetchFailed if the owner has withdrawn, or does so meanwhile."""
+        Raises FetchFailed if the owner has withdrawn, or may have, or does so meanwhile."""
         self._refuse_if_withdrawn()
         with trio.CancelScope() as request:
             self._requests.add(request)
@@ -89,7 +93,7 @@ class Withdrawals:
         self._refuse_if_withdrawn(was_cancelled=request.cancel_called)
 
     def _refuse_if_withdrawn(self, *, was_cancelled: bool = False) -> None:
-        if was_cancelled or self._board.withdrawal:
+        if was_cancelled or self._board.withdrawal or self._board.is_restored:
             raise FetchFailed("this peer's owner does not take part in the job")
 
     async def keep(self) -> None:

@@ -21,6 +21,8 @@ from __future__ import annotations
 import math
 from contextlib import suppress
 
+import trio
+
 from daemon.config.settings import PrivacySettings
 from daemon.job.privacy.ancestors import ancestors
 from daemon.job.processes.learner_process import Learner
@@ -39,9 +41,10 @@ UNCOUNTED = "record uncounted "
 # The causes: steps of a script without `gossipd.private`, and the weights of an imported file.
 SCRIPT = "script"
 IMPORT = "import"
+MARK_S = 600.0  # between two marks of spent ε (`daemon.snapshots`), each of which all members get
 
 UNSURE = Message(
-    "this data directory is from a backup, which does not know what was spent since",
+    "this data directory is from a backup or snapshot, which does not know what was spent since",
     Remedy(
         "private training waits until you say it: gossipctl privacy confirm EPSILON",
         page=f"private training waits: {ASK_OPERATOR} to confirm the spent budget",
@@ -66,6 +69,7 @@ class Ledger:
         self._is_counted = True  # False if this round's steps should be counted but cannot be
         self._unwritten: set[str] = set()  # causes for UNCOUNTED that are not stored yet
         self._replans = 0
+        self._next_mark_at = -math.inf
         self._counted_ahead = 0  # the round whose steps are in the ledger before it begins
         self.is_declared = False
         """Whether a training script has taken steps whose privacy is not checked."""
@@ -165,6 +169,9 @@ class Ledger:
             return Message(
                 f"the ledger of private training cannot be written, so nothing is trained: {error}"
             )
+        if trio.current_time() >= self._next_mark_at:
+            self._next_mark_at = trio.current_time() + MARK_S
+            self._local.timeline.mark()
         self._rounds_left -= 1
         self._reserve(plan)
         return NO_MESSAGE

@@ -41,6 +41,7 @@ from daemon.job.state.run_table import RunTable
 from daemon.job.state.site_sizes import SiteSizes
 from daemon.job.state.sites import Sites
 from daemon.job.state.status_keeper import Scope, StatusKeeper
+from daemon.job.state.timeline import NOT_WATCHED, Timeline
 from daemon.job.state.topics import topic_named
 from daemon.job.state.trust import Trust
 from daemon.job_commands import text_with_job, with_job
@@ -87,8 +88,9 @@ class LocalPeer:
         events: EventLog,
         sent: SentLog,
         planned_steps: PlannedSteps,
+        timeline: Timeline = NOT_WATCHED,
     ) -> None:
-        """`sent` and `planned_steps` are the owner's, and the same in all jobs of a peer."""
+        """The last three are the owner's, and the same in all jobs of a peer."""
         self.closed_group = ClosedGroup(overlay, lambda names: self.sites.members_of_all(names))
         self.overlay: Group = self.closed_group
         self.store = store
@@ -109,6 +111,9 @@ class LocalPeer:
         self.rounds = RoundLog(store, self.report)
         self.sent = sent
         self.planned_steps = planned_steps
+        self.timeline = timeline
+        # The neighbours that have returned this peer's own notices since their link came up.
+        self.greeted_by: set[str] = set()
         self.added_name = ""  # of an added job, which the commands in its advice need as --job
         self.paused = False  # the owner has paused training
         # Who has paused or stopped the job at all peers, or '' (`daemon.job.posting.orders`).
@@ -327,6 +332,8 @@ class LocalPeer:
                 log.warning("a message of the kind %s is not sent: the current job has none", kind)
             return
         if self.overlay.my_id in self.progress.withdrawals and self._has_own_metrics(note):
+            return
+        if isinstance(note, Shared) and peer not in self.greeted_by:
             return
         version = self.overlay.version_of(peer)
         if isinstance(note, TrainState):

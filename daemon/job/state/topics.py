@@ -26,17 +26,21 @@ class Topic(Generic[T]):
 
     If it `is_stored`, its notices survive a restart. If it `reveals_metrics` of a peer's model or
     records, they are entered into the record of what was sent. If it `needs_exchange`, they leave
-    only in a run whose exchange names the topic."""
+    only in a run whose exchange names the topic. If it `is_binding`, a peer that has lost its own
+    notice counts as restored (`daemon.snapshots`). Each then waits for the disk, so they are rare.
+    """
 
     name: str
     codec: Codec[T]
     is_stored: bool = False
     reveals_metrics: bool = False
     needs_exchange: bool = False
+    is_binding: bool = False
 
     def with_codec(self, codec: Codec[U]) -> Topic[U]:
         """Return the same topic with values of another type."""
-        return Topic(self.name, codec, self.is_stored, self.reveals_metrics, self.needs_exchange)
+        traits = self.is_stored, self.reveals_metrics, self.needs_exchange, self.is_binding
+        return Topic(self.name, codec, *traits)
 
     def value_of(self, text: str) -> T | None:
         """Decode a notice's text. Returns None if the notice is withdrawn or malformed."""
@@ -99,12 +103,14 @@ DEPUTY = _declare("deputy", values.YES)
 # Which added jobs a member trains.
 JOBS = _declare("jobs", TEXT, is_stored=True)
 # That a member's owner has declined the job, or withdrawn from it.
-WITHDRAWAL = _declare("withdrawal", TEXT, is_stored=True)
+WITHDRAWAL = _declare("withdrawal", TEXT, is_stored=True, is_binding=True)
+# A random text, which is new after each change that a snapshot of a member must not undo.
+MARK = _declare("mark", TEXT, is_stored=True, is_binding=True)
 # Whether a member is ready for a run, and whether its study has begun.
 READY = _declare("ready", values.READY_FLAGS)
 # A site's public key for a study's totals, whether it has ended them or failed, and the hashes of
 # its answer.
-TOTALS = _declare("totals", TEXT, is_stored=True, needs_exchange=True)
+TOTALS = _declare("totals", TEXT, is_stored=True, needs_exchange=True, is_binding=True)
 # Which sites an issuer has invited, and which have joined.
 SITES = _declare("sites", values.TICKETS, is_stored=True)
 # That a member has called `average` lately, and so wants links to the others that have.

@@ -86,6 +86,9 @@ class Extension:
         """End the work for the last run. Returns what the new run's work may send."""
         return AllowedMessages()
 
+    def on_set_back(self) -> None:
+        """This peer counts as restored: forget what a backup would not have."""
+
     def last_group(self) -> str:
         """Return the sites with which this peer last computed totals, separated by commas."""
         return ""

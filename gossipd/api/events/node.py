@@ -63,6 +63,9 @@ WARNINGS: Mapping[str, object] = {
     "store.failed": Annotated[
         ReasonEvent, "The database has failed for another reason than a full disk."
     ],
+    "store.set_back": Annotated[
+        ReasonEvent, "The data directory was set back, as by a snapshot, and counts as restored."
+    ],
     "store.damaged": Annotated[ReasonEvent, "The database was found damaged."],
     "metrics.lost": MetricsLostEvent,
     "config.rejected": Annotated[

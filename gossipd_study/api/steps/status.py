@@ -261,7 +261,7 @@ def _why_again(job: LocalJob) -> str:
             " confirms among whom its updates are hidden."
         )
     if job.board.is_restored:
-        return "This site was restored from a backup, so you are asked again."
+        return "This site was restored from a backup or snapshot, so you are asked again."
     approved = job.board.approval.job
     if approved is None or job.posted is None:
         return ""
