@@ -368,7 +368,7 @@ class Catalogue:
         """An event of the whole peer, such as of a member or a link. The log has it once."""
         self._local.report(kind, data)
         if kind in MARKED_EVENTS:
-            self.snapshots.mark()
+            self.snapshots.mark_soon()
         for added in self._added.values():
             if added.terms.joined:
                 added.peer.events.add(kind, data)

@@ -38,7 +38,7 @@ log = logging.getLogger("gossipd")
 
 MARK_DUE = "mark_due"  # in the store: 'yes' while a change is not marked
 MARKED_EVENTS = ("invitation.made", "invitation.cancelled", "member.enrolled")
-PAUSE_S = 1.0  # between two marks, whose times are whole seconds
+PAUSE_S = 1.0  # after a shared mark: the times of notices are whole seconds, and must rise
 RETRY_S = 10.0  # while the disk is full
 SET_BACK = (
     "another member has something that this peer signed on {day}, and that its data directory does"
@@ -61,13 +61,28 @@ class Snapshots:
         self.count = 0
 
     def mark(self) -> None:
-        """Leave a word with the other members after a change."""
+        """Leave a word with the other members after a change, at once if there is a link."""
+        if not self._send_mark():
+            self.mark_soon()
+
+    def mark_soon(self) -> None:
+        """As `mark`, for changes that may come by the thousand. They share a mark."""
         if self._is_mark_due:
             return
         self._is_mark_due = True
         local = self._jobs()[0].local
         local.remember({MARK_DUE: "yes"})
         local.touch()
+
+    def _send_mark(self) -> bool:
+        """Returns whether a mark could be sent."""
+        first = self._jobs()[0]
+        overlay = first.local.overlay
+        # Neighbours take a notice for a forgery if its certificate is not valid.
+        if not (overlay.links and overlay.signer.knows(overlay.members.me)):
+            return False
+        first.notices.publish(MARK, secrets.token_hex(4), at_once=True)
+        return True
 
     def on_unknown_word(self, signed_at: int) -> None:
         """Apply the rule for restores, unless the word is older than the last restore."""
@@ -95,14 +110,11 @@ class Snapshots:
     async def run(self) -> None:
         """Send the marks, and complete a restore that has failed, until cancelled."""
         first = self._jobs()[0]
-        overlay = first.local.overlay
         while True:
             if self._unstored_at:
                 self._distrust_store()
-            # Neighbours take a notice for a forgery if its certificate is not valid.
-            if self._is_mark_due and overlay.links and overlay.signer.knows(overlay.members.me):
+            if self._is_mark_due and self._send_mark():
                 self._is_mark_due = False
-                first.notices.publish(MARK, secrets.token_hex(4), at_once=True)
                 first.local.remember({MARK_DUE: ""})
                 await trio.sleep(PAUSE_S)
                 continue

@@ -100,6 +100,13 @@ def ask_again(match: View, chosen: Chosen) -> None:
             match["fits"] = False
 
 
+def mark_settled(match: View, unmatched: list[str]) -> None:
+    """If an amendment has changed some columns of the data in use, mark those that need no look."""
+    if unmatched:
+        for column in match["columns"]:
+            column["is_settled"] = column["name"] not in unmatched and not column["problems"]
+
+
 def kept_conversions(chosen: Chosen, study: Job) -> list[str]:
     """Warn a founder who amends columns that their own matching converts."""
     converted = {name for part in CONVERSIONS for name in chosen.matching.get(part, ())}

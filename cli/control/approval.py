@@ -15,6 +15,7 @@ from daemon.advice.consent import (
     ASKS_MEMBERS,
     LATER_VERSIONS,
     code_to_read,
+    on_growth,
     open_threshold,
     shown_data,
     shown_members,
@@ -113,6 +114,8 @@ def approve(target: Target, arguments: Arguments) -> None:
         done += f"; the threshold {request['asked']} holds if all owners approve it"
     elif request and answer["unapproved"]:
         done += f"; your site keeps its threshold of {request['own']}"
+    if later and is_unasked and (growth := on_growth(answer)):
+        print(f"ATTENTION: This also approves later versions. {growth}", file=sys.stderr)
     present(
         lambda: call(target, "job.approve", ask),
         lambda found: done + (f"\nATTENTION: {found['warning']}" if "warning" in found else ""),
@@ -214,6 +217,8 @@ def question(target: Target, answer: ShownJob, *, is_full: bool = False) -> str:
     if brought := answer.get("code"):
         _text_of(brought)  # it may not have arrived
         text = f"{printable_lines(code_to_read(brought))}\n\n{text}"
+    if growth := on_growth(answer):
+        text += f"\n\nYou can also approve later versions. {growth}"
     return f"{text}\n\n{QUESTION}"
 
 

@@ -37,6 +37,10 @@ GRADIENTS = "with it, the mean gradient of your records in that round, which tel
 OPTIMIZER = "the settings in which your optimizer differs from the submitter's, if there are any"
 ASKS_JOB, ASKS_MEMBERS = "Train this job on your data?", "Let these members count?"
 LATER_VERSIONS = "later versions with the same model, columns and privacy, even with new records"
+GROWTH = (
+    "If enough records were added, you are then not asked about small counts among them. These can"
+    " show a new patient's category, and a regression the sums of three or more who share one."
+)
 CODE = (
     "This code of the job would run on your machine, with your data before it. It could hide them"
     " in the model, which others get."
@@ -71,6 +75,13 @@ def waits_for_owner(answer: ShownJob) -> bool:
     """Whether an answer of `job.show` has a job or members to approve."""
     sums = answer.get("sums")
     return bool(answer.get("unapproved") or (sums and sums.get("question")))
+
+
+def on_growth(answer: ShownJob) -> str:
+    """Say what an approval of later versions lets a closed study show; '' for other jobs. In an
+    open study, it covers any change."""
+    is_closed = answer["job"].get("study", {}).get("closed")
+    return GROWTH if answer.get("totals") and is_closed else ""
 
 
 def what_was_read(answer: ShownJob) -> ApprovalParams:

@@ -27,6 +27,7 @@ from gossipd.bases.pin import megabytes
 from gossipd.inputs.columns import UNSEEN
 from gossipd.script.config_values import config_in_words
 from learner.job.columns import group_column
+from learner.job.data_sources import OWN
 
 if TYPE_CHECKING:
     from gossipd.api.approval import SecureSums, ShownJob
@@ -50,6 +51,10 @@ ADDED = (
 RESTORED = (
     "Your site was restored from a backup or snapshot, which does not know whether you have"
     " withdrawn or blocked a member since. If you have, do that again."
+)
+KEEPS_HASHES = (
+    "gossipd keeps hashes of your records here, from which their values can be read back. You can"
+    " delete this copy when you withdraw."
 )
 WITHDRAWING = "You can withdraw at any time, but you cannot take back what was sent."
 
@@ -97,9 +102,17 @@ def summary(answer: ShownJob) -> list[str]:
         *_changes(answer),
         _use(answer),
         _request(answer),
+        _hashes(answer),
         WITHDRAWING,
     ]
     return [sentence for sentence in sentences if sentence]
+
+
+def _hashes(answer: ShownJob) -> str:
+    """Name the copy that `daemon.storage.record_hashes` describes. A script's data have none."""
+    job = answer["job"]
+    uses_own_data = answer["private_data"] or job["data"]["source"] == OWN
+    return KEEPS_HASHES if uses_own_data and job["model"]["name"] != "script" else ""
 
 
 def _experiment(job: dict[str, Any]) -> str:

@@ -29,7 +29,7 @@ from daemon.job.state.network_splits import TOGETHER
 from daemon.job.state.spent import DECLARED
 from daemon.job.state.trust import BLOCKED
 from daemon.storage.job_store import PrefixedStore
-from daemon.storage.stale_state import EPSILON_UNKNOWN, STALE_AT
+from daemon.storage.stale_state import DELETED_AT, EPSILON_UNKNOWN, STALE_AT
 from daemon.storage.store import Store
 from overlay.links.link import Link
 from overlay.membership.job_graph import JobGraph
@@ -45,6 +45,7 @@ COMMON = (
     DECLARED,
     EPSILON_UNKNOWN,
     STALE_AT,
+    DELETED_AT,
     TOGETHER,
     "device",
     "private_runs",

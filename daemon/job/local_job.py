@@ -101,6 +101,7 @@ class LocalJob:
         self.local = local
         self.config = config
         self.id = config.job
+        self.start_learner = start_learner
         self.checkpoint_reader = trio.Lock()  # one process at a time reads a stored run
         self._submitting = trio.Lock()  # so that a copy cannot overtake a newer job
         self.attachments = Attachments(local, config.data_dir)

@@ -4,6 +4,7 @@ Rules kept here:
 - a copy can be made while the daemon runs: the database is copied by SQLite, and checkpoints never
   change once they have their name;
 - a copy has this peer's private key, so only its owner can read the file;
+- a copy has none of the owner's records, and no hash from which one can be guessed;
 - a copy is unpacked into an empty directory only, and no file of it lands elsewhere. This is
   checked here, because `extractall(filter=)` exists from Python 3.11.4 on;
 - nothing is unpacked before the sizes and names of all files are checked;
@@ -27,7 +28,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path, PurePosixPath
 
-from daemon.storage import audit
+from daemon.storage import audit, record_hashes
 from daemon.storage.database import DATABASE
 from daemon.storage.permissions import close_to_others
 from daemon.storage.stale_state import FILES, SECRET_FILES, TABLES, distrust
@@ -44,7 +45,7 @@ LOCKS = ("lock", "run.lock", "run.daemon.lock")
 LEFT_OUT = (*LOCKS, "*.log", "*.log.1", "datasets/*", "features/*", f"{DATABASE}*", "*.part")
 CACHES = ("studies.json",)  # what `gossipctl studies` has read of a stopped directory
 # The owner's records, predictions for them, and hashes from which their values follow.
-DATA = ("uploads/*", "transfers/*", "approved_records/*.cells")
+DATA = ("uploads/*", "transfers/*", *record_hashes.PATTERNS)
 # Of pretrained models. Whole ones are copied: checkpoints mean nothing without them.
 UNFINISHED = ("bases/*.partial/*", "bases/*.hub/*", "bases/.*")
 ADDRESSES = ("control.sock", "control*.script")  # sockets, but on Windows files with a secret
@@ -106,6 +107,7 @@ def _add_database(tar: tarfile.TarFile, path: Path) -> None:
                 contextlib.closing(sqlite3.connect(copy)) as target,
             ):
                 source.backup(target)
+            record_hashes.erase_digests(copy)
         except sqlite3.Error as error:
             raise BackupFailed(f"cannot copy {path}: {error}") from None
         tar.add(copy, DATABASE)

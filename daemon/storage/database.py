@@ -106,6 +106,18 @@ class Database:
             raise self._failure from None
         self._failure = None
 
+    def rewrite(self) -> None:
+        """Leave nothing that was deleted in the file or its log. Raises StoreFailed."""
+
+        def rewrite() -> None:
+            self._connection.execute("VACUUM")
+            self._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+
+        try:
+            self._use(rewrite)
+        except sqlite3.Error as error:
+            raise self._explained(error) from None
+
     def size(self, *, free: bool) -> int:
         """The bytes of the database, with or without its `free` pages, which SQLite uses again."""
         count, unused, size = (

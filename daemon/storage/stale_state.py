@@ -14,10 +14,12 @@ parts are stale. A snapshot of the machine shows only while the daemon runs (`da
     ε                private training waits                  privacy.confirm
     tokens           they stay behind, as all SECRET_FILES   the daemon makes new ones
 
-What protects is kept even if it may be outdated: revocations, blocks, withdrawals, counted steps
-and hashes of records. So are the approved members of secure sums, because an approval without them
-would be open to all. Neighbours send newer members, jobs and notices, and the revocations that
-they know. The owner must repeat any other revocation.
+What protects is kept even if it may be outdated: revocations, blocks, withdrawals and counted
+steps. So are the approved members of secure sums, because an approval without them would be open to
+all. Neighbours send newer members, jobs and notices, and the revocations that they know. The owner
+must repeat any other revocation.
+
+Totals also wait after the owner has deleted hashes of records (`record_hashes`), whichever job's.
 
 The database may be that of any earlier release, and such a release opens it after a downgrade. So
 this module works on tables and keys, and writes only what earlier releases understand or ignore.
@@ -43,9 +45,11 @@ TABLES = ("meta", "invitations", "redeemed", "private_steps")  # those that ITEM
 # Keys in the store, for all jobs together.
 EPSILON_UNKNOWN = "privacy_restored"  # 'yes' until the owner has declared the spent ε
 STALE_AT = "stale_at"  # the Unix time at which older state has last come back
+DELETED_AT = "hashes_deleted_at"  # that at which hashes behind totals were last deleted
 # Keys in the store, for each job.
 WITHDRAWAL_UNKNOWN = "withdrawal_unknown"  # 'yes' until the owner has approved the job again
 TOTALS_APPROVED = "totals_approved_after"  # STALE_AT, once the owner has approved further totals
+DELETION_APPROVED = "deletion_approved"  # the same for DELETED_AT
 
 # The keys of a job's approval (`spreading`), and of its changed records (`approved_records`).
 APPROVAL_PATTERNS = ("job_approved*", "records_approved")
@@ -98,14 +102,19 @@ def stale_at(store: Values) -> float:
     return float(store.get(STALE_AT, "0"))
 
 
-def are_totals_unknown(store: Values) -> bool:
-    """Whether totals may have been sent that this job's owner has not been asked about since."""
+def are_totals_stale(store: Values) -> bool:
+    """Whether older state has come back since this job's owner has last approved its totals."""
     return store.get(STALE_AT) != store.get(TOTALS_APPROVED)
+
+
+def are_totals_unknown(store: Values) -> bool:
+    """Whether totals may have been sent to which this job's next ones cannot be compared."""
+    return are_totals_stale(store) or store.get(DELETED_AT) != store.get(DELETION_APPROVED)
 
 
 def totals_approved(store: Values) -> dict[str, str]:
     """Return the store's entries that end `are_totals_unknown`."""
-    return {TOTALS_APPROVED: store.get(STALE_AT)}
+    return {TOTALS_APPROVED: store.get(STALE_AT), DELETION_APPROVED: store.get(DELETED_AT)}
 
 
 def _cancel_tickets(db: sqlite3.Connection) -> str:

@@ -163,11 +163,14 @@ class Store:
         log.info(
             "the metrics of the oldest rounds are deleted, to free disk space; this takes a while"
         )
-        with suppress(StoreFailed, sqlite3.Error):  # on a full disk, it is tried at the next start
+        with suppress(StoreFailed):  # on a full disk, it is tried at the next start
             while self._prune():
                 pass
-            self._db.execute("VACUUM")
-            self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            self.rewrite()
+
+    def rewrite(self) -> None:
+        """See `Database.rewrite`."""
+        self._db.rewrite()
 
     async def in_thread(self, call: Callable[..., T], *args: Any) -> T:
         """Run one of the methods below in a thread, one at a time."""

@@ -66,6 +66,7 @@ class MatchedColumn(PreviewColumn):
     own_meaning: NotRequired[Annotated[str, "what the owner's column holds, in words"]]
     unmeasured: Annotated[bool, "whether the owner has said that the site lacks it"]
     is_empty: NotRequired[Annotated[bool, "whether no row has a value"]]
+    is_settled: NotRequired[Annotated[bool, "whether its matching has outlasted an amendment"]]
     own_unit: Annotated[str, "the unit in the owner's heading, or ''"]
     factor: Annotated[float | None, "by which the owner's numbers are multiplied"]
     values: Annotated[list[MatchedValue], "its values, if they are few"]

@@ -264,6 +264,7 @@ class ReviewedTerms(StudyTerms):
 
     notes: Annotated[list[str], "what was noticed when it was drafted"]
     withholding: NotRequired[Annotated[WithholdingEstimate, "as steps.estimate, with statistics"]]
+    data_digest: NotRequired[Annotated[str, "if the first warning is of a change of the data"]]
 
 
 class TermsToApprove(StudyTerms):

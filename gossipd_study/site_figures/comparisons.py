@@ -29,6 +29,7 @@ from gossipd.tasks.metrics import title_of
 from gossipd.tasks.withholding import SETTING, why_withheld
 from gossipd_study.site_figures.shown_figures import Main, Result
 from gossipd_study.site_figures.site_mean import Estimate
+from learner.metadata.fingerprints import one_way
 
 COMPARED, SHOWN_BEFORE = "compared", "shown_before"  # in the store
 MAX_REMEMBERED = 100  # states of the data; overflow rule: the oldest is forgotten
@@ -166,7 +167,8 @@ def why_not_shown(job: LocalJob) -> str:
     if why := why_withheld("" if len(of_classes) == 2 else metric, least, kept.groups, of_classes):
         return f"your {title_of(metric)} is withheld, and the other figures with it: {why}"
     for split, fingerprint, groups in _shown_before(job):
-        is_other = split == _split(job) and fingerprint != kept.fingerprint
+        is_same = kept.fingerprint in (fingerprint, one_way(fingerprint))  # that of 0.5.0
+        is_other = split == _split(job) and not is_same
         if is_other and least > 1 and abs(kept.groups - groups) < least:
             return (
                 f"your figures are withheld: you have shown figures of {groups} held-out records or"

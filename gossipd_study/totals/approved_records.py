@@ -11,13 +11,15 @@ threshold (`statistics.repeats`), whether through other data or through another 
 Rules kept here:
 - the records are compared with all their approved states, whichever job has used them. The change
   that reveals the most decides (`changes_of_records`);
-- a standing approval covers a change, with a warning. In a closed study it covers no small one;
+- a standing approval covers a change, with a warning. In a closed study it covers no small one,
+  except for growth: enough new records, of which only counts are small. For that, the owner must
+  have read what those counts show, so it holds for no setting and no approval of release 0.5.0;
 - gossipd cannot count the changes in a script's records, or since totals of release 0.3.0. Such a
   change counts as small;
 - the owner's own `job.repeat` covers a change as a standing approval does, but none that certainly
   exposes single records. It covers only the first records that are compared after it;
-- after a restore, the hashes of later totals may be missing (`daemon.storage.stale_state`). Only an
-  express approval covers the job's next totals then.
+- after a restore or a deletion, hashes of earlier totals are missing. Only an express approval
+  covers the job's next totals then (`daemon.storage.stale_state`).
 """
 
 from __future__ import annotations
@@ -31,7 +33,8 @@ from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training.extension import OpenTable
-from daemon.storage.stale_state import are_totals_unknown, totals_approved
+from daemon.storage.record_hashes import DIGEST_KEYS
+from daemon.storage.stale_state import are_totals_stale, are_totals_unknown, totals_approved
 from gossipd.api.approval import DataChange
 from gossipd.quantities import counted
 from gossipd_study.totals.changes_of_records import NO_DIGEST, Change, most_revealing
@@ -39,15 +42,20 @@ from gossipd_study.totals.record_states import RecordStates
 from learner.protocol.records import CompareRecords, RecordsCompared
 
 PREVIEW_S = 10.0  # how long an approval waits for the comparison; less than a client's timeout
-APPROVED_KEY = "records_approved"  # in the store: a run, and the digest of its approved change
 WARNING_KEY = "records_changed"  # in the store: a run, and the warning of its standing approval
-# In the store: the seed of the owner's last repeat, and the digest of its records. The seed names
-# the repeat, because `job.begin` keeps it when it posts another run.
-REPEAT_KEY = "records_repeated"
+# In the store: a run, and the digest of its approved change; the seed of the owner's last repeat,
+# and the digest of its records. The seed names the repeat, because `job.begin` keeps it when it
+# posts another run.
+APPROVED_KEY, REPEAT_KEY = DIGEST_KEYS
 RESTORED = (
     "This site has returned to an earlier state, as from a backup, so gossipd cannot tell which"
-    " totals it has sent since. If your records differ from those by only a few, the other sites"
-    " can read them from the difference of the totals."
+    " totals it has sent. If your records differ from those behind them by only a few, the other"
+    " sites can read them from the difference of the totals."
+)
+DELETED = (
+    "You have deleted the hashes of your records, so gossipd cannot compare these totals with"
+    " earlier ones. If only a few records have changed, the other sites can read them from the"
+    " difference of the totals."
 )
 
 
@@ -73,13 +81,17 @@ class ApprovedRecords:
         is_script = self._posted.job.statistics.script
         if self._are_totals_unknown:
             if is_script:  # otherwise `_compare` asks, about the records that were read
-                self._decide(Change(RESTORED, is_after_restore=True))
+                self._decide(Change(self._why_unknown, lacks_past=True))
         elif is_script or not self._states.has_own():
             self._decide(Change())
 
     @property
     def _are_totals_unknown(self) -> bool:
         return are_totals_unknown(self._local.store)
+
+    @property
+    def _why_unknown(self) -> str:
+        return RESTORED if are_totals_stale(self._local.store) else DELETED
 
     @property
     def _may_differ(self) -> bool:
@@ -122,8 +134,15 @@ class ApprovedRecords:
                 if change is not None and self._board.unapproved:
                     self._ask(change)
 
+    async def foresee(self, learner: Learner) -> Change | None:
+        """Return the change in a job that is not posted yet. Raises as `_compare`."""
+        change, _, _ = await self._compare(learner)
+        return change
+
     async def _compare(self, learner: Learner) -> tuple[Change | None, str, tuple[bytes, bytes]]:
-        """Return the change that reveals the most, and the records' digest and files of hashes."""
+        """Return the change that reveals the most, and the records' digest and files of hashes.
+
+        Raises LearnerDied, LearnerFailed or OSError."""
         states = self._states.newest_first()
         if self._posted.job.brings_code:  # it must not see the hashes of other jobs' records
             states = [state for state in states if state.is_own]
@@ -136,10 +155,10 @@ class ApprovedRecords:
             self._local.remember({REPEAT_KEY: f"{self._posted.job.seed} {reply.digest}"})
         change = most_revealing(states, reply, least_records)
         if self._are_totals_unknown:
-            text = RESTORED
+            text = self._why_unknown
             if change is not None and change.is_few:  # a large difference proves nothing now
                 text += f" {change.text}"
-            change = Change(text, digest=reply.digest, is_after_restore=True)
+            change = Change(text, digest=reply.digest, lacks_past=True)
         files = bytes(payload[: reply.rows_bytes]), bytes(payload[reply.rows_bytes :])
         return change, reply.digest, files
 
@@ -168,10 +187,12 @@ class ApprovedRecords:
             return ""
         if self._board.is_standing(self._posted):
             return "standing approval"
-        is_ordered = self._is_owners_repeat and self._repeated_digest in ("", change.digest)
-        if is_ordered and not change.exposes_records:
+        if self._covers_as_repeat(change) and not change.exposes_records:
             return "order to repeat the study"
         return ""
+
+    def _covers_as_repeat(self, change: Change) -> bool:
+        return self._is_owners_repeat and self._repeated_digest in ("", change.digest)
 
     @property
     def _is_owners_repeat(self) -> bool:
@@ -184,13 +205,19 @@ class ApprovedRecords:
         return digest if seed == str(self._posted.job.seed) else ""
 
     def _needs_owner(self, change: Change) -> bool:
-        return change.is_after_restore or (self._posted.job.study.closed and change.is_small)
+        if change.lacks_past:
+            return True
+        board = self._board
+        is_standing = bool(board.approval.covers_growth) and board.is_approved(self._posted)
+        is_accepted = change.is_growth and (is_standing or self._covers_as_repeat(change))
+        return self._posted.job.study.closed and change.is_small and not is_accepted
 
     def _ask(self, change: Change) -> None:
         self._question = change
         reason = "your records may have changed since your last totals"
-        if change.is_after_restore:
-            reason = "after a restore, gossipd cannot tell which totals this site has sent"
+        if change.lacks_past:
+            cause = "restore" if are_totals_stale(self._local.store) else "deletion"
+            reason = f"after a {cause}, gossipd cannot tell which totals this site has sent"
         elif change.is_few and (change.records or 0) >= self._local.min_records:
             reason = "one of your totals would differ from an earlier one by only a few records"
         elif change.records is not None:
@@ -246,13 +273,18 @@ class ApprovedRecords:
             "needs_owner": self._needs_owner(change),
         }
 
+    def approve_foreseen(self, digest: str) -> None:
+        """Approve the result of `foresee`, whether or not a learner has found it again by now."""
+        self._local.remember({APPROVED_KEY: f"{self._posted.run} {digest}"})
+        self.approve(digest)
+
     def approve(self, digest: str | None) -> None:
         """Approve the change with this digest, or with None any that waits."""
         change = self._question
         if change is None or digest not in (None, change.digest):
             return
         self._local.remember({APPROVED_KEY: f"{self._posted.run} {change.digest}"})
-        if change.is_after_restore and change.digest == NO_DIGEST:  # no learner will check it
+        if change.lacks_past and change.digest == NO_DIGEST:  # no learner will check it
             self._local.remember(totals_approved(self._local.store))
         self._decide(change)
         self._end_question()

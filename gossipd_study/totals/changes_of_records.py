@@ -7,11 +7,9 @@ from dataclasses import dataclass
 
 from gossipd.quantities import counted
 from gossipd_study.totals.record_states import State
-from learner.protocol.records import Difference, NearTotal, RecordsCompared
+from learner.protocol.records import MAX_SOLVABLE, Difference, NearTotal, RecordsCompared
 
 NO_DIGEST = "unknown"  # of a change that no learner has found
-# Table 1 has sums and sums of squares, from which the values of two records follow.
-MAX_SOLVABLE = 2
 MAX_NAMED = 8  # columns in a sentence
 UNKNOWN = (
     "You have sent totals before, and gossipd cannot tell whether your records have changed since."
@@ -29,7 +27,9 @@ class Change:
     records: int | None = None
     is_small: bool = True
     digest: str = NO_DIGEST
-    is_after_restore: bool = False
+    lacks_past: bool = False  # after a restore or a deletion
+    # Whether enough records were added, none has changed, and only counts differ by a few.
+    is_growth: bool = False
     # Whether only a few records have changed at all, or a difference gives whole records exactly.
     exposes_records: bool = False
 
@@ -55,8 +55,15 @@ def most_revealing(states: list[State], reply: RecordsCompared, min_records: int
     return min(changes, key=_rank, default=None)
 
 
-def _rank(change: Change) -> tuple[bool, bool, bool, int]:
-    return not change.exposes_records, not change.is_few, not change.is_small, change.records or 0
+def _rank(change: Change) -> tuple[bool, bool, bool, bool, int]:
+    is_more_than_growth = change.is_small and not change.is_growth
+    return (
+        not change.exposes_records,
+        not is_more_than_growth,
+        not change.is_few,
+        not change.is_small,
+        change.records or 0,
+    )
 
 
 def _described(difference: Difference, state: State, digest: str, min_records: int) -> Change:
@@ -75,12 +82,15 @@ def _described(difference: Difference, state: State, digest: str, min_records: i
     else:
         sentences.append(f"{SUBTRACT} get the counts and sums of just these records.")
     is_solvable = near is not None and not near.column and near.records <= MAX_SOLVABLE
+    has_only_grown = difference.new >= min_records and not difference.gone
+    is_growth = has_only_grown and (near is None or near.counts_new_records)
     return Change(
         " ".join(sentences),
         records=difference.records or (near.records if near else 0),
         is_small=have_few_changed or near is not None,
         digest=digest,
-        exposes_records=have_few_changed or is_solvable,
+        is_growth=is_growth,
+        exposes_records=have_few_changed or (is_solvable and not is_growth),
     )
 
 

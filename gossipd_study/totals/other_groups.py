@@ -10,7 +10,7 @@ import json
 
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.state.local_peer import LocalPeer
-from daemon.storage.stale_state import are_totals_unknown
+from daemon.storage.stale_state import are_totals_stale
 from daemon.storage.store import Store
 from gossipd_study.totals.journal import TIMES_KEY
 from learner.job.settings import Job
@@ -45,7 +45,7 @@ def note_version(local: LocalPeer, posted: PostedJob) -> None:
         return
     # Releases up to 0.4.0 have not noted the versions, and a backup lacks the later ones.
     is_member = bool(store.get(LAST_GROUP)) or my_id in local.sites.members_of_all(study.sites[:1])
-    is_unknown = (is_member and not last_version) or are_totals_unknown(store)
+    is_unknown = (is_member and not last_version) or are_totals_stale(store)
     has_missed = has_totals(posted.job) and posted.version > last_version + 1 and not is_unknown
     added_in = store.get(ADDED_IN)
     is_still_new = added_in and added_in not in json.loads(store.get(TIMES_KEY, "{}"))

@@ -1,8 +1,9 @@
 """The files with the hashes of a site's records, for each state that its owner has approved.
 
 A state has a file for its rows, and one for its cells. It lacks the second if release 0.4.0 has
-stored it, or after a restore. All jobs of a peer share them. Only learners understand their content
-(`gossipd_study.statistics.repeats.record_hashes`). All methods may raise OSError.
+stored it, or if it is from a backup of 0.5.0. All jobs of a peer share them. Only learners
+understand their content (`gossipd_study.statistics.repeats.record_hashes`). All methods may raise
+OSError.
 """
 
 from __future__ import annotations
@@ -12,11 +13,12 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from daemon.storage.record_hashes import APPROVED_RECORDS
 from gossipd.system.files import remove, whole_file
 from gossipd.system.private import make_private_folder
 
-FOLDER = "approved_records"
-CELLS = ".cells"  # `daemon.storage.backup` leaves these files out
+FOLDER = APPROVED_RECORDS
+CELLS = ".cells"
 NAME = re.compile(r"(?P<at_ns>[0-9]+)-(?P<job>[0-9a-f]*)-(?P<digest>[0-9a-f]+)\.npz")
 # Overflow rule: the oldest states go, but not the newest of a job. They pass through the daemon's
 # memory, and a row takes about 12 bytes and one for each column.

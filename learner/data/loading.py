@@ -164,7 +164,7 @@ def _with_split(made: Dataset, found: Split, raw: sources.Raw, task: tasks.Task)
         test_groups=groups[1],
         choosing=choosing(made.y_test, torch.from_numpy(ids), task),
         held_out_by=found.history.held_out_by,
-        fingerprint=found.history.fingerprint,
+        fingerprint=found.history.shown_fingerprint,
         changed=found.changed,
         missing={
             name: (int(both[0][rows].sum()), int(both[1][rows].sum()))

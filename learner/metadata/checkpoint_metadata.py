@@ -21,6 +21,7 @@ MAX_ROUNDS = 2**52  # more than a peer can send to its neighbours
 MEANING = "gossipd.meaning"
 # Beside a run's checkpoints: which records it holds out (`learner.data.held_out.history`).
 RECORDS = "records.npz"
+SPLIT = "split.npz"  # the same without hashes, which backups and deletions keep
 _NAME = re.compile(r"checkpoint-(\d{8,})\.safetensors")
 FREEZING = "freezing"  # in the meaning: the version of model.freezing, where it counts
 

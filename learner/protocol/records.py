@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+# Table 1 has sums and sums of squares, from which the values of two records follow.
+MAX_SOLVABLE = 2
+
 
 @dataclass(frozen=True, slots=True)
 class NearTotal:
     """A new total whose records differ from an earlier one's by only a few. The texts are for the
     owner. If the `subset` itself differs, there is no `column`. The difference `shows` those
-    records' values in some columns."""
+    records' values in some columns. If it `counts_new_records`, they are all new, and the total
+    only counts them."""
 
     records: int
     subset: str
@@ -18,10 +22,11 @@ class NearTotal:
     earlier_column: str = ""
     value: str = ""  # of the `column`, if the total counts it
     shows: tuple[str, ...] = ()
+    counts_new_records: bool = False
 
-    def rank(self) -> tuple[bool, int, int]:
+    def rank(self) -> tuple[bool, bool, int, int]:
         """Return a key by which the difference that reveals most is the smallest."""
-        return bool(self.column), self.records, -len(self.shows)
+        return self.counts_new_records, bool(self.column), self.records, -len(self.shows)
 
 
 @dataclass(frozen=True, slots=True)

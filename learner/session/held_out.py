@@ -79,7 +79,8 @@ class RunData:
         self.changed, self.since = now.changed, now.since
         before = None if self._past.is_inherited else self._past.history
         is_known = before is not None and before.reading == now.reading
-        self._history, self._past = None if is_known else now, Past(now.is_shared)
+        self._history = None if is_known and history.has_summary(self._folder) else now
+        self._past = Past(now.is_shared)
 
     def write(self, *, again: bool = False) -> None:
         """Write the split before the model is trained or saved, and no sooner: the daemon may end

@@ -1,15 +1,18 @@
 """Finds and deletes gossipd's copies of an owner's data, for an owner who withdraws from a job.
 
 Rules kept here:
-- only folders that gossipd has named in `uploads/` and `features/` are deleted, so never a file of
-  the owner;
+- whatever gives records' values back is a copy: uploads, features, and hashes of records;
+- only what gossipd has named is deleted, so never a file of the owner;
 - a copy stays while another job in which this peer takes part uses it, or the owner has chosen it
-  for a job that is a draft or not joined.
+  for a job that is a draft or not joined;
+- later totals cannot be compared with deleted hashes. The store says so before these go.
 """
 
 from __future__ import annotations
 
 import re
+import sqlite3
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -20,16 +23,22 @@ from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.job.processes.reach import features_folder
 from daemon.node import Node
+from daemon.storage import record_hashes
+from daemon.storage.database import DATABASE
+from daemon.storage.kept import kept_copies
+from daemon.storage.stale_state import DELETED_AT
+from daemon.storage.store import StoreFailed
 from gossipd.messages import Message
-from gossipd.system.files import remove_tree
+from gossipd.system.files import remove, remove_tree
 from learner.job.bases.feature_folders import FEATURES, FEATURES_NAME
 from learner.job.data_sources import path_of
 
 ALWAYS_STAYS = (
     "At the other sites: all that they have received, and what their models learnt from it.",
-    "Here: your own files; models, totals and results, with a hash of each record; the audit log;"
-    " and logs, whose errors may quote a cell.",
+    "Here: your own files; models, totals and results; the audit log; and logs, whose errors may"
+    " quote a cell.",
 )
+HASHES = "the hashes of your records, from which their values can be read back"
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,8 +54,25 @@ class Copy:
     chosen_for: frozenset[str] = frozenset()
 
 
-def find_copies(node: Node, job: LocalJob) -> tuple[list[Copy], list[str]]:
-    """Return the copies that no other job uses, and sentences on what stays."""
+@dataclass(frozen=True, slots=True)
+class Copies:
+    """The folders and the files of hashes that no other job uses, and sentences on what `stays`."""
+
+    folders: list[Copy]
+    hashes: list[Path]
+    stays: list[str]
+
+    @property
+    def descriptions(self) -> list[str]:
+        """Name what can be deleted."""
+        descriptions = [copy.description for copy in self.folders]
+        if self.hashes:
+            descriptions.append(HASHES)
+        return descriptions
+
+
+def find_copies(node: Node, job: LocalJob) -> Copies:
+    """Sort the copies for an owner who withdraws from a job."""
     drafts = [other for other in node.catalogue.jobs() if other.posted is None]
     others = [
         other
@@ -56,33 +82,55 @@ def find_copies(node: Node, job: LocalJob) -> tuple[list[Copy], list[str]]:
     deletable = []
     stays = list(ALWAYS_STAYS)
     for copy in _all_copies(node):
-        users = [
-            other.name if other.posted else "the study that you are planning"
-            for other in others
-            if _needs(node, other, copy)
-        ]
+        users = [_name_of(other) for other in others if _needs(node, other, copy)]
         if not users:
             deletable.append(copy)
         elif _uses(job, copy):
             stays.append(f"For {', '.join(users)}: {copy.description}.")
-    return deletable, stays
+    hashes = record_hashes.files_by_job(node.config.data_dir)
+    users = []
+    for other in others:  # whose records may be the same people's
+        if hashes.pop(other.id, None):
+            users.append(_name_of(other))
+    if users:
+        stays.append(f"For {', '.join(users)}: {HASHES}.")
+    return Copies(deletable, [path for paths in hashes.values() for path in paths], stays)
+
+
+def _name_of(job: LocalJob) -> str:
+    return job.name if job.posted else "the study that you are planning"
 
 
 async def delete_copies(node: Node, job: LocalJob) -> list[str]:
     """Delete the copies that no other job uses, and return their descriptions. Raises RpcError."""
     try:
         async with node.application.deleting_uploads(job):
-            deletable, _ = find_copies(node, job)
-            for copy in deletable:
+            copies = find_copies(node, job)
+            for copy in copies.folders:
                 await note(node.config.data_dir, copy.action, folder=copy.folder.name)
                 await trio.to_thread.run_sync(remove_tree, copy.folder)
-    except OSError as error:
+        if copies.hashes:
+            await note(node.config.data_dir, "hashes.delete", files=len(copies.hashes))
+            await node.store.in_thread(_delete_hashes, node, copies.hashes)
+    except (OSError, StoreFailed, sqlite3.Error) as error:
         message = Message(
             f"your site takes no part any more, but not all copies are deleted: {error}",
             "check the disk, and try again",
         )
         raise RpcError(Code.STORE_FAILED, message) from None
-    return [copy.description for copy in deletable]
+    return copies.descriptions
+
+
+def _delete_hashes(node: Node, files: list[Path]) -> None:
+    """The files go last, so that a further attempt still finds something to do."""
+    if any(path.parent.name == record_hashes.APPROVED_RECORDS for path in files):
+        node.store.put({DELETED_AT: repr(time.time())}, durable=True)
+        node.store.change(record_hashes.delete_digests)
+        node.store.rewrite()
+        for copy in kept_copies(node.config.data_dir):
+            record_hashes.erase_digests(copy.folder / DATABASE)
+    for path in files:
+        remove(path)
 
 
 def _all_copies(node: Node) -> list[Copy]:

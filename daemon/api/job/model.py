@@ -37,7 +37,7 @@ from gossipd.api.models import (
 from gossipd.api.parameters import RunName, WantsBest, WantsLastComplete
 from gossipd.messages import Message, Remedy
 from gossipd.system.files import remove
-from learner.metadata.checkpoint_metadata import RECORDS
+from learner.metadata.checkpoint_metadata import RECORDS, SPLIT
 from learner.metadata.model_figures import BEST, LAST, about_export
 from learner.protocol.messages import (
     Evaluate,
@@ -253,10 +253,11 @@ async def _gather(
         name = local.name_of(peer)
         names[peer] = name if name not in names.values() else f"{name} {short(peer)}"
         await _write(folder / f"peer.{peer}", donation.model)
-    # With it, the other process holds out the same records. Built-in data sets need none.
-    with contextlib.suppress(FileNotFoundError):
-        records = checkpoint_dir(job.config.data_dir, run.run) / RECORDS
-        await trio.to_thread.run_sync(shutil.copy, records, folder / RECORDS)
+    # With them, the other process holds out the same records. Built-in data sets need none.
+    for name in (RECORDS, SPLIT):
+        with contextlib.suppress(FileNotFoundError):
+            original = checkpoint_dir(job.config.data_dir, run.run) / name
+            await trio.to_thread.run_sync(shutil.copy, original, folder / name)
     whole = await job.attachments.whole(posted.job, lambda reason: None)
     whole = whole.prepared_by(local.progress.data.preparation).frozen_by(
         local.progress.model.freezing

@@ -255,11 +255,13 @@ async def approve(
             raise refused("no neighbour has given the job's code yet; try again in a minute")
         if len(code) < MIN_HASH or not brought["hash"].startswith(code):
             raise refused(READ_FIRST.format(**brought, start=brought["hash"][:MIN_HASH]))
-    if run in job.board.changed_records and job.board.is_standing(posted):
-        later = later or bool(job.board.approval.kind)  # only the data were in question
+    asks_only_for_data = run in job.board.changed_records and job.board.is_standing(posted)
+    stays_standing = asks_only_for_data and bool(job.board.approval.kind)
     stays_lowered = job.board.approval.lowered_for == run and not job.board.unapproved
     lowers = bool(least_records) or stays_lowered
-    await job.spreader.approve(posted, later=later, members=named, lowers=lowers)
+    await job.spreader.approve(
+        posted, later=later, stays_standing=stays_standing, members=named, lowers=lowers
+    )
     if job.run == run:
         job.extension.approve_change(data_digest)
     try:

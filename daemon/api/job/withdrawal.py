@@ -56,8 +56,8 @@ async def withdraw(node: Node, job: LocalJob, /, delete: DeletesCopies = False) 
 @method("job.copies", read_only=True)
 async def copies(node: Node, job: LocalJob, /) -> DataCopies:
     """The copies of the owner's data that job.withdraw can delete, and what stays."""
-    deletable, stays = find_copies(node, job)
-    return {"copies": [copy.description for copy in deletable], "stays": stays}
+    all_copies = find_copies(node, job)
+    return {"copies": all_copies.descriptions, "stays": all_copies.stays}
 
 
 async def _end_participation(node: Node, job: LocalJob, kind: str, *, delete: bool) -> Withdrawal:

@@ -37,6 +37,8 @@ class Approval:
     moved_to: str = ""
     lowered_for: str = ""  # `run` if the owner has also approved its lower threshold, otherwise ''
     repeat_of_owner: str = ""  # `run` if the owner has ordered it by job.repeat, otherwise ''
+    # 'yes' if the owner was told that `kind` covers small counts of new records, as since 0.6.0.
+    covers_growth: str = ""
 
     @property
     def job(self) -> Job | None:

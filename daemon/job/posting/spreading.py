@@ -54,6 +54,7 @@ APPROVAL_KEYS = (
     "job_approved_moved",
     LOWERED_KEY,
     "job_approved_repeat",
+    "job_approved_growth",
 )
 PERMITTED = "permitted"  # the store's key for the names from `permit`
 # Before this protocol version, data augmentation broke the guarantee ε of differential privacy
@@ -175,19 +176,24 @@ class JobSpreader:
         posted: PostedJob,
         *,
         later: bool = False,
+        stays_standing: bool = False,
         members: Collection[str] | None = (),
         lowers: bool = False,
     ) -> None:
         """Store the owner's approval of a job. Raises StoreFailed.
 
-        With `later`, it also covers later jobs with the same model, data and privacy. `members` are
-        the peer ids of the approved partners in secure sums. None leaves that list open, so that
-        members are added as they arrive. `lowers` approves the job's lower threshold too."""
+        With `later`, it also covers later jobs with the same model, data and privacy. If it only
+        `stays_standing`, it covers no more than before. `members` are the peer ids of the approved
+        partners in secure sums. None leaves that list open, so that members are added as they
+        arrive. `lowers` approves the job's lower threshold too."""
+        covers_growth = later or (stays_standing and self.board.approval.covers_growth)
+        later = later or stays_standing
         approval = Approval(
             posted.run,
             posted.text,
             kind_of(posted.job) if later else "",
             lowered_for=posted.run if lowers else "",
+            covers_growth="yes" if covers_growth else "",
         )
         entries = _approval_entries(approval) | {WITHDRAWAL_UNKNOWN: ""}
         entries |= self.approval_keeper.entries_for_approval(posted, members)
@@ -214,7 +220,7 @@ class JobSpreader:
 
     async def end_standing_approval(self) -> None:
         """Let the last approval cover no later jobs of its kind. Raises StoreFailed."""
-        self.board.approval = replace(self.board.approval, kind="")
+        self.board.approval = replace(self.board.approval, kind="", covers_growth="")
         await self._store.in_thread(self._store.put, _approval_entries(self.board.approval))
         self._local.timeline.mark()
 

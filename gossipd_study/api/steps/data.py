@@ -30,7 +30,9 @@ from gossipd.messages import ASK_OPERATOR, Message
 from gossipd_study.amended_columns import (
     NOT_ARRIVED,
     ask_again,
+    mark_settled,
     matched_meanings,
+    unmatched_columns,
     without_outdated,
 )
 from gossipd_study.api.steps.joining_errors import not_joined
@@ -233,6 +235,9 @@ async def read_chosen(node: Node, chosen: Chosen, study: Job | None) -> Chosen:
     match = without_upload_paths(shown.match) if shown.match else None
     if match:
         ask_again(match, chosen)
+        state = steps_of(node).state
+        if chosen.upload == state.in_use:
+            mark_settled(match, unmatched_columns(state, meant_job(node)))
     return replace(chosen, given=shown.given, matching=shown.matching, file=file, match=match)
 
 

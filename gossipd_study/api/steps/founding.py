@@ -23,6 +23,7 @@ from gossipd.api.parameters import FormChanges
 from gossipd.api.steps import ReviewedTerms, StepState, WithholdingEstimate
 from gossipd.inputs.columns import one_line
 from gossipd.messages import Message
+from gossipd.printable import printable
 from gossipd_study.amended_columns import kept_conversions
 from gossipd_study.api.steps.approval import view_of
 from gossipd_study.api.steps.data import (
@@ -37,6 +38,7 @@ from gossipd_study.api.steps.data import (
 )
 from gossipd_study.api.steps.next_version import (
     as_next_version,
+    change_of_records,
     consequences,
     require_secure_aggregation,
     submit_amendment,
@@ -188,7 +190,9 @@ async def review(node: Node, /) -> ReviewedTerms:
         answer["other_group"] = sites_that_differ(node.store, job)
         withholding = await _estimated(node) if job.has_statistics else None
         listed = _listed_values(steps_of(node).state.form)
-    current = meant_job(node)
+        current = meant_job(node)
+        data = settings_of(node, chosen_data(node), job.name)
+        change = await change_of_records(current, job, data) if current.posted else None
     if current.posted is not None:
         answer["amendments"] = changes_in_words(current.posted.job, job) or [UNCHANGED]
         answer["budget"] = page_text(of_new_run(current, drafted=job))
@@ -206,6 +210,9 @@ async def review(node: Node, /) -> ReviewedTerms:
         result["warnings"] += consequences(current, job)
         result["warnings"] += kept_conversions(chosen_data(node), job)
     reviewed = cast("ReviewedTerms", {**result, "notes": [*view["notes"]]})
+    if change is not None:
+        reviewed["warnings"].insert(0, printable(change.text))
+        reviewed["data_digest"] = change.digest
     if withholding is not None:
         reviewed["withholding"] = withholding
         reviewed["notes"].append(_note_on_withholding(withholding, job.statistics.least_records))
@@ -232,7 +239,12 @@ def _open_points(draft: View) -> list[str]:
 
 
 @method("steps.submit", on_page=True, errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED])
-async def submit(node: Node, /, form: FormChanges = None) -> StepState:
+async def submit(
+    node: Node,
+    /,
+    form: FormChanges = None,
+    data_digest: Annotated[str, "of steps.review, to approve that change of the data too"] = "",
+) -> StepState:
     """Store the `form`, and make its study the network's first job, with the chosen data.
 
     After steps.amend, it becomes that job's next version."""
@@ -242,7 +254,7 @@ async def submit(node: Node, /, form: FormChanges = None) -> StepState:
         chosen = chosen_data(node)
         data = settings_of(node, chosen, job.name)
         if chosen.amends:
-            node = await submit_amendment(node, job, data)
+            node = await submit_amendment(node, job, data, data_digest)
         else:
             node = await use_data(node, data)
             await post(meant_job(node), job)

@@ -3,6 +3,7 @@
 Rules kept here:
 - it is posted like any other version, so each site's approval, privacy budget and comparison of
   records apply as they do to a repeat;
+- the founder's review has any change of the founder's own records, so the founder is asked once;
 - it has another seed and starts from fresh weights, for the reasons in `daemon.api.job.repeating`;
 - once a site is invited the job keeps its name, under which the sites store their matchings;
 - a dropped site's invitation is cancelled, and no repeat takes that site back unasked;
@@ -12,7 +13,10 @@ Rules kept here:
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import asdict, replace
+
+import trio
 
 from daemon.api.job.posting import post
 from daemon.api.job.repeating import exclude_sites, next_seed
@@ -22,14 +26,23 @@ from daemon.control.errors import refused
 from daemon.identity.renewal import take_site
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import JobRejected
+from daemon.job.posting.posted_job import PostedJob
+from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
+from daemon.job.state.messages import Proof
 from daemon.node import Node
 from gossipd.messages import ASK_OPERATOR, Message
 from gossipd_study.api.steps.data import data_in_use, restore_data, use_data
 from gossipd_study.api.steps.offers import is_summing
 from gossipd_study.api.steps.working import wrong
 from gossipd_study.application import meant_job, steps_of
+from gossipd_study.extension import study_run
 from gossipd_study.page.steps.state import Replaced
+from gossipd_study.totals.approved_records import ApprovedRecords
+from gossipd_study.totals.changes_of_records import Change
+from gossipd_study.totals.record_states import RecordStates
 from learner.job.settings import Job
+from learner.metadata.totals import has_answer
+from learner.protocol.messages import ReadRows, RowsRead
 
 MASKS = "privacy.secure_aggregation"
 MASKS_REQUIRED = f"Your site requires secure aggregation. To do without it, {ASK_OPERATOR}."
@@ -90,8 +103,27 @@ def consequences(job: LocalJob, amended: Job) -> list[str]:
     return warnings
 
 
-async def submit_amendment(node: Node, amended: Job, data: DataSettings) -> Node:
-    """Post an amendment with its data; return the node that has them. Raises RpcError, OSError."""
+async def change_of_records(job: LocalJob, amended: Job, data: DataSettings) -> Change | None:
+    """Compare the totals that an amendment would ask of these data with the earlier ones.
+
+    A failure needs no report: the run's learner compares them again, and then asks."""
+    if not (has_answer(amended) and amended.data.columns):
+        return None
+    text = await trio.to_thread.run_sync(amended.to_json)
+    states = RecordStates(job.config.peer_dir, job.id)
+    records = ApprovedRecords(job.local, job.board, PostedJob(0, amended, text, Proof()), states)
+    command = ReadRows(text, data.source, replace(job.config, data=data).own_table(amended.name))
+    with suppress(LearnerDied, LearnerFailed, OSError):
+        if records.is_undecided:
+            async with job.start_learner(lambda: job.run, None) as learner:
+                await learner.call(command, RowsRead)
+                return await records.foresee(learner)
+    return None
+
+
+async def submit_amendment(node: Node, amended: Job, data: DataSettings, data_digest: str) -> Node:
+    """Post an amendment with its data, and return the node that has them. `data_digest` is that of
+    the `change_of_records` that the founder has read, or ''. Raises RpcError, OSError."""
     _check_submission(node, amended, data)
     state = steps_of(node).state
     run = meant_job(node).run
@@ -104,6 +136,8 @@ async def submit_amendment(node: Node, amended: Job, data: DataSettings) -> Node
     except Exception:
         await restore_data(node)
         raise
+    if data_digest and (study := study_run(meant_job(node))) is not None:
+        study.records.approve_foreseen(data_digest)
     return node
 
 

@@ -354,8 +354,11 @@ async def approval(
         answer["changes"] = None
         answer["amendments"] = []
     answer["budget"] = page_text(of_new_run(job))
+    later = f"Also approve {consent.LATER_VERSIONS}"
+    if growth := consent.on_growth(answer):
+        later += f". {growth}"
     return {
         **view_of(answer, len(node.overlay.links), is_whole=is_whole),
-        "later": f"Also approve {consent.LATER_VERSIONS}" if is_whole else "",
+        "later": later if is_whole else "",
         "params": {"run": answer["run"], **consent.what_was_read(answer)},
     }

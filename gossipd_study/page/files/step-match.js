@@ -11,7 +11,9 @@ const CHECKING = "Checking your data …";
 const UNMEASURED = "\n"; // no heading is a line break
 const FOLDERS = "folders"; // the kind of the only column of pictures, whose values are the classes
 
-const differs = (column) => column.is_changed || column.unmeasured || column.problems.length + column.notes.length > 0;
+const hasRemarks = (column) => column.is_changed || column.unmeasured || column.problems.length + column.notes.length > 0;
+// After an amendment, the owner looks at the columns that it has changed, and at no others.
+const differs = (column) => ("is_settled" in column ? !column.is_settled : hasRemarks(column));
 
 export function matchStep() {
   const activity = new Activity();
@@ -101,7 +103,8 @@ export class Codebook {
     const rows = (some) => some.length > 0 && h("div", some.map(({ name }) => this.rows.get(name)));
     const urgentFirst = columns.filter(differs).sort((a, b) => b.problems.length - a.problems.length);
     const same = columns.filter((column) => !differs(column));
-    const rest = same.length > 0 && folded(`${plural(same.length, "column")} found as the study expects`, rows(same));
+    const how = same.some((column) => column.is_settled) ? "matched as before" : "found as the study expects";
+    const rest = same.length > 0 && folded(`${plural(same.length, "column")} ${how}`, rows(same));
     fill(this.element, columns.length > 0 && card("The study's columns, and yours", rows(urgentFirst), rest));
   }
 

@@ -7,7 +7,9 @@ Rules kept here:
   are, because their difference has whole records. Sums of a column are compared if the columns and
   the subsets have the same name, or are alike (`column_pairs`);
 - a total that was approved under the same name, with the same records, is not new. Under another
-  name it is new: the other sites' records behind it may differ.
+  name it is new: the other sites' records behind it may differ;
+- a difference that only counts new records is told apart from one that has their sums. A regression
+  sums its columns over each value of a term, so that count has sums if they give single records.
 """
 
 from __future__ import annotations
@@ -24,11 +26,19 @@ from gossipd_study.statistics.repeats.column_pairs import (
     column_pairs,
     have_like_cells,
 )
-from gossipd_study.statistics.repeats.planned_totals import Codes, Subset, quoted
+from gossipd_study.statistics.repeats.planned_totals import (
+    IS_INCOMPLETE,
+    LACKS_FOLLOW_UP,
+    CodedColumn,
+    Codes,
+    Flags,
+    Subset,
+    quoted,
+)
 from gossipd_study.statistics.repeats.record_hashes import RecordHashes, SiteRecords
 from gossipd_study.statistics.repeats.record_links import Links
-from gossipd_study.statistics.rows import Mask
-from learner.protocol.records import Difference, NearTotal
+from gossipd_study.statistics.rows import OTHER, Mask
+from learner.protocol.records import MAX_SOLVABLE, Difference, NearTotal
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +63,30 @@ class _Comparison:
         near = self.difference
         is_namesake = near.subset == near.earlier_subset and near.column == near.earlier_column
         return is_namesake and not near.records
+
+
+class _CountsOfNewRecords:
+    """The differences in a column that give no more than how many new records have a value."""
+
+    def __init__(self, links: Links, columns: Sequence[CodedColumn], left_out: Flags) -> None:
+        """`columns` are today's, in the joint table of the `links`."""
+        self._links = links
+        self._counted = {column.name: column for column in columns if column.is_counted}
+        self._is_regressed = links.of_now((left_out & (IS_INCOMPLETE | LACKS_FOLLOW_UP)) == 0)
+
+    def include(self, pair: ColumnPair, values: ValuePair, differing: Mask) -> bool:
+        """Whether a total is among them, if it differs in these rows."""
+        counted = self._counted.get(pair.column.name)
+        if counted is None or not self._links.are_new(differing):
+            return False
+        if values is None:  # a sum of usual numbers is a count too, but not with any other number
+            usual = [code for code, value in counted.values.items() if value != OTHER]
+            if not np.isin(counted.codes[differing], usual).all():
+                return False
+        if not (pair.column.is_term and pair.earlier.is_term):
+            return True
+        in_term = _differing(pair.column.codes, pair.earlier.codes, values) & self._is_regressed
+        return not 0 < self._links.records(in_term) <= MAX_SOLVABLE
 
 
 def differences(
@@ -122,6 +156,7 @@ def _close_totals(
     pairs = list(column_pairs(columns, earlier_columns, links.is_linked, min_records))
     # A regression also sums the product of any two of its columns.
     terms = _names(pair for pair in pairs if pair.column.is_term and pair.earlier.is_term)
+    counts = _CountsOfNewRecords(links, columns, now.left_out)
 
     for subset, earlier in product(subsets, earlier_subsets):
         summed = [
@@ -134,7 +169,10 @@ def _close_totals(
         is_near = near.records < min_records
         is_alike = not near.records or _are_alike(subset, earlier, links, min_records)
         if is_near and (is_alike or summed or not before.columns):
-            yield _Comparison(size, replace(near, shows=_names(summed)))
+            has_sums = bool(summed) or not before.columns
+            is_count = not has_sums and links.are_new(subset.rows != earlier.rows)
+            of_size = replace(near, shows=_names(summed), counts_new_records=is_count)
+            yield _Comparison(size, of_size)
         if not (is_near or is_alike):
             continue
         for pair in summed:
@@ -143,8 +181,10 @@ def _close_totals(
             cells = pair.column.codes * subset.rows
             earlier_cells = pair.earlier.codes * earlier.rows
             for values in pair.values:
-                records = links.records(_differing(cells, earlier_cells, values))
+                differing = _differing(cells, earlier_cells, values)
+                records = links.records(differing)
                 if records < min_records:
+                    is_count = counts.include(pair, values, differing)
                     total = replace(
                         size, column=pair.column.name, value=values[0] if values else None
                     )
@@ -156,6 +196,7 @@ def _close_totals(
                         earlier_column=quoted(pair.earlier.name),
                         value=quoted(value) if value else "",
                         shows=terms if is_term else (name,),
+                        counts_new_records=is_count,
                     )
                     yield _Comparison(total, difference)
 

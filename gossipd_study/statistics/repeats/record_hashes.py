@@ -4,9 +4,8 @@ Rules kept here:
 - a row's hash covers the cells that the job uses, as the owner's table has them, without its codes
   for missing values. So the order of rows, other columns, and a job's scales do not change it;
 - rows without an outcome are in no total, and have no hash;
-- no id is stored. But each summed cell has a short hash, and trying all likely values reverses
-  it. So the cells' hashes are as private as the table. They have a file of their own, which backups
-  leave out.
+- no id is stored. But trying all likely values reverses the hash of a row or a cell. So they are
+  as private as the table (`daemon.storage.record_hashes`).
 """
 
 from __future__ import annotations

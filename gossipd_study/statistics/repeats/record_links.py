@@ -93,6 +93,10 @@ class Links:
             return 0
         return max(self.patients_now(chosen), self.patients_before(chosen))
 
+    def are_new(self, chosen: Mask) -> bool:
+        """Whether none of the chosen rows of the joint table was there before."""
+        return not chosen[self._places].any()
+
     def are_most(self, chosen: Mask) -> bool:
         """Whether these linked rows are most of the smaller table."""
         others = min(self.patients_now(~chosen), self.patients_before(~chosen))

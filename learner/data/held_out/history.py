@@ -1,14 +1,17 @@
 """What a run remembers of its records: which it has trained on, and which it holds out.
 
-The file lies beside the run's checkpoints, so it is backed up and deleted with them. It has digests
-and no values. But a digest confirms a guessed record, so only its owner can read the file.
+The file lies beside the run's checkpoints, and is deleted with them. Trying all likely values
+reverses its digests, so it is a copy of the data (`daemon.storage.record_hashes`). A second file
+has the run's *summary*: the sides without the digests. After a restore or a deletion, it gives the
+history back if the records are still the same, in the same order.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
 import zipfile
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
@@ -22,17 +25,20 @@ from learner.job.data_sources import BUILT_IN
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.metadata.checkpoint_metadata import (
     RECORDS,
+    SPLIT,
     NoCheckpoint,
     checkpoint_files,
     read_checkpoint_metadata,
     read_meaning,
 )
+from learner.metadata.fingerprints import one_way
 from learner.schema import SchemaError
 
 FILE = RECORDS
 # The sides of a record. An unused one would be held out, but was trained on before.
 TRAINING, HELD_OUT, UNUSED = 0, 1, 2
 Sides = numpy.ndarray[Any, numpy.dtype[numpy.uint8]]
+UNREADABLE = (OSError, ValueError, TypeError, KeyError, EOFError, zipfile.BadZipFile)
 ORDER_OF_BATCHES = "batches.0.order"  # in a checkpoint: a number for each training sample
 
 
@@ -47,8 +53,9 @@ class History:
 
     `share` was to be held out. `is_counted`: equal rows were told apart. `is_shared`: other peers
     have the same data set. `reading` is a digest of the records in their order and of the settings,
-    `fingerprint` and `held_out_by` are as in `Dataset`. `changed` says how the data last changed,
-    after round `since`; `doubt` why held-out records may have been trained on."""
+    `fingerprint` one of the records and their sides. `shown_fingerprint` stands for that elsewhere,
+    and `held_out_by` is as in `Dataset`. `changed` says how the data last changed, after round
+    `since`; `doubt` why held-out records may have been trained on."""
 
     sides: Sides
     keys: Digests
@@ -65,6 +72,20 @@ class History:
     changed: str = ""
     since: int = 0
     doubt: str = ""
+    shown_fingerprint: str = ""
+
+    def summary(self) -> History:
+        """Return what a backup may have of it."""
+        return replace(
+            self,
+            keys=_none(),
+            groups=_none(),
+            names=_none(),
+            former_keys=_none(),
+            former_groups=_none(),
+            reading=one_way(self.reading),
+            fingerprint="",
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,13 +102,14 @@ class ByPosition:
 class Past:
     """What is known of the records that a model was trained on: a `history`, or `by_position`, or
     nothing for a new model. `is_inherited`: it is that of an earlier run. `is_lost`: the file is
-    damaged."""
+    damaged or gone, and at most its `summary` is left."""
 
     is_shared: bool
     history: History | None = None
     by_position: ByPosition | None = None
     is_inherited: bool = False
     is_lost: bool = False
+    summary: History | None = None
 
     @property
     def is_new(self) -> bool:
@@ -103,8 +125,11 @@ def past_of(folder: Path, source_override: str) -> Past:
         return Past(history.is_shared, history)
     except FileNotFoundError:
         is_lost = False
-    except (OSError, ValueError, TypeError, KeyError, EOFError, zipfile.BadZipFile):
+    except UNREADABLE:
         is_lost = True
+    with contextlib.suppress(*UNREADABLE):
+        summary = _read(folder / SPLIT)
+        return Past(summary.is_shared, is_lost=True, summary=summary)
     for path in checkpoint_files(folder):
         try:
             facts, meaning = read_checkpoint_metadata(path), read_meaning(path)
@@ -123,13 +148,23 @@ def past_of(folder: Path, source_override: str) -> Past:
 
 
 def write(folder: Path, history: History) -> None:
-    """Replace the run's file, atomically. Raises OSError."""
+    """Replace the run's files, each atomically. Raises OSError."""
+    folder.mkdir(parents=True, exist_ok=True)
+    _write(folder / SPLIT, history.summary())
+    _write(folder / FILE, history)
+
+
+def has_summary(folder: Path) -> bool:
+    """Whether a run has one. Releases up to 0.5.0 have written none."""
+    return (folder / SPLIT).exists()
+
+
+def _write(path: Path, history: History) -> None:
     given = {one.name: getattr(history, one.name) for one in fields(History)}
     arrays: dict[str, Any] = {
         name: given.pop(name) for name in [*given] if isinstance(given[name], numpy.ndarray)
     }
-    folder.mkdir(parents=True, exist_ok=True)
-    with whole_file(folder / FILE, private=True, sync="contents") as file:
+    with whole_file(path, private=True, sync="contents") as file:
         numpy.savez(file, facts=numpy.array(json.dumps(given)), **arrays)
 
 
@@ -137,6 +172,8 @@ def _read(path: Path) -> History:
     with path.open("rb") as file, numpy.load(file, allow_pickle=False) as archive:
         found = {name: archive[name] for name in archive.files}
     found |= json.loads(str(found.pop("facts")))
+    # Releases up to 0.5.0 have shown the fingerprint itself, and their runs' results name it.
+    found.setdefault("shown_fingerprint", found["fingerprint"])
     history = History(**{one.name: found[one.name] for one in fields(History)})
     if {len(history.keys), len(history.groups), len(history.names)} - {0, len(history.sides)}:
         raise ValueError("its arrays have different lengths")

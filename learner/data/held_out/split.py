@@ -23,6 +23,7 @@ from learner.data.held_out.digests import Digests, Mask, Numbers, among
 from learner.data.held_out.history import HELD_OUT, TRAINING, UNUSED, History, Past, Sides
 from learner.data.held_out.records import Records, Units, units_of
 from learner.errors import LearnerError
+from learner.metadata.fingerprints import one_way
 
 ANEW = 'for an honest split of all records, submit the job with training.start = "fresh"'
 ANEW_ON_PAGE = "for an honest split of all records, the model has to be trained anew"
@@ -79,7 +80,9 @@ class Split:
 def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     """`past` is None outside a run. Raises LearnerError (data) if nothing can be held out."""
     before = past.history if past is not None else None
-    is_counted = before.is_counted if before is not None else records.are_equal_by_chance()
+    summary = past.summary if past is not None else None
+    last = before or summary
+    is_counted = last.is_counted if last is not None else records.are_equal_by_chance()
     if is_counted:
         records = records.counted(wanted.is_test)
     units = units_of(records)
@@ -90,7 +93,10 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     reading = _reading(records, fixed, wanted.share)
     if past is not None and past.by_position is not None:
         before = _of_earlier_release(records, wanted, past, reading)
-    doubt = LOST if past is not None and past.is_lost else before.doubt if before else ""
+    if summary is not None:
+        before = _from_summary(records, fixed, summary)
+    is_lost = past is not None and past.is_lost
+    doubt = before.doubt if before else LOST if is_lost else ""
 
     if before is not None and before.reading == reading and not (past and past.is_inherited):
         sides = before.sides
@@ -121,6 +127,7 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
         reading=reading,
         doubt=doubt,
     )
+    now = replace(now, shown_fingerprint=_shown_fingerprint(now, before))
     changed = _difference(before, now) if before and before.fingerprint != now.fingerprint else ""
     notes = _notes(now, units, wanted) if wanted.by_record or past is not None else []
     return Split(now, units, changed, tuple(notes))
@@ -204,6 +211,28 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
         sides[:size][~held_of(size)] = TRAINING
     keys, groups = found.keys[: len(sides)], found.groups[: len(sides)]
     return replace(found, sides=sides, keys=keys, groups=groups, fingerprint="", doubt=APPENDED)
+
+
+def _from_summary(records: Records, fixed: Mask | None, summary: History) -> History | None:
+    """Make a run's history again; None unless the records are those of its summary."""
+    reading = _reading(records, fixed, summary.share)
+    if one_way(reading) != summary.reading:
+        return None
+    hashed = _history(records, summary.sides, None)
+    return replace(
+        summary,
+        keys=hashed.keys,
+        groups=hashed.groups,
+        names=hashed.names,
+        reading=reading,
+        fingerprint=hashed.fingerprint,
+    )
+
+
+def _shown_fingerprint(now: History, before: History | None) -> str:
+    if before is not None and before.fingerprint == now.fingerprint and before.shown_fingerprint:
+        return before.shown_fingerprint
+    return one_way(now.fingerprint)
 
 
 def _reading(records: Records, fixed: Mask | None, share: float) -> str:

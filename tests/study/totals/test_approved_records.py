@@ -15,7 +15,6 @@ from daemon.catalogue import Terms
 from daemon.control.errors import RpcError
 from daemon.job.training.data_use import CHANGED
 from daemon.storage import audit
-from daemon.storage.backup import back_up, restore
 from gossipd_study.commands.results import shown
 from gossipd_study.extension import study_run
 from gossipd_study.totals import record_states
@@ -373,16 +372,13 @@ def test_old_states_go_but_each_job_keeps_its_newest(tmp_path, monkeypatch):
     assert len(list((tmp_path / FOLDER).iterdir())) == 2 * 3
 
 
-async def test_a_backup_has_no_hashes_of_cells(peers, tmp_path):
-    async with peers() as start:
-        north, _ = await first_run(start, tmp_path, study_job())
-        back_up(north.config.data_dir, tmp_path / "backup.tar")
-    restore(tmp_path / "backup.tar", tmp_path / "restored")
-    (kept,) = RecordStates(north.config.data_dir, "").newest_first()
-    states = RecordStates(tmp_path / "restored", "")
-    assert [state.read() for state in states.newest_first()] == [(kept.read()[0], b"")]
-    states.add(kept.digest, *kept.read())
-    assert [state.read() for state in states.newest_first()] == [kept.read()]
+def test_a_state_from_a_backup_of_release_0_5_gets_its_cells_again(tmp_path):
+    states = RecordStates(tmp_path, "")
+    states.add("0", b"rows", b"cells")
+    states.newest_first()[0].cells_path.unlink()
+    assert [state.read() for state in states.newest_first()] == [(b"rows", b"")]
+    states.add("0", b"rows", b"cells")
+    assert [state.read() for state in states.newest_first()] == [(b"rows", b"cells")]
 
 
 async def test_a_rewritten_column_does_not_hide_one_death(peers, tmp_path):

@@ -1,4 +1,4 @@
-"""A closed study with a planted patient is repeated, amended and restored; peers in memory."""
+"""A closed study with a planted patient is repeated, amended, restored, set back and deleted."""
 
 import itertools
 import random
@@ -11,7 +11,9 @@ from daemon.advice.consent_summary import ADDED, summary, warnings
 from gossipd_study.extension import study_run
 from learner.job.reading import job_from_table
 from tests.daemon.test_restored_peers import NEVER, restored, save
+from tests.daemon.test_snapshots import restarted, take_snapshot
 from tests.study.statistics import planted
+from tests.study.totals.traces import traces_in_backup, traces_in_folder, traces_of
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]
 
@@ -62,6 +64,56 @@ async def test_no_repeat_shows_the_patient_without_a_new_consent(peers, tmp_path
         assert not planted.leaks_between(before, planted.sums_of(answer, world))
         for reader in world.readers:
             assert not planted.leaks_in(answer, world, reader)
+
+        traces = traces_of(home.config.data_dir)
+        assert traces_in_folder(home.config.data_dir, traces)
+        assert not traces_in_backup(home.config.data_dir, traces)
+        await home.call("job.withdraw", delete=True)
+        assert not traces_in_folder(home.config.data_dir, traces)
+
+
+@pytest.mark.parametrize(("seed", "loss"), [(8, "snapshot"), (4, "deletion")])
+async def test_no_lost_past_shows_the_patient_without_a_new_consent(peers, tmp_path, seed, loss):
+    draw = random.Random(seed)
+    world = planted.world_of(seed)
+    home_name = planted.SITES[1]
+    patient = world.tables[home_name].pop()
+    sources = {name: {"source": f"csv:{world.write(name, tmp_path)}"} for name in world.tables}
+    async with peers() as start:
+        sites = [await start(name, data=sources[name], learner=NEVER) for name in world.tables]
+        founder, home = sites
+        await founder.job.submit(world.job)
+        await answer_of(sites)
+        take_snapshot(home)
+        world.tables[home_name] += planted.patients(draw, 90, 45)
+        world.write(home_name, tmp_path)
+        await founder.call("job.repeat")
+        before = planted.sums_of(await answer_of(sites), world)
+
+        # Beside the snapshot's records, these look like harmless growth.
+        world.tables[home_name].append(patient)
+        world.write(home_name, tmp_path)
+        traces = traces_of(home.config.data_dir)
+        if loss == "deletion":
+            await home.call("job.withdraw", delete=True)
+            assert not traces_in_folder(home.config.data_dir, traces)
+        home.vanish()
+        await founder.job.submit(world.job)  # so it forgets the notices about the last totals
+        sites[1] = home = await restarted(
+            start, home, is_set_back=loss == "snapshot", data=sources[home_name], learner=NEVER
+        )
+        await trio.sleep(30)
+        await home.call("job.approve", run=home.job.run, later=True, data_digest="")
+        await trio.sleep(30)
+        assert (await founder.call("job.results"))["records"] is None
+        change = (await home.call("job.show"))["data_change"]
+        assert change["needs_owner"]
+        assert ("You have deleted" in change["text"]) == (loss == "deletion")
+
+        await home.call("job.approve", run=home.job.run, data_digest=change["digest"])
+        after = planted.sums_of(await answer_of(sites), world)
+        assert planted.leaks_between(before, after), "the question was needed"
+        assert not traces_in_backup(home.config.data_dir, traces | traces_of(home.config.data_dir))
 
 
 FIRST_PLAN = {"outcome": "died", "compare": "", "weight": "weight", "sites": planted.SITES[:3]}
