@@ -121,6 +121,7 @@ def test_a_damaged_history_is_told(peer):
     held = peer.start("a")[1]
     file = peer.folder / "a" / history.FILE
     file.write_bytes(file.read_bytes()[:500])
+    (peer.folder / "a" / history.SPLIT).unlink()  # from which it would be made again
     ready, now = peer.start("a")
     assert now == held
     assert "is damaged or gone" in ready.notes[0]
