@@ -14,7 +14,7 @@ Rules kept here:
   are read where they are;
 - it offers the methods that declare so (`WithoutDaemon`): those that read, the exports, the
   deletion of checkpoints, and the withdrawals, for which a daemon would train first. Beyond that,
-  it writes only the audit log.
+  it writes only the audit log, and into the database that hashes of records were deleted.
 """
 
 from __future__ import annotations

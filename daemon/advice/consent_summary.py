@@ -52,10 +52,7 @@ RESTORED = (
     "Your site was restored from a backup or snapshot, which does not know whether you have"
     " withdrawn or blocked a member since. If you have, do that again."
 )
-KEEPS_HASHES = (
-    "gossipd keeps hashes of your records here, from which their values can be read back. You can"
-    " delete this copy when you withdraw."
-)
+KEEPS_HASHES = "gossipd keeps a copy here: hashes that give your values back. You can delete it."
 WITHDRAWING = "You can withdraw at any time, but you cannot take back what was sent."
 
 

@@ -65,6 +65,7 @@ class AddedPeer(LocalPeer):
         super().__init__(group, own_store, events, first.sent, first.planned_steps, first.timeline)
         self.sites = first.sites
         self.notice_turns = first.notice_turns
+        self.greeted_by = first.greeted_by
 
     def send(self, peer: str, note: Note) -> None:
         """Send a note. Notes about training go only to members that train this job too."""

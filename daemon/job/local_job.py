@@ -356,6 +356,7 @@ class LocalJob:
             self.withdrawals.begin(kind)
         finally:
             self.spreader.end_approval()
+            self.local.timeline.mark()  # which neighbours return before any further job's notices
             self.local.report("job.withdrawn", {"run": self.run, "withdrawal": kind})
             await self._supervisor.end_learner(f"this peer's owner has {kind}")
 

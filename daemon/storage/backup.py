@@ -107,7 +107,7 @@ def _add_database(tar: tarfile.TarFile, path: Path) -> None:
                 contextlib.closing(sqlite3.connect(copy)) as target,
             ):
                 source.backup(target)
-            record_hashes.erase_digests(copy)
+            record_hashes.rewrite(copy, record_hashes.delete_digests)
         except sqlite3.Error as error:
             raise BackupFailed(f"cannot copy {path}: {error}") from None
         tar.add(copy, DATABASE)

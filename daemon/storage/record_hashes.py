@@ -13,11 +13,14 @@ from __future__ import annotations
 
 import re
 import sqlite3
+import time
 from collections import defaultdict
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
 from daemon.storage.database import DATABASE
+from daemon.storage.stale_state import DELETED_AT
 from learner.metadata.checkpoint_metadata import RECORDS
 
 APPROVED_RECORDS = "approved_records"
@@ -48,8 +51,15 @@ def delete_digests(db: sqlite3.Connection) -> None:
         db.execute("DELETE FROM meta WHERE key = ? OR key GLOB ?", (key, f"job * {key}"))
 
 
-def erase_digests(database: Path) -> None:
-    """Leave no trace of the digests in a database that is not in use. Raises sqlite3.Error."""
+def note_deletion(db: sqlite3.Connection) -> None:
+    """Let each job's next totals wait for the owner, and delete the digests."""
+    db.execute("INSERT OR REPLACE INTO meta VALUES (?, ?)", (DELETED_AT, repr(time.time())))
+    delete_digests(db)
+
+
+def rewrite(database: Path, change: Callable[[sqlite3.Connection], None]) -> None:
+    """Change a database that no daemon uses, and leave nothing deleted in its file. Raises
+    sqlite3.Error."""
     with closing(sqlite3.connect(database, isolation_level=None)) as db:
-        delete_digests(db)
+        change(db)
         db.execute("VACUUM")

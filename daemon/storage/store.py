@@ -152,6 +152,7 @@ class Store:
     def __init__(self, path: Path, *, version: int = 0) -> None:
         """`version`: of the data directory, if the database is new or does not tell its own. Raises
         StoreFailed, sqlite3.Error or OSError."""
+        self.path = path
         self._limiter = trio.CapacityLimiter(1)
         self._db = Database(path, SCHEMA, version=version)
         self._shrink()

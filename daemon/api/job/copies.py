@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import re
 import sqlite3
-import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -26,7 +25,6 @@ from daemon.node import Node
 from daemon.storage import record_hashes
 from daemon.storage.database import DATABASE
 from daemon.storage.kept import kept_copies
-from daemon.storage.stale_state import DELETED_AT
 from daemon.storage.store import StoreFailed
 from gossipd.messages import Message
 from gossipd.system.files import remove, remove_tree
@@ -79,14 +77,7 @@ def find_copies(node: Node, job: LocalJob) -> Copies:
         for other in (*node.catalogue.shown(), *drafts)
         if other is not job and not other.board.withdrawal
     ]
-    deletable = []
     stays = list(ALWAYS_STAYS)
-    for copy in _all_copies(node):
-        users = [_name_of(other) for other in others if _needs(node, other, copy)]
-        if not users:
-            deletable.append(copy)
-        elif _uses(job, copy):
-            stays.append(f"For {', '.join(users)}: {copy.description}.")
     hashes = record_hashes.files_by_job(node.config.data_dir)
     users = []
     for other in others:  # whose records may be the same people's
@@ -94,6 +85,13 @@ def find_copies(node: Node, job: LocalJob) -> Copies:
             users.append(_name_of(other))
     if users:
         stays.append(f"For {', '.join(users)}: {HASHES}.")
+    deletable = []
+    for copy in _all_copies(node):
+        users = [_name_of(other) for other in others if _needs(node, other, copy)]
+        if not users:
+            deletable.append(copy)
+        elif _uses(job, copy):
+            stays.append(f"For {', '.join(users)}: {copy.description}.")
     return Copies(deletable, [path for paths in hashes.values() for path in paths], stays)
 
 
@@ -124,11 +122,13 @@ async def delete_copies(node: Node, job: LocalJob) -> list[str]:
 def _delete_hashes(node: Node, files: list[Path]) -> None:
     """The files go last, so that a further attempt still finds something to do."""
     if any(path.parent.name == record_hashes.APPROVED_RECORDS for path in files):
-        node.store.put({DELETED_AT: repr(time.time())}, durable=True)
-        node.store.change(record_hashes.delete_digests)
+        data_dir = node.config.data_dir
+        node.store.change(record_hashes.note_deletion)
         node.store.rewrite()
-        for copy in kept_copies(node.config.data_dir):
-            record_hashes.erase_digests(copy.folder / DATABASE)
+        # Without a daemon, the node's store is only a copy of the directory's (`daemon.reader`).
+        for folder in (data_dir, *(copy.folder for copy in kept_copies(data_dir))):
+            if folder / DATABASE != node.store.path:
+                record_hashes.rewrite(folder / DATABASE, record_hashes.note_deletion)
     for path in files:
         remove(path)
 

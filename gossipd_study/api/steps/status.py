@@ -152,13 +152,13 @@ def _withdrawal(node: Node, job: LocalJob) -> PageWithdrawal | None:
     """Describe the owner's withdrawal, with the keys of job.withdraw; None if there is none."""
     if not job.board.withdrawal:
         return None
-    copies, stays = find_copies(node, job)
+    copies = find_copies(node, job)
     source = job.config.data.source or job.board.allowed_source()
     return {
         "kind": job.board.withdrawal,
         "is_sent": job.withdrawals.is_sent,
-        "copies": [copy.description for copy in copies],
-        "stays": stays,
+        "copies": copies.descriptions,
+        "stays": copies.stays,
         "needs_data": takes_data(job) and (source == OWN or bool(missing_path(source))),
     }
 

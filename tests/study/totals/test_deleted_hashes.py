@@ -9,7 +9,10 @@ import trio
 from daemon.advice.consent_summary import KEEPS_HASHES, summary
 from daemon.api.job.copies import HASHES
 from daemon.catalogue import Terms
+from daemon.migration import VERSION
+from daemon.reader import open_reader
 from daemon.storage.kept import keep
+from tests.daemon.test_snapshots import restarted
 from tests.study.totals.test_approved_records import (
     answered,
     evaluated_job,
@@ -57,8 +60,17 @@ async def test_another_job_keeps_its_hashes_and_is_asked_about_its_next_totals(p
         await south.until(lambda: joined.extension.is_complete)
         traces = traces_of(south.config.data_dir)
 
-        answer = await south.call("job.withdraw", about=south.job, delete=True)
+        south.store.set_version(VERSION)
+        south.vanish()
+        await trio.sleep(1)
+        (tmp_path / "reader").mkdir()
+        async with open_reader(south.config, tmp_path / "reader") as reader:  # without a daemon
+            methods = await reader.methods(south.job.name)
+            answer = await methods["job.withdraw"].handler(delete=True)
         assert f"For other: {HASHES}." in answer["stays"]
+        south = await restarted(start, south, data={"source": south.config.data.source})
+        joined = south.catalogue.shown()[1]
+        await trio.sleep(5)
         await north.call("job.repeat", about=other)
         await trio.sleep(20)
         shown = await south.call("job.show", about=joined)
