@@ -5,7 +5,8 @@ Rules kept here:
 - only what gossipd has named is deleted, so never a file of the owner;
 - a copy stays while another job in which this peer takes part uses it, or the owner has chosen it
   for a job that is a draft or not joined;
-- later totals cannot be compared with deleted hashes. The store says so before these go.
+- later totals cannot be compared with deleted hashes. If any totals were sent, the store says so
+  before the hashes go.
 """
 
 from __future__ import annotations
@@ -123,12 +124,14 @@ def _delete_hashes(node: Node, files: list[Path]) -> None:
     """The files go last, so that a further attempt still finds something to do."""
     if any(path.parent.name == record_hashes.APPROVED_RECORDS for path in files):
         data_dir = node.config.data_dir
-        node.store.change(record_hashes.note_deletion)
+        has_sent_totals = any(job.extension.last_group() for job in node.catalogue.jobs())
+        change = record_hashes.note_deletion if has_sent_totals else record_hashes.delete_digests
+        node.store.change(change)
         node.store.rewrite()
         # Without a daemon, the node's store is only a copy of the directory's (`daemon.reader`).
         for folder in (data_dir, *(copy.folder for copy in kept_copies(data_dir))):
             if folder / DATABASE != node.store.path:
-                record_hashes.rewrite(folder / DATABASE, record_hashes.note_deletion)
+                record_hashes.rewrite(folder / DATABASE, change)
     for path in files:
         remove(path)
 
