@@ -18,6 +18,7 @@ from gossipd.script.comparison import write_metrics
 from gossipd.script.connecting import connect_in_first_process, connect_to_learner
 from gossipd.script.connection import Attachment
 from gossipd.script.correctable import why_not_corrected
+from gossipd.script.correction import WholeTurnCorrection
 from gossipd.script.evaluations import Evaluations, Metrics, in_evaluation_mode
 from gossipd.script.first_model import check_first_model
 from gossipd.script.handshake import Hello, to_properties
@@ -59,6 +60,7 @@ def attach(
     has_trained: bool = False,
     whole_turns: bool = False,
     fit_job: Callable[[JobTable], JobTable] | None = None,
+    correction: WholeTurnCorrection | None = None,
 ) -> Peer:
     """Make this script a peer of the network. Returns when its first turn begins, with the weights
     from which the network trains.
@@ -88,10 +90,10 @@ def attach(
     `alone` (or GOSSIPD_ALONE=1) trains without a daemon. `has_trained`: the weights were trained on
     this owner's records, so a run with secure aggregation must not start from them.
 
-    Five arguments are for gossipd's own integrations. `privately` is for gossipd.private.
+    Six arguments are for gossipd's own integrations. `privately` is for gossipd.private.
     `in_trainer` is for the callbacks of trainers, and `found_samples` is their count of the
-    records, for a script that passes no `samples`. `whole_turns` and `fit_job` are for
-    gossipd.flower, whose turns have no single steps.
+    records, for a script that passes no `samples`. `whole_turns`, `fit_job` and `correction` are
+    for gossipd.flower, whose turns have no single steps.
 
     Tensors that training changes and that are not exchanged are reported. `shared` adds them to the
     exchange, `personal` says that they may differ between owners. Both list modules (a loss with
@@ -132,6 +134,7 @@ def attach(
         agree=agree,
         tokenizer=tokenizer,
         whole_turns=whole_turns,
+        corrects_whole_turns=correction is not None and correction.is_possible,
         privately=privately,
     )
     if request.follows_other_run:
@@ -148,6 +151,7 @@ def attach(
         privately=privately,
         in_trainer=in_trainer,
         late_reports=late_reports,
+        correction=correction,
     )
     check_first_model(
         trained.modules[0] if trained.modules else model,
@@ -195,6 +199,7 @@ class _Script:
     agree: Mapping[str, Any] | None
     tokenizer: Any
     whole_turns: bool
+    corrects_whole_turns: bool
     privately: PrivateTraining | None
 
     def connect(self, target: Target) -> Attachment:
@@ -229,6 +234,8 @@ class _Script:
         )
         if not self.ranks.all(not uncorrected):
             uncorrected = uncorrected or "another of its processes has too little memory"
+        if self.whole_turns:
+            uncorrected = "" if self.corrects_whole_turns else IS_FLOWER
         changing = trained.declared.shared() | trained.declared.personal()
         properties = properties_of(model, self.agree, self.ranks, excluded=changing)
         return Hello(
@@ -249,7 +256,7 @@ class _Script:
             evaluates=self.evaluates,
             counts_optimizer_steps=self.optimizers is not None,
             follows_clock=not self.whole_turns,
-            why_uncorrected=IS_FLOWER if self.whole_turns else uncorrected,
+            why_uncorrected=uncorrected,
             reads_segment_names=True,
             follows_plans=not self.whole_turns and self.privately is None,
             has_nesterov_momentum=has_nesterov_momentum(self.optimizers),

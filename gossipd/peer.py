@@ -20,6 +20,7 @@ from typing import Any
 
 from gossipd.script.compiler import hide_methods, is_capturing
 from gossipd.script.connection import Attachment, Connection
+from gossipd.script.correction import WholeTurnCorrection
 from gossipd.script.end_warnings import EndWarnings
 from gossipd.script.evaluations import Evaluations, LateEvaluations, Metrics, in_evaluation_mode
 from gossipd.script.handover import Handover
@@ -86,6 +87,7 @@ class Peer:
         privately: PrivateTraining | None = None,
         in_trainer: bool = False,
         late_reports: LateReports | None = None,
+        correction: WholeTurnCorrection | None = None,
     ) -> None:
         """`attach` connects to the learner, and raises NotRunning if there is no daemon; None to
         train alone. `steps` is how many the script itself wants to do, 0 if it does not say.
@@ -109,7 +111,7 @@ class Peer:
         self._is_alone = attach is None
         self._late_reports: LateReports | None = None  # while the weights may be the final ones
         self._end_warnings = EndWarnings(is_enabled=not in_trainer)
-        handover = Handover(trained, optimizers, ranks)
+        handover = Handover(trained, optimizers, ranks, correction)
         connection = Connection(attach, ranks)
         self._late_evaluations: Evaluations | LateEvaluations = Evaluations(None)
         if evaluate is not None:
@@ -209,6 +211,12 @@ class Peer:
             steps = self._turns.steps
             steps.taken = 0 if steps.taken else 1
             self._training.connection.send("step", steps=steps.taken)
+
+    @property
+    def sends_unmasked(self) -> bool:
+        """For `gossipd.flower`: whether the next turn would leave without secure aggregation."""
+        attachment = None if self._training is None else self._training.connection.attachment
+        return attachment is not None and not attachment.welcome.has_secure_aggregation
 
     @property
     def _turns(self) -> Turns:

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from gossipd.script.buckets import PIECE_VALUES, Bucket, batches, pieces
 from gossipd.script.correctable import searches_line
@@ -59,6 +59,23 @@ class _Group:
     correction: Tensor | None = None
     # For small tensors on the CPU, making views at each step would take longer than computing.
     workspace: tuple[Tensor, list[Tensor]] | None = None
+
+
+class WholeTurnCorrection(Protocol):
+    """Corrects turns that build their own model and optimizer (`gossipd.flower.correction`)."""
+
+    @property
+    def is_possible(self) -> bool:
+        """Whether the script can offer its learner the correction."""
+
+    def begin_turn(self, shared: memoryview | None, *, in_place: Segments | None = None) -> None:
+        """See `GradientCorrection`."""
+
+    def write_mean(self, out: memoryview | None) -> bool:
+        """See `GradientCorrection`."""
+
+    def end(self) -> None:
+        """See `GradientCorrection`."""
 
 
 class GradientCorrection:
@@ -121,6 +138,10 @@ class GradientCorrection:
         self._slots = {}
         self._groups = []
         self._skipped.clear()
+
+    def join_step(self, optimizer: Any) -> None:
+        """Take part in the step that `optimizer` is beginning, within which this was made."""
+        self._hooks.before_step(optimizer)
 
     def after_step(self) -> None:
         """Take the lookahead back from the values that the optimizer has not changed."""

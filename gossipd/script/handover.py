@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.connection import Attachment
-from gossipd.script.correction import GradientCorrection
+from gossipd.script.correction import GradientCorrection, WholeTurnCorrection
 from gossipd.script.optimizers import Optimizers, weights_in
 from gossipd.script.outliers import ScriptGuard
 from gossipd.script.protocol import Message
@@ -38,7 +38,14 @@ MIN_MIXED_SHARE = 1e-4
 class Handover:
     """Writes what a script trains for the learner, and takes in the learner's model."""
 
-    def __init__(self, trained: TrainedModel, optimizers: Optimizers | None, ranks: Ranks) -> None:
+    def __init__(
+        self,
+        trained: TrainedModel,
+        optimizers: Optimizers | None,
+        ranks: Ranks,
+        correction: WholeTurnCorrection | None = None,
+    ) -> None:
+        """A script whose turns make their own optimizers brings its `correction`."""
         self._recovery = Recovery(trained, optimizers, ranks)
         self.guard = ScriptGuard(trained, self._recovery, ranks)
         self._trained = trained
@@ -54,7 +61,8 @@ class Handover:
             None  # in the first process, while the script trains
         )
         self._ranks = ranks
-        self._correction: GradientCorrection | None = None  # once a learner asks for it
+        # That for `optimizers` is made once a learner asks for it.
+        self._correction: GradientCorrection | WholeTurnCorrection | None = correction
         self._has_lag = False  # whether a turn has had one; until then `sent` takes no memory
         self._check_replaced()
 
@@ -90,7 +98,7 @@ class Handover:
 
     def after_step(self) -> None:
         """The script has taken a step."""
-        if self._correction is not None:  # its own hook may come after an exchange
+        if isinstance(self._correction, GradientCorrection):  # its hook may follow an exchange
             self._correction.after_step()
         self._trained.after_step()
         self._recovery.after_step()
@@ -165,9 +173,11 @@ class Handover:
 
     def take_correction(self, attachment: Attachment, *, is_zero: bool) -> None:
         """A turn begins: correct its gradients, if the learner asks for that."""
-        if not attachment.welcome.corrects_gradients or self._optimizers is None:
+        if not attachment.welcome.corrects_gradients:
             return
         if self._correction is None:
+            if self._optimizers is None:
+                return
             parameters = self._trained.exchanged_parameters
             self._correction = GradientCorrection(self._optimizers, parameters, self._ranks)
         segments = attachment.segments
