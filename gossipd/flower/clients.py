@@ -85,6 +85,14 @@ class Direct:
         return Result({}, count, {**metrics, "loss": loss})
 
 
+@dataclass(frozen=True)
+class Request:
+    """A message for a ClientApp: its type, such as "train", and its RecordDict."""
+
+    message_type: str
+    content: Any
+
+
 class App:
     """A ClientApp, with `client_fn` or with functions for messages."""
 
@@ -92,69 +100,112 @@ class App:
         from flwr.app import Context, RecordDict
 
         self._app = app
-        # Flower does not document this attribute, nor the names of a client_fn's records below.
-        self._has_client_fn = app._call is not None  # noqa: SLF001
+        self._has_client_fn = _has_client_fn(app)
         self._context = Context(0, 1, dict(node_config), RecordDict(), dict(run_config))
 
     def first(self) -> Named:
-        from flwr.app import ConfigRecord
+        from flwr.app import ConfigRecord, RecordDict
 
         if not self._has_client_fn:
             return {}
-        return _arrays(self._ask("get_parameters", {"getparametersins.config": ConfigRecord()}, 0))
+        content = RecordDict({"getparametersins.config": ConfigRecord()})
+        return _arrays(self._ask(Request("get_parameters", content), 0))
 
     def fit(self, arrays: Named, config: Config, round: int) -> Result:
-        reply = self._ask("train", self._records("fitins", arrays, config, round), round)
+        request = self.request("train", arrays, config, round)
+        return self.answer_fit(request, arrays, round)
+
+    def evaluate(self, arrays: Named, config: Config, round: int) -> Result:
+        return self.answer_evaluate(self.request("evaluate", arrays, config, round), round)
+
+    def request(self, message_type: str, arrays: Named, config: Config, round: int) -> Request:
+        """Return the message that Flower's FedAvg would send to "train" or to "evaluate"."""
+        from flwr.app import ConfigRecord, RecordDict
+
+        records: dict[str, Any]
+        if self._has_client_fn:  # Flower does not document the names of these records
+            prefix = "fitins" if message_type == "train" else "evaluateins"
+            records = {
+                f"{prefix}.parameters": array_record(arrays),
+                f"{prefix}.config": ConfigRecord(dict(config)),
+            }
+        else:
+            records = {
+                "arrays": array_record(arrays),
+                "config": ConfigRecord({**config, "server-round": round}),
+            }
+        return Request(message_type, RecordDict(records))
+
+    def answer_fit(
+        self, request: Request, arrays: Named, round: int, *, count_key: str = COUNT
+    ) -> Result:
+        """Let the app train. `arrays` are those in the request, and `count_key` is the metric with
+        the number of examples."""
+        reply = self._ask(request, round)
         new = _arrays(reply)
         if new.keys() == arrays.keys():  # messages name their arrays, in any order
             new = {name: new[name] for name in arrays}
-        return Result(new, *self._counted(reply, "fitres"))
+        return Result(new, *self._counted(reply, "fitres", count_key))
 
-    def evaluate(self, arrays: Named, config: Config, round: int) -> Result:
-        records = self._records("evaluateins", arrays, config, round)
+    def answer_evaluate(self, request: Request, round: int, *, count_key: str = COUNT) -> Result:
+        """Let the app evaluate. The count is 0 if it has no function for that."""
         try:
-            reply = self._ask("evaluate", records, round)
+            reply = self._ask(request, round)
         except ValueError as error:
             if not str(error).startswith("No evaluate function registered"):
                 raise
             return Result({}, 0, {})
-        return Result({}, *self._counted(reply, "evaluateres"))
+        return Result({}, *self._counted(reply, "evaluateres", count_key))
 
-    def _records(self, kind: str, arrays: Named, config: Config, round: int) -> dict[str, Any]:
-        from flwr.app import Array, ArrayRecord, ConfigRecord
+    def clear_state(self) -> None:
+        """Forget what the app has kept in its Context."""
+        self._context.state.clear()
 
-        record = ArrayRecord({name: Array(array) for name, array in arrays.items()})
-        if self._has_client_fn:
-            return {f"{kind}.parameters": record, f"{kind}.config": ConfigRecord(dict(config))}
-        return {"arrays": record, "config": ConfigRecord({**config, "server-round": round})}
+    def _ask(self, request: Request, round: int) -> Any:
+        from flwr.app import Message, Metadata
 
-    def _ask(self, kind: str, records: dict[str, Any], round: int) -> Any:
-        from flwr.app import Message, Metadata, RecordDict
-
+        message_type = request.message_type
         metadata = Metadata(
             run_id=self._context.run_id,
-            message_id=f"{kind}-{round}",
+            message_id=f"{message_type}-{round}",
             src_node_id=0,
             dst_node_id=self._context.node_id,
             reply_to_message_id="",
             group_id=str(round),
             created_at=time.time(),
             ttl=VALID_S,
-            message_type=kind,
+            message_type=message_type,
         )
-        reply = self._app(Message(content=RecordDict(records), metadata=metadata), self._context)
+        reply = self._app(Message(content=request.content, metadata=metadata), self._context)
         if reply.has_error():
-            raise Refused(f"the ClientApp answers {kind} with an error: {reply.error.reason}")
+            reason = reply.error.reason
+            raise Refused(f"the ClientApp answers {message_type} with an error: {reason}")
         return reply.content
 
-    def _counted(self, reply: Any, kind: str) -> tuple[int, dict[str, Any]]:
+    def _counted(self, reply: Any, kind: str, count_key: str) -> tuple[int, dict[str, Any]]:
         """A reply's number of examples, and its other metrics."""
         metrics = {k: v for record in reply.metric_records.values() for k, v in record.items()}
         if self._has_client_fn:
             return _count(metrics.pop("num_examples")), {**reply[f"{kind}.metrics"], **metrics}
-        if COUNT not in metrics:
-            raise Refused(f'the ClientApp\'s reply needs a MetricRecord with "{COUNT}"')
-        return _count(metrics.pop(COUNT)), metrics
+        if count_key not in metrics:
+            raise Refused(f'the ClientApp\'s reply needs a MetricRecord with "{count_key}"')
+        return _count(metrics.pop(count_key)), metrics
+
+
+def array_record(arrays: Named) -> Any:
+    """Convert arrays to Flower's ArrayRecord."""
+    from flwr.app import Array, ArrayRecord
+
+    return ArrayRecord({name: Array(array) for name, array in arrays.items()})
+
+
+def _has_client_fn(app: Any) -> bool:
+    """Such an app refuses to make a decorator. One that is made and not used changes nothing."""
+    try:
+        app.train()
+    except ValueError:
+        return True
+    return False
 
 
 def _arrays(reply: Any) -> Named:

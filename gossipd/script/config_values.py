@@ -36,6 +36,14 @@ def why_no_config(config: Mapping[str, object]) -> str:
     return ""
 
 
+def config_key(name: str) -> str:
+    """Return the key for a setting that is named as in TOML, such as "model.learning-rate". Of a
+    name that is too long, the first tables are left out."""
+    while len(name) > MAX_KEY and "." in name:
+        name = name.partition(".")[2]
+    return name.replace("-", "_").replace(".", "_")
+
+
 def _why_no_value(value: object) -> str:
     if isinstance(value, str):
         return why_no_text(value)

@@ -296,6 +296,8 @@ def for_flower(job: JobTable, *, rounds: int, weighted: bool) -> JobTable:
     may_weigh = job["privacy"]["mechanism"] == "none" and not job["robust"]["liars"]
     if weighted and is_equal and may_weigh:
         planned["algorithm"] = algorithm | {"weighting": "samples"}
+    if job.get("plan") == {}:  # left to gossipd, whose compression needs many short rounds
+        planned["plan"] = {"auto": False}
     return planned
 
 

@@ -121,7 +121,7 @@ def test_a_long_fit_gives_signs_while_it_computes(monkeypatch, computes):
                 time.sleep(0.001)
             return super().fit(parameters, config)
 
-    monkeypatch.setattr(flower, "SIGN_S", 0.001)
+    monkeypatch.setattr("gossipd.flower.training.SIGN_S", 0.001)
     monkeypatch.setattr(time, "process_time", lambda: looks.append(0) or len(looks) * computes)
     monkeypatch.setattr(gossipd.Peer, "tell_of_work", lambda peer: signs.append(peer))
     alone(Slow(), rounds=1, samples=1)

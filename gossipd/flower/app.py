@@ -1,0 +1,164 @@
+"""Train a whole Flower app as one owner: its ClientApp, with the messages of its ServerApp.
+
+Rules kept here:
+- every owner runs the ServerApp up to its rounds, because the strategy writes the client's config;
+- the server's evaluation, and its code after the rounds, run at each owner whose part of the data
+  is the first. So they run at all real owners, and once in a trial on one machine, whose peers
+  would write the same files;
+- a failure of the server's evaluation does not end the training: a partner may lack its data.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import traceback
+from collections.abc import Collection
+
+from gossipd.flower.calls import Calls
+from gossipd.flower.clients import App, Config, Result
+from gossipd.flower.correction import FitCorrection
+from gossipd.flower.folder import AppFolder, shared_run_config
+from gossipd.flower.node_config import partition_config
+from gossipd.flower.parameters import Named
+from gossipd.flower.protections import Protections
+from gossipd.flower.server import Outcome, ServerRun
+from gossipd.flower.strategies import Strategy, left_out, private_wrapper
+from gossipd.flower.training import Training, rounds_of, signs_of_work
+from gossipd.parts import part
+from gossipd.script.config import declared_config
+from gossipd.script.plan import JobTable, for_flower
+from gossipd.script.process_peers import is_alone
+from gossipd.script.protocol import Refused
+from gossipd.script.terminal import say
+
+RUN_WITHOUT_CONFIG = "flower"  # only a run with a name or a config gets the plan of `fit_job`
+KEY_REMEDY = (
+    "if the app reads {key} from its node config, write after the folder: --node-config {key}=VALUE"
+)
+
+
+class _EndOfOwner(BaseException):
+    """Leaves the ServerApp after its rounds."""
+
+
+def run_app(
+    folder: AppFolder, *, node_config: Config, waived: Collection[str], corrects: bool
+) -> None:
+    """Train until the run is finished. `node_config` adds to this owner's partition. Unless it
+    `corrects` the client's gradients, the result is FedAvg's.
+
+    Raises NotRunning, Refused, or what the app raises."""
+    run_config = shared_run_config(folder.run_config)
+    protections = Protections(waived)
+    with protections.replacing_secure_mods():
+        client_app = folder.load(folder.client_app)
+        server_app = folder.load(folder.server_app)
+    app = App(client_app, {**partition_config(), **node_config}, run_config)
+
+    def train(strategy: Strategy) -> Outcome:
+        outcome = _train(app, strategy, protections, corrects=corrects)
+        if not _is_first_part():
+            say("the ServerApp's code after its rounds runs only at the owner of the first part")
+            raise _EndOfOwner
+        return outcome
+
+    with contextlib.suppress(_EndOfOwner):
+        ServerRun(train, protections.note_secure_aggregation).run(server_app, run_config)
+
+
+def _train(app: App, strategy: Strategy, protections: Protections, *, corrects: bool) -> Outcome:
+    if strategy.rounds < 1:
+        raise Refused(f"the ServerApp asks for {strategy.rounds} rounds; set at least 1")
+    if not is_alone():
+        protections.check_noise(private_wrapper(strategy.flower_strategy))
+    for finding in left_out(strategy.flower_strategy):
+        say(finding)
+
+    def fit_job(job: JobTable) -> JobTable:
+        if not job["privacy"].get("secure_aggregation"):
+            protections.check_unmasked()
+        return for_flower(job, rounds=strategy.rounds, weighted=True)
+
+    client = _ServedClient(app, strategy)
+    calls = Calls(client, {}, {}, key_remedy=KEY_REMEDY)
+    training = Training(
+        calls,
+        strategy.first() or calls.first(),
+        correction=FitCorrection() if corrects and not is_alone() else None,
+        on_dropped_fit=app.clear_state,
+    )
+    peer = training.attach(
+        rounds=strategy.rounds,
+        weighted=True,
+        fit_job=fit_job,
+        run="" if declared_config().values else RUN_WITHOUT_CONFIG,
+        alone=is_alone(),
+    )
+    with contextlib.closing(peer):
+        rounds_done = peer.rounds if peer.finished else max(0, peer.round - 1)
+        with signs_of_work(peer):
+            client.evaluate_at_server(training.parameters.for_client(), rounds_done)
+        for round in rounds_of(peer, rounds_alone=strategy.rounds):
+            if peer.sends_unmasked:
+                protections.check_unmasked()
+            training.fit(peer, round)
+            with signs_of_work(peer):
+                client.evaluate_at_server(training.parameters.for_client(), round)
+    client.outcome.arrays = training.parameters.for_client()
+    return client.outcome
+
+
+class _ServedClient:
+    """A `Client` whose messages come from a strategy. It keeps the metrics for the ServerApp."""
+
+    def __init__(self, app: App, strategy: Strategy) -> None:
+        self.outcome = Outcome()
+        self._app = app
+        self._strategy = strategy
+        self._evaluates_at_server = _is_first_part()
+
+    def first(self) -> Named:
+        return self._app.first()
+
+    def fit(self, arrays: Named, config: Config, round: int) -> Result:
+        request = self._strategy.train_request(self._app, arrays, round)
+        if request is None:
+            raise Refused(
+                f"the app's strategy lets no client train in round {round}; raise its fraction of"
+                " clients above 0"
+            )
+        result = self._app.answer_fit(request, arrays, round, count_key=self._strategy.count_key)
+        self.outcome.train_metrics[round] = result.metrics
+        return result
+
+    def evaluate(self, arrays: Named, config: Config, round: int) -> Result:
+        request = self._strategy.evaluate_request(self._app, arrays, round)
+        if request is None:
+            return Result({}, 0, {})
+        result = self._app.answer_evaluate(request, round, count_key=self._strategy.count_key)
+        if result.count:
+            self.outcome.evaluate_metrics[round] = result.metrics
+        return result
+
+    def evaluate_at_server(self, arrays: Named, round: int) -> None:
+        """Call the ServerApp's own evaluation, and print its metrics. They stay at this owner."""
+        if not self._evaluates_at_server:
+            return
+        try:
+            metrics = self._strategy.evaluate(arrays, round)
+        except Exception:
+            traceback.print_exc()
+            say("the ServerApp's evaluation has failed (see above); training goes on without it")
+            self._evaluates_at_server = False
+            return
+        if metrics:
+            self.outcome.server_metrics[round] = metrics
+            texts = [
+                f"{name} {value:.4g}" if isinstance(value, float) else f"{name} {value}"
+                for name, value in metrics.items()
+            ]
+            say(f"the ServerApp's evaluation after round {round}: {', '.join(texts)}")
+
+
+def _is_first_part() -> bool:
+    return part()[0] == 0

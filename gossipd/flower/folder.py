@@ -1,0 +1,124 @@
+"""Read the pyproject.toml of a Flower app, and share its run config. Flower is not imported."""
+
+from __future__ import annotations
+
+import functools
+import importlib
+import sys
+import tomllib
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from gossipd.script.config import config
+from gossipd.script.config_values import Config, config_key, why_no_config
+from gossipd.script.protocol import Refused
+from gossipd.script.terminal import say
+
+COMPONENTS = "[tool.flwr.app.components]"
+NAME_AN_APP = "name the folder of a Flower app, or a training script (.py)"
+
+
+class NoFlowerApp(Refused):
+    """A folder cannot be run."""
+
+    def __init__(self, finding: str, hint: str) -> None:
+        super().__init__(f"{finding}; {hint}")
+        self.finding = finding
+        self.hint = hint
+
+
+@dataclass(frozen=True)
+class AppFolder:
+    """`server_app` and `client_app` are references such as "package.module:app". The keys of
+    `run_config` have dots between the names of nested tables, as in Flower."""
+
+    path: Path
+    server_app: str
+    client_app: str
+    run_config: Config
+
+    def load(self, reference: str) -> Any:
+        """Import one of the two apps. Raises Refused, or what the app's modules raise."""
+        if (folder := str(self.path.absolute())) not in sys.path:
+            sys.path.insert(0, folder)
+        module_name, _, attributes = reference.partition(":")
+        try:
+            module = importlib.import_module(module_name)
+        except ModuleNotFoundError as error:
+            error.add_note(
+                f"gossipd: install the dependencies in {self.path / 'pyproject.toml'} beside"
+                f" gossipd, for {sys.executable}, and check the modules' names in {COMPONENTS}"
+            )
+            raise
+        try:
+            return functools.reduce(getattr, attributes.split("."), module)
+        except AttributeError:
+            raise Refused(
+                f"{module.__file__} has no {attributes}; correct {reference!r} in {COMPONENTS}"
+            ) from None
+
+
+def read_folder(path: Path) -> AppFolder:
+    """Raises NoFlowerApp."""
+    try:
+        project = tomllib.loads((path / "pyproject.toml").read_text("utf-8"))
+    except (FileNotFoundError, NotADirectoryError):
+        raise NoFlowerApp("it has no pyproject.toml", NAME_AN_APP) from None
+    except (OSError, ValueError) as error:
+        finding = f"its pyproject.toml cannot be read ({error})"
+        raise NoFlowerApp(finding, "correct that file") from None
+    components = _table(project, "tool.flwr.app.components")
+    if not components:
+        raise NoFlowerApp(f"its pyproject.toml has no {COMPONENTS}", NAME_AN_APP)
+    for key in ("serverapp", "clientapp"):
+        if not isinstance(reference := components.get(key), str) or ":" not in reference:
+            hint = f'write {key} = "package.module:app"'
+            raise NoFlowerApp(f"its {COMPONENTS} names no {key}", hint)
+    run_config = _flat(_table(project, "tool.flwr.app.config"))
+    return AppFolder(path, components["serverapp"], components["clientapp"], run_config)
+
+
+def shared_run_config(defaults: Config) -> Config:
+    """Return an app's run config with the values of the experiment: those of `--set` at the
+    founder, and the founder's at a partner. Raises Refused."""
+    declared: Config = {}
+    names: dict[str, str] = {}  # Flower's name of each declared key
+    for name, value in defaults.items():
+        key = config_key(name)
+        reason = why_no_config({**declared, key: value})
+        if key in declared:
+            reason = f"it has the same key as {names[key]}"
+        if reason:
+            say(
+                f"{name} cannot be in the experiment's config ({reason}). So --set cannot change"
+                " it, and each owner has the value of its own pyproject.toml"
+            )
+            continue
+        declared[key] = value
+        names[key] = name
+    values = config(**declared)
+    return defaults | {names[key]: value for key, value in values.items()}
+
+
+def _table(project: Mapping[str, Any], name: str) -> Mapping[str, Any]:
+    table: Any = project
+    for key in name.split("."):
+        table = table.get(key)
+        if not isinstance(table, dict):
+            return {}
+    return dict(table)
+
+
+def _flat(table: Mapping[str, Any], prefix: str = "") -> Config:
+    values: Config = {}
+    for key, value in table.items():
+        if isinstance(value, dict):
+            values |= _flat(value, f"{prefix}{key}.")
+        elif isinstance(value, bool | int | float | str):
+            values[f"{prefix}{key}"] = value
+        else:
+            finding = f"{prefix}{key} in [tool.flwr.app.config] is a {type(value).__name__}"
+            raise NoFlowerApp(finding, "as for Flower, write a number, a truth value or a text")
+    return values

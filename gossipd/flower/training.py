@@ -1,0 +1,168 @@
+"""Take a Flower client through the rounds of a run.
+
+Rules kept here:
+- one `fit` is a whole turn, whatever the job's `training.local_steps` and `delay` are. So a job
+  with `training.round_s` refuses the client;
+- peers need each other's weights before the first exchange, and only `fit` tells them. So the
+  client fits once before it attaches. That *early fit* is its first round if the network starts
+  from the same parameters, and is dropped otherwise;
+- the parameters of a fit on no examples are dropped.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+from gossipd.attaching import attach
+from gossipd.client import locate
+from gossipd.flower.calls import NO_PARAMETERS, Calls
+from gossipd.flower.clients import Result
+from gossipd.flower.correction import FitCorrection
+from gossipd.flower.parameters import Named, Parameters, named, shapes
+from gossipd.peer import Peer
+from gossipd.script.plan import USUAL_ROUNDS, JobTable, check_weighting
+from gossipd.script.protocol import Refused
+from gossipd.script.record_count import CountedMetrics
+from gossipd.script.terminal import say
+
+SIGN_S = 2.0  # a daemon reports a stall after 5 s without a step
+BUSY = 0.01  # the share of a core above which a process is not idle; a guess
+
+
+class Training:
+    """A client's parameters through its rounds."""
+
+    def __init__(
+        self,
+        calls: Calls,
+        first: Named,
+        *,
+        samples: int = 0,
+        correction: FitCorrection | None = None,
+        on_dropped_fit: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Fits once, unless the `first` parameters and the `samples` are known. Raises Refused."""
+        self._calls = calls
+        self._first = first
+        self._correction = correction
+        self._on_dropped_fit = on_dropped_fit
+        self._round = 0  # the last one in which the client has fitted
+        self._early_fit: Result | None = None
+        self._samples = samples
+        self._starts_from_fit = False
+        start = first
+        if not samples or not first:
+            self._early_fit = self._call_fit(named(first), 1)
+            self._samples = self._early_fit.count
+            # scikit-learn decides the shapes of a model when it fits.
+            if self._samples and shapes(self._early_fit.arrays) != shapes(first):
+                self._starts_from_fit = True
+                start = self._early_fit.arrays
+        if not start:
+            raise Refused(NO_PARAMETERS)
+        self.parameters = Parameters(start)
+
+    def attach(
+        self,
+        *,
+        rounds: int,
+        weighted: bool,
+        fit_job: Callable[[JobTable], JobTable],
+        run: str,
+        alone: bool,
+        agree: Mapping[str, Any] | None = None,
+        data_dir: str | os.PathLike[str] | None = None,
+    ) -> Peer:
+        """Join the network, and say where its job differs from `rounds` and `weighted`. See
+        `gossipd.attach` for the other arguments and the errors."""
+        peer = attach(
+            self.parameters.exchanged,
+            found_samples=self._samples,
+            evaluate=self._evaluate,
+            agree=agree,
+            data_dir=data_dir,
+            alone=alone,
+            in_trainer=True,
+            has_trained=self._starts_from_fit,
+            whole_turns=True,
+            run=run,
+            fit_job=fit_job,
+            correction=self._correction,
+        )
+        if weighted and not alone:
+            check_weighting(locate(data_dir=data_dir))
+        if rounds and peer.rounds and peer.rounds != rounds:
+            say(f"the job has {peer.rounds} rounds, not the {rounds} of this script")
+        return peer
+
+    def fit(self, peer: Peer, round: int) -> None:
+        """Fit once, and return with the parameters from which the next round starts."""
+        self._round = round
+        result = self._early_fit
+        self._early_fit = None
+        if result is not None and (round > 1 or not self.parameters.are(self._first)):
+            self._on_dropped_fit()
+            result = None
+        if result is None:
+            with signs_of_work(peer):
+                result = self._call_fit(self.parameters.for_client(), round)
+        if result.count:
+            self.parameters.take(result.arrays)
+        _end_round(peer, result.count, self._calls.figures(result.metrics))
+
+    def _call_fit(self, arrays: Named, round: int) -> Result:
+        if self._correction is None:
+            return self._calls.fit(arrays, round)
+        return self._correction.around(lambda: self._calls.fit(arrays, round), arrays)
+
+    def _evaluate(self) -> dict[str, float]:
+        result = self._calls.evaluate(self.parameters.for_client(), max(1, self._round))
+        if not result.count:
+            return {}
+        return CountedMetrics(self._calls.figures(result.metrics), result.count)
+
+
+def rounds_of(peer: Peer, *, rounds_alone: int) -> Iterator[int]:
+    """Yield each round in which the client has to fit. Without a network, there are
+    `rounds_alone`, or the usual number for 0."""
+    if not peer.is_in_job and not peer.finished:
+        yield from range(1, (rounds_alone or USUAL_ROUNDS) + 1)
+        return
+    while not peer.finished:
+        yield peer.round
+
+
+@contextlib.contextmanager
+def signs_of_work(peer: Peer) -> Iterator[None]:
+    """A fit may take longer than neighbours wait for a step. So they hear of it while this process
+    computes, and not if it hangs."""
+    is_done = threading.Event()
+
+    def watch() -> None:
+        used_s = time.process_time()
+        while not is_done.wait(SIGN_S):
+            before_s = used_s
+            used_s = time.process_time()
+            if used_s - before_s > BUSY * SIGN_S:
+                peer.tell_of_work()
+
+    thread = threading.Thread(target=watch, name="gossipd", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        is_done.set()
+        thread.join()
+
+
+def _end_round(peer: Peer, count: int, figures: dict[str, float]) -> None:
+    loss = figures.pop("loss", None)
+    if "accuracy" in figures:  # that name is for held-out records
+        figures["train_accuracy"] = figures.pop("accuracy")
+    peer.report(**figures)
+    peer.end_turn(loss=loss, samples=count)
