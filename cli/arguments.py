@@ -62,7 +62,7 @@ def add_set_flag(command: argparse.ArgumentParser) -> None:
         action=_SetValue,
         default={},
         metavar="KEY=VALUE",
-        help="a value for the script's gossipd.config; repeatable",
+        help="a value for the script's gossipd.config, or for a Flower app's config; repeatable",
     )
 
 
@@ -70,9 +70,11 @@ class _SetValue(argparse.Action):
     def __call__(
         self, parser: argparse.ArgumentParser, namespace: argparse.Namespace, text: Any, *_: object
     ) -> None:
-        from gossipd.script.config_values import why_no_config  # --help should not wait for it
+        # --help should not wait for this import.
+        from gossipd.script.config_values import config_key, why_no_config
 
-        key, equals, value = text.partition("=")
+        name, equals, value = text.partition("=")
+        key = config_key(name)
         if not equals:
             raise argparse.ArgumentError(self, f"{text!r} has no value; write KEY=VALUE: lr=0.03")
         if reason := why_no_config({key: value}):

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import argparse
-import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from cli.arguments import add_set_flag, described, job_of
+from cli.script_command import is_script, script_command
 
 if TYPE_CHECKING:
     from cli.local.scripts import Script
@@ -23,7 +23,11 @@ def add_commands(commands: Any) -> None:
         "gossipd local --peers 3 --set lr=0.03 train.py --data ./scans",
     ))  # fmt: skip
     local.set_defaults(run=_local)
-    local.add_argument("job", type=Path, help="a job file (TOML), or a training script (.py)")
+    local.add_argument(
+        "job",
+        type=Path,
+        help="a job file (TOML), a training script (.py), or a Flower app's folder",
+    )
     local.add_argument(
         "arguments", nargs=argparse.REMAINDER, action=_AfterFile, help="the script's arguments"
     )
@@ -74,16 +78,13 @@ class _AfterFile(argparse.Action):
     def __call__(
         self, parser: argparse.ArgumentParser, namespace: argparse.Namespace, words: Any, *_: object
     ) -> None:
-        if _is_script(namespace.job):
+        if is_script(namespace.job):
             namespace.arguments = words
             return
+        namespace.arguments = []
         flags = argparse.ArgumentParser(prog=f"{parser.prog} JOB")
         _add_local_flags(flags)
         flags.parse_args(words, namespace)
-
-
-def _is_script(file: Path) -> bool:
-    return file.suffix == ".py"
 
 
 def _count(text: str, what: str = "daemons") -> int:
@@ -96,9 +97,9 @@ def _local(arguments: argparse.Namespace) -> int:
     from cli.local.run import run_local, script_job
 
     script = _script_of(arguments)
-    is_script = _is_script(arguments.job)
+    has_no_job = is_script(arguments.job)
     return run_local(
-        script_job(arguments.peers or SCRIPT_PEERS) if is_script else job_of(arguments.job),
+        script_job(arguments.peers or SCRIPT_PEERS) if has_no_job else job_of(arguments.job),
         source=str(arguments.job),
         peers=arguments.peers,
         as_json=arguments.json,
@@ -122,12 +123,11 @@ def _script_of(arguments: argparse.Namespace) -> Script | None:
         return SchemaError([Problem("command line", word, finding, hint)])
 
     file = arguments.job
-    if _is_script(file):
+    if command := script_command(file, arguments.arguments):
         if arguments.train:
             raise mistake("--train", f"{file} is the script already", "leave out one of them")
-        if not file.is_file():
+        if not file.exists():
             raise mistake(str(file), "there is no such script", "check the path")
-        command = (sys.executable, str(file), *arguments.arguments)
         return Script(command, arguments.set, is_shown=True)
     if not arguments.train.strip():
         if arguments.set:

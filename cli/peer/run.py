@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -16,12 +17,12 @@ def add_commands(commands: Any) -> None:
         "train with your own script, as a peer of a network",
         "gossipd run train.py --epochs 10", "gossipd run --join gossipd-… train.py",
         "gossipd run --set lr=0.03 --set epochs=5 train.py",
-        "gossipd run torchrun --nproc-per-node 2 train.py",
+        "gossipd run torchrun --nproc-per-node 2 train.py", "gossipd run ./my-flower-app",
     ))  # fmt: skip
     run.description = (
         "Run a training script that calls gossipd.attach"
-        " (gossipd manual scripts). A daemon is started for"
-        " it, unless one runs already."
+        " (gossipd manual scripts), or the folder of a Flower app (gossipd manual flower)."
+        " A daemon is started for it, unless one runs already."
     )
     run.set_defaults(run=_run)
     add = run.add_argument
@@ -33,11 +34,12 @@ def add_commands(commands: Any) -> None:
     add("--join", action="append", metavar="TICKET", help="join a network (gossipctl invite)")
     add_set_flag(run)
     add("--fresh", action="store_true", help="repeat the experiment from new weights")
-    add("script", nargs=argparse.REMAINDER, help="the script (or a command) and its arguments")
+    add("script", nargs=argparse.REMAINDER, help="the script, folder or command, and its arguments")
 
 
 def _run(arguments: argparse.Namespace) -> int:
     from cli.peer.script import run_script
+    from cli.script_command import script_command
     from learner.schema import Problem, SchemaError
 
     if not arguments.script:
@@ -45,4 +47,9 @@ def _run(arguments: argparse.Namespace) -> int:
         raise SchemaError([Problem("command line", "SCRIPT", "is missing", hint)])
     # Read before a daemon starts, so that a mistake in the file costs nothing.
     job = job_of(arguments.job) if arguments.job is not None else None
+    name, *script_arguments = arguments.script
+    # A folder may have the name of a program, as in `gossipd run python train.py`.
+    is_program = not name.endswith(".py") and shutil.which(name) is not None
+    if not is_program or Path(name, "pyproject.toml").is_file():
+        arguments.script = script_command(Path(name), script_arguments) or arguments.script
     return run_script(arguments, job)

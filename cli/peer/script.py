@@ -16,7 +16,6 @@ import itertools
 import json
 import os
 import signal
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -37,7 +36,7 @@ MIXING, POLL_S, QUIET_POLLS = ("bootstrapping", "training", "waiting", "paused")
 
 
 def run_script(arguments: argparse.Namespace, job: Job | None) -> int:
-    """Run the script with its arguments, and return its exit code. `job` is that of --job. Raises
+    """Run the command `arguments.script`, and return its exit code. `job` is that of --job. Raises
     SchemaError."""
     for name in (SET, FRESH):  # those of a launcher around this one
         os.environ.pop(name, None)
@@ -63,8 +62,6 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
     signals = launcher.signals
     display = launcher.display
     command = list(arguments.script)
-    if command[0].endswith(".py"):
-        command.insert(0, sys.executable)
     for flag in ("--set", "--fresh"):
         if any(word.partition("=")[0] == flag for word in command):
             display.say(f"{flag} goes to the script here; for gossipd, write it before the script")
