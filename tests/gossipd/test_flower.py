@@ -264,3 +264,20 @@ def test_all_kinds_of_clients_of_the_real_flower(learner, training, monkeypatch)
     assert (seen.test_loss, seen.accuracy) == (8, 0.25)
     learner.finish()
     script.ended()
+
+
+@pytest.mark.long
+@pytest.mark.filterwarnings("ignore")
+def test_a_client_app_is_told_its_partition(monkeypatch):
+    monkeypatch.setenv("FLWR_TELEMETRY_ENABLED", "0")
+    monkeypatch.setenv("GOSSIPD_DATA_PART", "2/3")
+    flwr = pytest.importorskip("flwr")
+
+    class Real(Client, flwr.client.NumPyClient):
+        pass
+
+    def client_fn(context):
+        assert context.node_config == {"partition-id": 1, "num-partitions": 3}
+        return Real().to_client()
+
+    assert alone(client_fn)[0].tolist() == [8] * 4
