@@ -134,7 +134,7 @@ def attach(
         agree=agree,
         tokenizer=tokenizer,
         whole_turns=whole_turns,
-        corrects_whole_turns=correction is not None and correction.is_possible,
+        why_turns_uncorrected=IS_FLOWER if correction is None else correction.why_uncorrected,
         privately=privately,
     )
     if request.follows_other_run:
@@ -199,7 +199,7 @@ class _Script:
     agree: Mapping[str, Any] | None
     tokenizer: Any
     whole_turns: bool
-    corrects_whole_turns: bool
+    why_turns_uncorrected: str
     privately: PrivateTraining | None
 
     def connect(self, target: Target) -> Attachment:
@@ -235,7 +235,7 @@ class _Script:
         if not self.ranks.all(not uncorrected):
             uncorrected = uncorrected or "another of its processes has too little memory"
         if self.whole_turns:
-            uncorrected = "" if self.corrects_whole_turns else IS_FLOWER
+            uncorrected = self.why_turns_uncorrected
         changing = trained.declared.shared() | trained.declared.personal()
         properties = properties_of(model, self.agree, self.ranks, excluded=changing)
         return Hello(

@@ -32,6 +32,7 @@ from gossipd.script.protocol import Refused
 from gossipd.script.terminal import say
 
 RUN_WITHOUT_CONFIG = "flower"  # only a run with a name or a config gets the plan of `fit_job`
+WANTS_FEDAVG = "its owner has chosen --fedavg"
 KEY_REMEDY = (
     "if the app reads {key} from its node config, write after the folder: --node-config {key}=VALUE"
 )
@@ -84,7 +85,7 @@ def _train(app: App, strategy: Strategy, protections: Protections, *, corrects: 
     training = Training(
         calls,
         strategy.first() or calls.first(),
-        correction=FitCorrection() if corrects and not is_alone() else None,
+        correction=None if is_alone() else FitCorrection(why_off="" if corrects else WANTS_FEDAVG),
         on_dropped_fit=app.clear_state,
     )
     peer = training.attach(

@@ -36,6 +36,7 @@ from gossipd.script.terminal import say
 if TYPE_CHECKING:
     from torch import Tensor
 
+NO_EXAMPLES = "the client's first fit has had no examples"
 NO_OPTIMIZER = "no optimizer of PyTorch takes a step in the client's process"
 SEVERAL_OPTIMIZERS = "the client uses several optimizers"
 IS_PRIVATE = "the client trains with Opacus, whose gradients are mostly noise"
@@ -58,9 +59,12 @@ class _Steps:
 class FitCorrection:
     """The `WholeTurnCorrection` of a client."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, why_off: str = "") -> None:
+        """With a reason `why_off`, no fit is watched."""
+        self.why_uncorrected = why_off or NO_EXAMPLES
+        """Empty once the early fit has matched all weights. The learner tells the owner."""
         self._matches: list[int | None] | None = None  # by weight; None for one that never moves
-        self._is_early = True
+        self._is_early = not why_off
         self._is_wanted = False  # by the learner, for this turn
         self._shared: Array | None = None  # correction and lookahead, bfloat16 as uint16 [2, all]
         self._mean: Array | None = None  # of the last fit's gradients, float32 [all]
@@ -69,11 +73,6 @@ class FitCorrection:
         self._start: list[Array] | None = None
         self._steps: _Steps | None = None
         self._obstacle = ""
-
-    @property
-    def is_possible(self) -> bool:
-        """Whether the early fit has matched all weights."""
-        return self._matches is not None
 
     def begin_turn(self, shared: memoryview | None, *, in_place: Segments | None = None) -> None:
         """See `GradientCorrection`. The correction is copied, so `in_place` is not used."""
@@ -165,12 +164,11 @@ class FitCorrection:
     def _conclude(self, returned: list[Array]) -> None:
         """Keep the mean gradient of a fit that has `returned` these arrays, or say why not."""
         reason = self._obstacle or self._keep_mean(returned)
-        if reason and reason not in self._reasons:
+        if self._is_early:
+            self.why_uncorrected = reason
+        elif reason and reason not in self._reasons:
             self._reasons.add(reason)
-            scope = "this client's" if self._is_early else "this round's"
-            say(
-                f"{scope} gradients are not corrected, so it only averages as FedAvg does: {reason}"
-            )
+            say(f"this round's model is only averaged, as by FedAvg, because {reason}")
 
     def _keep_mean(self, returned: list[Array]) -> str:
         steps = self._steps

@@ -64,9 +64,8 @@ class _Group:
 class WholeTurnCorrection(Protocol):
     """Corrects turns that build their own model and optimizer (`gossipd.flower.correction`)."""
 
-    @property
-    def is_possible(self) -> bool:
-        """Whether the script can offer its learner the correction."""
+    why_uncorrected: str
+    """As in the script's hello."""
 
     def begin_turn(self, shared: memoryview | None, *, in_place: Segments | None = None) -> None:
         """See `GradientCorrection`."""

@@ -56,7 +56,7 @@ def begin_turn(correction):
 def test_each_weight_gets_the_correction_of_its_array(closure):
     correction = FitCorrection()
     run(correction, closure=closure)
-    assert correction.is_possible
+    assert correction.why_uncorrected == ""
     assert mean_of(correction) == [1, 1, 0, 2, 2]
     begin_turn(correction)
     arrays = run(correction, closure=closure)
@@ -79,12 +79,11 @@ def noisy(arrays):
         ({"slope_of_b": 1.0}, reasons.AMBIGUOUS),
     ],
 )
-def test_a_client_without_certain_matches_is_only_averaged(capsys, options, reason):
+def test_a_client_without_certain_matches_is_only_averaged(options, reason):
     correction = FitCorrection()
     run(correction, **options)
-    assert not correction.is_possible
+    assert correction.why_uncorrected == reason
     assert mean_of(correction) is None
-    assert reason in capsys.readouterr().err
 
 
 def test_no_gradient_leaves_once_a_mod_changes_the_result(capsys):
