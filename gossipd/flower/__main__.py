@@ -39,9 +39,7 @@ def main(words: Sequence[str] | None = None) -> int:
     from gossipd.flower.app import run_app
 
     try:
-        run_app(
-            folder, node_config=node_config, waived=arguments.waive, corrects=not arguments.fedavg
-        )
+        run_app(folder, node_config=node_config, waived=arguments.waive, corrects=arguments.correct)
     except WrongFlag:
         raise  # which ends the program with its message, and the exit code for wrong usage
     except (NotRunning, Refused) as error:
@@ -64,7 +62,7 @@ def _parser() -> argparse.ArgumentParser:
         metavar="'KEY=VALUE …'",
         help="this owner's node config, such as dataset-path=./scans; repeatable",
     )
-    add("--fedavg", action="store_true", help="only average, and do not correct the gradients")
+    add("--correct", action="store_true", help="correct the gradients (scaffold); default: FedAvg")
     add(
         "--waive",
         action="append",

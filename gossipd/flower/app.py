@@ -5,7 +5,9 @@ Rules kept here:
 - the server's evaluation, and its code after the rounds, run at each owner whose part of the data
   is the first. So they run at all real owners, and once in a trial on one machine, whose peers
   would write the same files;
-- a failure of the server's evaluation does not end the training: a partner may lack its data.
+- a failure of the server's evaluation does not end the training: a partner may lack its data;
+- gradients are corrected only on request. An app's rounds are whole epochs, and at a learning rate
+  that FedAvg hardly bears, the correction then keeps the model from learning at all.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ from gossipd.script.protocol import Refused
 from gossipd.script.terminal import say
 
 RUN_WITHOUT_CONFIG = "flower"  # only a run with a name or a config gets the plan of `fit_job`
-WANTS_FEDAVG = "its owner has chosen --fedavg"
+NOT_ASKED = "a Flower app does that only with --correct after its folder"
 KEY_REMEDY = (
     "if the app reads {key} from its node config, write after the folder: --node-config {key}=VALUE"
 )
@@ -85,7 +87,7 @@ def _train(app: App, strategy: Strategy, protections: Protections, *, corrects: 
     training = Training(
         calls,
         strategy.first() or calls.first(),
-        correction=None if is_alone() else FitCorrection(why_off="" if corrects else WANTS_FEDAVG),
+        correction=None if is_alone() else FitCorrection(why_off="" if corrects else NOT_ASKED),
         on_dropped_fit=app.clear_state,
     )
     peer = training.attach(
