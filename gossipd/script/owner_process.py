@@ -1,7 +1,7 @@
 """The process of a simulated owner, and the fork server that makes many of them cheaply.
 
     python -P -m gossipd.script.owner_process run START      one owner; START is a JSON object
-    python -P -m gossipd.script.owner_process serve WORD…    the server for `python WORD…`
+    python -P -m gossipd.script.owner_process serve MODULE…  a server that imports these
 
 Importing PyTorch takes seconds and hundreds of MB. The server does it once, and its forks share
 that memory. It reads requests from standard input, and answers each with a line:
@@ -10,16 +10,13 @@ that memory. It reads requests from standard input, and answers each with a line
     {"poll": ID}      →  its exit code, or null while it runs
 
 Rules kept here:
-- the server imports only installed packages, and only those with which the script begins. So the
-  script's own modules are read anew, and variables that it sets before an import still count;
-- if that fails, or uses the GPU, which no fork could use afterwards, each owner starts afresh;
+- if an import fails, or uses the GPU, which no fork could use afterwards, each owner starts afresh;
 - the server ends with its input, and an owner with its parent;
 - this module is in the script's package, because the script may have its own `learner` or `cli`.
 """
 
 from __future__ import annotations
 
-import ast
 import gc
 import importlib
 import json
@@ -28,9 +25,8 @@ import random
 import runpy
 import sys
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
-from importlib.machinery import PathFinder
 from pathlib import Path
 
 from gossipd.script.process_peers import end_all
@@ -64,6 +60,7 @@ def run(start: Start) -> None:
     try:
         if start.words[0] == "-m":
             sys.argv = list(start.words[1:])
+            sys.path.insert(0, os.getcwd())
             runpy.run_module(start.words[1], run_name="__main__", alter_sys=True)
         else:
             sys.argv = list(start.words)
@@ -89,11 +86,11 @@ def _seed_generators(seed: int) -> None:
     torch.manual_seed(seed)
 
 
-def serve(words: Sequence[str]) -> None:
+def serve(modules: Sequence[str]) -> None:
     """Answer requests until the input ends. Each fork runs the script instead."""
     answers = os.fdopen(os.dup(sys.stdout.fileno()), "w")
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # a package may print when it is imported
-    can_fork = _import_packages(words)
+    can_fork = _import_packages(modules)
     gc.freeze()  # or a collection in a fork would copy the pages of all objects
     for line in sys.stdin:
         request = json.loads(line)
@@ -119,37 +116,14 @@ def _become_owner(start: Start, *, is_afresh: bool) -> None:
     run(start)
 
 
-def _import_packages(words: Sequence[str]) -> bool:
+def _import_packages(modules: Sequence[str]) -> bool:
     """Import what all owners need. Returns whether forks can use it."""
     try:
-        for name in (*ALWAYS_IMPORTED, *_leading_imports(words)):
+        for name in (*ALWAYS_IMPORTED, *modules):
             importlib.import_module(name)
     except Exception:  # each owner's own import shows the error, if it has one
         return False
     return not sys.modules["torch"].cuda.is_initialized()
-
-
-def _leading_imports(words: Sequence[str]) -> Iterator[str]:
-    """Name the installed modules that a script imports before its first other statement."""
-    if words[0] == "-m":
-        yield words[1]  # a package, whose __main__ is the script
-        return
-    script = Path(words[0]).resolve()
-    for statement in ast.parse(script.read_bytes()).body:
-        match statement:
-            case ast.Expr(value=ast.Constant()):  # the docstring
-                continue
-            case ast.Import(names=aliases):
-                names = [alias.name for alias in aliases]
-            case ast.ImportFrom(module=str(module), level=0):
-                names = [module]
-            case _:
-                return
-        for name in names:
-            own = PathFinder.find_spec(name.partition(".")[0], [str(script.parent)])
-            if own is not None:
-                return
-            yield name
 
 
 if __name__ == "__main__":

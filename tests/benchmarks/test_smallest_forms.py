@@ -212,6 +212,11 @@ FORMS = [
         "and groups # CPU s (at most #) # GiB",
     ),
     Form(
+        "trial niid --fashion DIR/MNIST/raw --steps 1",
+        "Dirichlet 0.5 # % 88.1 %…1 of 10 classes # %",
+        (write_mnist,),
+    ),
+    Form(
         "two_jobs --peers 1 --shared 1 --rounds 1 --only-beside",
         "pictures nan # 0 language nan # #",
     ),

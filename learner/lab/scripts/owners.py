@@ -39,7 +39,7 @@ from learner.errors import LearnerError
 from learner.job.lengths import leaving_length_open
 from learner.job.settings import Job
 from learner.lab.scripts.pooling import GradientPool
-from learner.lab.scripts.processes import OwnerProcess, common_environment
+from learner.lab.scripts.processes import Common, OwnerProcess, common_environment
 from learner.lab.scripts.script import Script
 from learner.script.attachment import NOT_FINITE
 from learner.script.trainer import ScriptTrainer
@@ -250,7 +250,8 @@ class _Starter:
         self._script = script
         self._job = written
         self._folder = folder
-        self._environment = common_environment(threads)
+        directory = str(Path(script.directory).absolute())
+        self._common = Common(script.leading_imports(), directory, common_environment(threads))
         self._processes: list[OwnerProcess] = []
         self._trainers: list[Owner] = []
         self._lock = threading.Lock()
@@ -268,15 +269,15 @@ class _Starter:
         }
         start = Start(
             self._script.words,
-            str(Path(self._script.directory).absolute()),
-            self._environment | variables,
+            self._common.directory,
+            self._common.environment | variables,
             str(folder / "script.log"),
             seeds.integer(self._job.seed, number, "script"),
         )
         with self._lock:
             if self._is_killed:
                 raise LearnerError("script", "the run has ended")
-            self._processes.append(OwnerProcess(start, self._environment))
+            self._processes.append(OwnerProcess(start, self._common))
             return self._processes[-1]
 
     def await_proposal(self, process: OwnerProcess) -> Proposal:

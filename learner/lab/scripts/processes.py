@@ -14,8 +14,8 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import asdict
+from collections.abc import Callable
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
@@ -28,17 +28,26 @@ SHOWN_BYTES = 1 << 16
 POLL_S = 0.01
 
 
-class _ForkServer:
-    """The server for one command. Several threads may use it."""
+@dataclass(frozen=True, slots=True)
+class Common:
+    """What the processes of all owners have: their first imports, folder and variables."""
 
-    def __init__(self, start: Start, environment: dict[str, str]) -> None:
-        self.key = _key_of(start, environment)
+    modules: tuple[str, ...]
+    directory: str
+    environment: dict[str, str]
+
+
+class _ForkServer:
+    """The server for owners that have this in `common`. Several threads may use it."""
+
+    def __init__(self, common: Common) -> None:
+        self.common = common
         self._lock = threading.Lock()
         self._process = processes.start(
-            [sys.executable, "-P", "-m", MODULE, "serve", *_program_of(start)],
+            [sys.executable, "-P", "-m", MODULE, "serve", *common.modules],
             processes.Kind.APART,
-            cwd=start.directory,
-            env=environment,
+            cwd=common.directory,
+            env=common.environment,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
@@ -69,26 +78,17 @@ class _ForkServer:
             pass
 
 
-def _program_of(start: Start) -> Sequence[str]:
-    """Return the words of its command without the arguments."""
-    return start.words[:2] if start.words[0] == "-m" else start.words[:1]
-
-
-def _key_of(start: Start, environment: dict[str, str]) -> str:
-    return json.dumps([_program_of(start), start.directory, environment], sort_keys=True)
-
-
 _server: _ForkServer | None = None
 _server_lock = threading.Lock()
 
 
-def _server_for(start: Start, environment: dict[str, str]) -> _ForkServer:
+def _server_for(common: Common) -> _ForkServer:
     global _server
     with _server_lock:
-        if _server is None or _server.has_ended or _server.key != _key_of(start, environment):
+        if _server is None or _server.has_ended or _server.common != common:
             if _server is not None:
                 _server.close()
-            _server = _ForkServer(start, environment)
+            _server = _ForkServer(common)
         return _server
 
 
@@ -107,9 +107,8 @@ def common_environment(threads: int) -> dict[str, str]:
 class OwnerProcess:
     """A running script, with all processes that it starts."""
 
-    def __init__(self, start: Start, common: dict[str, str]) -> None:
-        """`common` is the part of its environment that all owners have. Raises LearnerError
-        (script)."""
+    def __init__(self, start: Start, common: Common) -> None:
+        """Raises LearnerError (script)."""
         self._log = Path(start.log)
         self._exit_code: int | None = None
         self._lock = threading.Lock()
@@ -123,8 +122,8 @@ class OwnerProcess:
         except OSError as error:
             raise LearnerError("script", f"cannot start the script: {error}") from None
 
-    def _fork(self, start: Start, common: dict[str, str]) -> int:
-        server = _server_for(start, common)
+    def _fork(self, start: Start, common: Common) -> int:
+        server = _server_for(common)
         pid: int = server.ask(start=asdict(start))
         self._poll = lambda: server.ask(poll=pid)
         return pid

@@ -1,4 +1,4 @@
-"""Which script a run trains, and which jobs the laboratory can run with it. No torch."""
+"""Which script a run trains, and which jobs the laboratory can run with it."""
 
 from __future__ import annotations
 
@@ -9,11 +9,14 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from gossipd.flower.folder import NoFlowerApp, read_folder
 from learner.errors import LearnerError
 from learner.job.settings import Job
 from learner.schema import Problem, setting
 
 FLOWER_PROJECT = "pyproject.toml"
+FLOWER_MODULES = ("gossipd.flower.app", "flwr.clientapp", "flwr.serverapp.strategy")
+MAX_DEPTH = 5  # of own modules that begin with an import of the next one, perhaps in a circle
 WITH_DAEMONS = "run it with real daemons: gossipd local JOB.toml --train COMMAND"
 BY_CONFIG = "the script decides that; declare it with gossipd.config, and set script.config.KEY"
 
@@ -58,6 +61,17 @@ class Script:
         program = ("-m", "gossipd.flower") if self.path.is_dir() else ()
         return (*program, self.file, *self.arguments)
 
+    def leading_imports(self) -> tuple[str, ...]:
+        """Name the installed modules that all owners can import before they start. So the script's
+        own modules are read anew, and variables that it sets before an import still count."""
+        if not self.path.is_dir():
+            return tuple(_leading_imports(self.path, self.path.resolve().parent))
+        try:
+            client = read_folder(self.path).client_app.partition(":")[0]
+        except NoFlowerApp:  # the run reports that
+            return ()
+        return (*FLOWER_MODULES, *_leading_imports(_file_of(client, self.path), self.path))
+
     def digest(self) -> str:
         """Hash its code, with the modules beside it that it imports. Raises LearnerError (job)."""
         digest = hashlib.blake2b(digest_size=16)
@@ -83,16 +97,49 @@ class Script:
         return files
 
 
-def _imported_packages(file: Path) -> Iterator[str]:
+def _statements(file: Path) -> list[ast.stmt]:
     try:
-        tree = ast.parse(file.read_bytes())
-    except (SyntaxError, ValueError):  # the run reports that
-        return
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Import):
-            yield from (alias.name.partition(".")[0] for alias in node.names)
-        elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
-            yield node.module.partition(".")[0]
+        return ast.parse(file.read_bytes()).body
+    except (OSError, SyntaxError, ValueError):  # the run reports that
+        return []
+
+
+def _modules_of(statement: ast.AST) -> list[str]:
+    """Name the modules that a statement imports by their whole names."""
+    match statement:
+        case ast.Import(names=aliases):
+            return [alias.name for alias in aliases]
+        case ast.ImportFrom(module=str(module), level=0):
+            return [module]
+    return []
+
+
+def _imported_packages(file: Path) -> Iterator[str]:
+    for statement in _statements(file):
+        for node in ast.walk(statement):
+            yield from (module.partition(".")[0] for module in _modules_of(node))
+
+
+def _leading_imports(file: Path, folder: Path, depth: int = 0) -> Iterator[str]:
+    """Name the installed modules that a file imports before any other code runs. Its first own
+    module in `folder` is followed, and ends the list."""
+    for statement in _statements(file):
+        if isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Constant):
+            continue  # the docstring
+        if not (modules := _modules_of(statement)):
+            return
+        for module in modules:
+            package = module.partition(".")[0]
+            if (folder / package).is_dir() or (folder / f"{package}.py").is_file():
+                if depth < MAX_DEPTH:
+                    yield from _leading_imports(_file_of(module, folder), folder, depth + 1)
+                return
+            yield module
+
+
+def _file_of(module: str, folder: Path) -> Path:
+    path = folder.joinpath(*module.split("."))
+    return path / "__init__.py" if path.is_dir() else path.with_suffix(".py")
 
 
 def check_script(script: Script, job: Job, source: str) -> list[Problem]:

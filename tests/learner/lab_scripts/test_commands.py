@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from pathlib import Path
 
 import pytest
 
@@ -133,3 +134,21 @@ def test_the_table_has_spreads_and_hides_no_failed_seed():
     assert "10 to 20 steps" in rest[1]
     assert rest[-1].startswith("fedavg: training diverged")
     assert "\x1b" not in rest[-1]
+
+
+def test_only_the_first_installed_imports_are_shared(tmp_path):
+    (tmp_path / "train.py").write_text('"""Text."""\nimport os.path, nets\nimport json\n')
+    (tmp_path / "nets.py").write_text("from math import pi\nos.environ['A'] = '1'\nimport re\n")
+    assert Script("train.py", directory=str(tmp_path)).leading_imports() == ("os.path", "math")
+
+
+@pytest.mark.long
+def test_a_flower_app_is_compared_without_pooling(capsys):
+    pytest.importorskip("flwr")
+    app = Path(__file__).parents[3] / "examples" / "flower_app"
+    assert gossipd.main(["local", "--peers", "2", "--compare", "--json", str(app)]) == 0
+    summary = json.loads(capsys.readouterr().out)
+    ways = summary["comparison"]
+    assert ways["gossipd"] == pytest.approx(ways["fedavg"], rel=1e-4)
+    assert ways["fedavg"] != ways["alone"]
+    assert "cannot be pooled" in summary["failures"]["pooled"]
