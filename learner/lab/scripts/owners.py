@@ -41,6 +41,7 @@ from learner.job.settings import Job
 from learner.lab.scripts.pooling import GradientPool
 from learner.lab.scripts.processes import Common, OwnerProcess, common_environment
 from learner.lab.scripts.script import Script
+from learner.schema import as_table
 from learner.script.attachment import NOT_FINITE
 from learner.script.trainer import ScriptTrainer
 from learner.training.evaluation import Evaluation, scored, scoring_of
@@ -245,7 +246,7 @@ class _Starter:
     def __init__(
         self, script: Script, written: Job, folder: Path, *, pools: bool, threads: int
     ) -> None:
-        job_table = leaving_length_open(json.loads(written.to_json()), written)
+        job_table = leaving_length_open(as_table(written), written)
         self._setup = json.dumps({"job": job_table, "pools": pools})
         self._script = script
         self._job = written
