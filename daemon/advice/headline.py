@@ -270,6 +270,8 @@ def _interrupted(job: LocalJob) -> Headline:
         )
         message = Message(job.board.unapproved, approve, read_again(job))
         return Headline("attention", as_sentences(message))
+    if progress.status.gives_way:
+        return Headline("attention", as_sentences(progress.reason))
     if local.paused_for_all or local.stopped_for_all:
         resume = Remedy(
             "Whoever may submit jobs can go on: gossipctl job resume.",

@@ -109,11 +109,13 @@ class State(enum.StrEnum):
 @dataclass(frozen=True, slots=True)
 class Status:
     """A state, with its `reason` for the owner and its `reason_code` for the other members
-    (`learner.job.reasons`)."""
+    (`learner.job.reasons`). It `gives_way` if the job waits for people, and has left its place to
+    another one."""
 
     state: State
     reason: Message = NO_MESSAGE
     reason_code: str = ""
+    gives_way: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -341,6 +341,10 @@ class LocalJob:
         await self._supervisor.stop(stopped)
         self.local.paused = False
 
+    def on_script_asking(self) -> None:
+        """A script asks for its run, so the job no longer waits for its owner to start one."""
+        self._supervisor.people.try_again()
+
     async def withdraw(self, kind: str) -> None:
         """Decline the job or withdraw from it, and wait for the learner's end.
 

@@ -81,6 +81,7 @@ async def find_run(
     """For gossipd.attach: whether a script attaches to its run, submits it, or waits for it."""
     _check(name, config or {})
     request = Request(name, config or {}, experiment, fresh_after)
+    job.on_script_asking()
     answer = await job.run_finder.find(request, is_founder=node.credentials.is_founder)
     if answer.action is Action.WAIT and answer.version:
         answer = _with_missed_run(job, request, answer)

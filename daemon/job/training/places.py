@@ -4,7 +4,7 @@ so the jobs take turns. The right to have a learner is called a *place*.
 Rules kept here:
 - all peers assign the turns by the clock and in the same order, so that the partners of a job train
   it at the same time;
-- a job with a higher priority goes first;
+- a job that waits for people (`people`) goes last. Otherwise a higher priority goes first;
 - a finished job keeps its learner, which has the model for others, until another job needs the
   place.
 """
@@ -35,6 +35,18 @@ class Places:
         self._count = count
         self._clock = clock
         self._wanting: dict[str, int] = {}  # the priority of each job that wants a place
+        self._waiting: set[str] = set()  # for people
+
+    @property
+    def turn(self) -> int:
+        """The number of the current turn."""
+        return int(self._clock() // TURN_S)
+
+    def set_waiting(self, job: str, is_waiting: bool) -> None:
+        """A job waits for people, or not any more. It then gets only a place that is left over."""
+        if is_waiting != (job in self._waiting):
+            self._waiting ^= {job}
+            self._touch()
 
     def want(self, job: str, priority: int | None) -> None:
         """A job has something to train, or (None) not any more."""
@@ -52,9 +64,12 @@ class Places:
     def _in_turn(self) -> list[str]:
         """The jobs that want a place, in the order of this turn."""
         known = self._order()
-        turn = int(self._clock() // TURN_S)
+        turn = self.turn
         places = {job: (place - turn) % len(known) for place, job in enumerate(known)}
-        return sorted(self._wanting, key=lambda job: (-self._wanting[job], places.get(job, 0)))
+        return sorted(
+            self._wanting,
+            key=lambda job: (job in self._waiting, -self._wanting[job], places.get(job, 0)),
+        )
 
     async def run(self) -> None:
         """Begin each turn in time, until cancelled."""

@@ -38,9 +38,11 @@ from daemon.job.training.data_use import record_use
 from daemon.job.training.extension import Extension
 from daemon.job.training.failures import Failures
 from daemon.job.training.launcher import Launcher
+from daemon.job.training.people import PeopleWait
 from daemon.job.training.places import Places
 from gossipd.messages import Message, Remedy
 from learner.job import reasons
+from learner.job.settings import Job
 from learner.protocol.messages import (
     ScriptTold,
     TellScript,
@@ -94,6 +96,8 @@ class Supervisor:
         self._configuration = Configuration(local, board, config, attachments)
         self._start_learner = start_learner
         self._places = places
+        self.people = PeopleWait(local, notices, starts_script=bool(config.learner.script))
+        self._runnable: Job | None = None  # the job, if it needs nothing here but a place
         self._base = base
         # A finished run whose learner was ended to make room for another job, with its status.
         self._resting: dict[str, Status] = {}
@@ -163,16 +167,17 @@ class Supervisor:
         local = self._local
         was_stopped = ""
         while True:
+            self._follow_people()
             is_done = local.progress.state.is_finished and not self._extension.needs_learner
             if is_done:
                 self._places.want(self._config.job, None)
             if local.progress.start.features is not None and not self._places.has(self._config.job):
-                self.restart()  # it goes on with them in its next turn
+                self._end_run()  # it goes on with them in its next turn
             if self.current is not None and not self._places.has(self._config.job):
                 self._resting = {self.current.run: local.progress.status} if is_done else {}
                 await self.save(evaluates=True)
                 await self.finish_script("another job has its turn")
-                self.restart()
+                self._end_run()
             if self._configuration.has_site_changed():
                 await self.save()
                 self.restart()
@@ -182,10 +187,20 @@ class Supervisor:
             if bool(local.stopped_for_all) != bool(was_stopped):
                 self.restart()
             was_stopped = local.stopped_for_all
-            await local.news()
+            with trio.move_on_at(self.people.look_at):
+                await local.news()
+
+    def _follow_people(self) -> None:
+        """Let other jobs go first while this one waits for people."""
+        self.people.update(self._runnable, self._places.turn)
+        self._places.set_waiting(self._config.job, self.people.status is not None)
 
     def restart(self) -> None:
-        """End the current run and start the next one."""
+        """End the current run and start the next one, because something has changed."""
+        self.people.try_again()
+        self._end_run()
+
+    def _end_run(self) -> None:
         self.script.retry()
         if self._job_scope is not None:
             self._job_scope.cancel()
@@ -292,11 +307,13 @@ class Supervisor:
         while True:
             posted = self._board.posted
             obstacle = self._obstacle(posted) or self._base.obstacle()
+            self._runnable = posted.job if posted is not None and obstacle is None else None
+            self._follow_people()
             if obstacle is None and posted is not None and not places.has(job):
                 obstacle = self._resting.get(posted.run)
             places.want(job, self._config.priority if obstacle is None else None)
             if obstacle is None and not places.has(job):
-                obstacle = IN_TURN
+                obstacle = self.people.status or IN_TURN
             self._local.status.on_obstacle(obstacle)
             if obstacle is None and posted is not None:
                 self._resting = {}
