@@ -25,7 +25,7 @@ from overlay.addresses import NOWHERE, is_local, split_relayed
 from overlay.enrolment.protocol import Registrar
 from overlay.identity.ids import new_id
 from overlay.links.acceptor import Acceptor
-from overlay.links.connector import Connector, JoinFailed
+from overlay.links.connector import Connector, DialFailure, JoinFailed
 from overlay.links.link import Link
 from overlay.links.manager import Listener, LiveLinks
 from overlay.machine.events import (
@@ -164,6 +164,10 @@ class Overlay:
         there is no link."""
         link = self.links.get(peer)
         return OLDEST_VERSION if link is None else link.version
+
+    def dial_failures(self) -> dict[str, DialFailure]:
+        """Why the last dial has failed, by the member's id or the seed's address; read-only."""
+        return self._connector.failures
 
     def version_conflicts(self) -> tuple[VersionConflict, ...]:
         """The peers that cannot link with this one, because one of both is too old."""

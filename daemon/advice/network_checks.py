@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
+from daemon.advice.failed_dials import examine_dials
 from daemon.advice.finding import SEE_OPERATIONS, Finding
 from daemon.advice.identity_watch import other_daemon
 from daemon.identity.joining import NEW_TICKET
@@ -22,6 +23,7 @@ def examine_connections(node: Node) -> Iterator[Finding]:
     """Check what can keep this peer and the others from reaching each other."""
     for conflict in node.overlay.version_conflicts():
         yield Finding("versions", "problem", Message(conflict.found, conflict.remedy))
+    yield from examine_dials(node)
     if node.signer is not None:
         yield reach(node)
         yield from _relays(node)
@@ -154,7 +156,11 @@ def _relays(node: Node) -> Iterator[Finding]:
         names = node.catalogue.member_names(with_relays=True)
         ids = {names.shortest_id(record.peer_id): record.name for record in records}
         listed = ", ".join(f"{name} ({peer})" for peer, name in ids.items())
-        message = Message(f"no answer from {listed}", "ask its operator to start it")
+        failures = node.overlay.dial_failures()
+        if all(failures[peer].may_be_off for peer in absent if peer in failures):
+            message = Message(f"no answer from {listed}", "ask its operator to start it")
+        else:
+            message = Message(f"no link to {listed}", "the finding “dial” gives the cause")
         has_another = any(map(table.is_live, table.relays))
         if has_another and node.credentials.may_enrol:
             commands = "; ".join(f"gossipctl relay remove {peer}" for peer in ids)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import secrets
 from contextlib import suppress
+from dataclasses import dataclass
 
 import trio
 
@@ -45,6 +46,18 @@ log = logging.getLogger("gossipd.overlay")
 # Peers of versions before 12 refuse new fields in a hello, and hang up without an answer. The next
 # hello to such a peer has the first form, so that it answers which version it speaks.
 FIRST_VERSION = 5
+MAX_FAILURES = 256  # targets whose last failure is kept; overflow rule: the oldest is forgotten
+MAX_CAUSES = 3  # of one dial, which may try several addresses and relays
+MAX_CAUSE_LENGTH = 400  # another peer may have written it
+
+
+@dataclass(frozen=True, slots=True)
+class DialFailure:
+    """Why a target's last dial has failed, for the owner. `may_be_off`: nothing but refused or
+    unanswered connections was seen, as if no daemon ran there."""
+
+    cause: str
+    may_be_off: bool
 
 
 class JoinFailed(Exception):
@@ -67,6 +80,7 @@ class Connector:
     """Performs the machine's dials."""
 
     def __init__(self, links: LiveLinks) -> None:
+        self.failures: dict[str, DialFailure] = {}  # by target, until a dial of it succeeds
         self._links = links
         self._joins: dict[str, list[trio.MemorySendChannel[JoinFailed | str]]] = {}
         self._unanswered: set[str] = set()  # targets that hung up after the last hello
@@ -87,31 +101,48 @@ class Connector:
         """Try the addresses in order, and run the first link that opens until it ends."""
         outcomes: set[DialOutcome] = set()
         reason, crossed = "has no address", False
+        errors: list[Exception] = []
         for address in self._links.machine.reach.routes(dial):
             try:
                 self._check_penalty(dial.target)
                 await self._dial_address(dial, address)
                 return
             except DialRefused as error:
+                errors.append(error)
                 outcomes.add("refused")
                 reason = str(error)
             except Declined as error:
+                errors = [error]
                 outcomes, reason = {"declined"}, str(error)
                 crossed = error.answer.kind == "duplicate"
                 self._handle_refusal(error.answer, dial.target)
                 break
             except (OSError, ValueError, Forged, HandshakeFailed, ConnectionLost) as error:
+                errors.append(error)
                 if way_of(address) == "direct":  # others say nothing about the target
                     outcomes.add("unreachable")
                     reason = str(error)
             except Exception:
                 log.exception("dial of %s failed: internal error", address)
+                errors.append(RuntimeError("an internal error, which the log shows"))
                 outcomes.add("unreachable")
                 reason = "internal error"
         outcome = outcomes.pop() if len(outcomes) == 1 else "unreachable"
         log.debug("dial of %s: %s: %s", short(dial.target), outcome, reason)
+        self._keep_failure(dial.target, [] if crossed else errors)
         self._links.step(DialFailed(dial.target, outcome, reason, crossed))
         self._answer_join(dial.target, JoinFailed(outcome, reason))
+
+    def _keep_failure(self, target: str, errors: list[Exception]) -> None:
+        """Remember what a dial has met on its ways; the errors that say most come first."""
+        self.failures.pop(target, None)
+        if not errors:
+            return
+        ranked = sorted(errors, key=_is_silence)
+        causes = list(dict.fromkeys(str(error)[:MAX_CAUSE_LENGTH] for error in ranked))
+        self.failures[target] = DialFailure("; ".join(causes[:MAX_CAUSES]), _is_silence(ranked[0]))
+        if len(self.failures) > MAX_FAILURES:
+            del self.failures[next(iter(self.failures))]
 
     async def dial_back(self, effect: DialBack) -> None:
         """Find out whether a linked member can be dialled: connect to all its addresses, check who
@@ -149,11 +180,12 @@ class Connector:
                 peer = welcome.record.peer_id
                 self._check_penalty(peer)
                 self._answer_join(dial.target, peer)
+                self.failures.pop(dial.target, None)
                 await self._links.run(
                     socket, link_id, welcome, way_of(address), target=dial.target, address=address
                 )
         if scope.cancelled_caught:
-            raise OSError(f"no answer from {address}")
+            raise TimeoutError(f"no answer from {address}")
 
     def _check_penalty(self, peer: str) -> None:
         """Raises Declined if the peer has a penalty because it exceeded a limit."""
@@ -218,3 +250,10 @@ class Connector:
     def _answer_join(self, target: str, answer: JoinFailed | str) -> None:
         for waiter in self._joins.pop(target, []):
             waiter.send_nowait(answer)
+
+
+def _is_silence(error: Exception) -> bool:
+    """Whether an error only shows that no daemon has answered, and nothing of the way to it."""
+    if isinstance(error, DialRefused):
+        return not error.has_proxy_failed
+    return isinstance(error, TimeoutError)

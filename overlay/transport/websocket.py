@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
+from socket import gaierror
 from typing import Protocol
 
 import h11
@@ -40,6 +41,8 @@ QUIET_S, ASK_AGAIN_S, QUESTIONS = 10, 3, 3
 
 StreamHandler = Callable[[trio.abc.Stream], Awaitable[None]]
 
+UNRESOLVED = "its name does not resolve; check the name, and this computer's DNS or HTTPS_PROXY"
+
 
 class HandshakeFailed(Exception):
     """The TLS, websocket or gossipd handshake failed."""
@@ -54,7 +57,11 @@ class ConnectionLost(Exception):
 
 
 class DialRefused(Exception):
-    """The address refused the connection."""
+    """The address refused the connection. If the proxy has failed too, the message says why."""
+
+    def __init__(self, message: str = "", *, has_proxy_failed: bool = False) -> None:
+        super().__init__(message)
+        self.has_proxy_failed = has_proxy_failed
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +122,10 @@ class Tcp:
             causes = attempts(direct) if direct else [TimeoutError("no answer")]
             by_proxy = "" if direct is error else f", and {error}"
             if all(isinstance(cause, ConnectionRefusedError) for cause in causes):
-                raise DialRefused(f"connection refused by {address}{by_proxy}") from None
+                message = f"connection refused by {address}{by_proxy}"
+                raise DialRefused(message, has_proxy_failed=bool(by_proxy)) from None
+            if isinstance(direct, gaierror) and not by_proxy:
+                raise OSError(f"cannot reach {address}: {UNRESOLVED} ({direct})") from None
             raise OSError(f"cannot reach {address}: {causes[0]}{by_proxy}") from None
         if (below := socket_below(stream)) is not None:
             _keep_alive(below)
