@@ -140,11 +140,11 @@ def read_through(
         if not failure:
             break
         if len(met.rejected) >= MAX_REJECTED:
-            _remarks(packed, form, met.rejected, survey)
+            _remarks(packed, form, met, survey)
         form, surprises = _other_form(form, failure), surprises + 1
         if surprises > MAX_SURPRISES:
             form = replace(form, types=("text",) * len(form.types))
-    notes = [*form.notes, *_remarks(packed, form, met.rejected, survey)]
+    notes = [*form.notes, *_remarks(packed, form, met, survey)]
     notes += survey.notes if survey else []
     if form.encoding != first.encoding:
         notes.append("not UTF-8: read as Windows text; check its accents")
@@ -323,11 +323,10 @@ def _other_form(form: Form, error: str) -> Form:
     return replace(form, types=tuple(types))
 
 
-def _remarks(
-    packed: Packed, form: Form, rejected: Sequence[str], survey: text_lines.Survey | None
-) -> list[str]:
+def _remarks(packed: Packed, form: Form, met: Met, survey: text_lines.Survey | None) -> list[str]:
     """A note on each line beside the table, such as its source. Raises Unclear if rows have too few
     or too many cells."""
+    rejected = met.rejected
 
     def is_remark(text: str) -> bool:
         filled = sum(bool(cell.strip()) for cell in text.split(form.separator))
@@ -340,6 +339,17 @@ def _remarks(
 
     filled = [place for place, text in enumerate(rejected) if text.strip()]
     wrong = [place for place in filled if not is_remark(rejected[place])]
+    if wrong and met.rows and len(filled) <= MAX_REMARKS:
+        # A footer may have any form, if an empty line sets it off from the last row.
+        last_row = text_lines.of_rows(packed, form, None if survey else rejected, [met.rows - 1])
+        footer = lines(wrong)
+        if (
+            last_row
+            and footer
+            and footer[0] > last_row[0] + 1
+            and last_row[0] + 1 not in lines(filled)
+        ):
+            wrong = []
     if not wrong and len(filled) <= MAX_REMARKS and len(rejected) < MAX_REJECTED:
         notes: list[str] = []
         for line, place in zip_longest(lines(filled), filled, fillvalue=0):

@@ -20,14 +20,17 @@ from gossipd.inputs.preparation import WHOLE
 from gossipd.messages import Message
 from learner.data.tables.files import sizes
 from learner.data.tables.files.notation import (
+    SHOWN_LINES,
     LossNote,
     Unclear,
     decimal_mark,
     has_spaced_number,
+    in_lines,
     named,
     tidy,
 )
 from learner.data.tables.files.packing import Packed
+from learner.data.tables.files.preambles import PAIR, find_header, footer_length, has_numbers
 from learner.data.tables.files.quotes import Row, rows_in
 
 SAMPLE_BYTES, SAMPLE_LINES, MAX_BYTES = 1 << 18, 20, 1 << 26
@@ -75,7 +78,7 @@ def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
         f"line {_line_of_other_text(raw)} is not UTF-8: read as Windows text; check its accents"
     ]  # fmt: skip
     chosen = re.match(r'"?sep=(.)"?\s*\n', text)  # Excel's own line
-    separator = chosen[1] if chosen else _separator(text, is_whole)
+    separator = chosen[1] if chosen else _table_separator(text, is_whole)
     rows = _rows(text, separator, is_whole)[1 if chosen else 0 :]
     if not rows:
         raise Unclear("the file is empty")
@@ -173,6 +176,24 @@ def _line_of_other_text(raw: bytes) -> int:
     return 1
 
 
+def _table_separator(text: str, is_whole: bool) -> str:
+    """That of most lines, unless these are a preamble above a table with another one."""
+    usual = _separator(text, is_whole)
+    header = find_header(_rows(text, usual, is_whole))
+    if header is not None and header.names > PAIR and usual != " ":
+        return usual
+    for mark in SEPARATORS.strip(" "):
+        if mark == usual or mark not in text:
+            continue
+        with contextlib.suppress(Unclear):
+            rows = _rows(text, mark, is_whole)
+            if (header := find_header(rows)) is not None and header.place:
+                table = text.split("\n", rows[header.place].begin - 1)[-1]
+                if _separator(table, is_whole) == mark:
+                    return mark
+    return usual
+
+
 def _separator(text: str, is_whole: bool) -> str:
     """The one with which most rows have the same number of cells."""
     best = 0.0, ","
@@ -196,6 +217,25 @@ def _rows(text: str, separator: str, is_whole: bool) -> list[Row]:
 
 def _header(rows: Sequence[Row], preparation: int) -> tuple[int, tuple[str, ...]]:
     """The place of the row with the column names, and a name for each column. Raises Unclear."""
+    first = _preamble_length(rows, preparation)
+    return _header_from(rows, first) if first else _first_header(rows, preparation)
+
+
+def _preamble_length(rows: Sequence[Row], preparation: int) -> int:
+    """Count the rows above the header; 0 if there are none, or only titles and comments."""
+    header = find_header(rows)
+    if header is None or not header.place:
+        return 0
+    with contextlib.suppress(Unclear):
+        place, _ = _first_header(rows, preparation)
+        # Stored jobs may have their names from a line with #.
+        if place >= header.place or rows[place].cells[0].startswith("#"):
+            return 0
+    return header.place
+
+
+def _first_header(rows: Sequence[Row], preparation: int) -> tuple[int, tuple[str, ...]]:
+    """As `_header`, for a table that has only titles and comments above it."""
     if preparation < WHOLE:  # such a job may have its names from the first line with #
         with contextlib.suppress(Unclear):
             return _header_from(rows, 0)
@@ -208,7 +248,7 @@ def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]
     for place, row in enumerate(rows[first : first + MAX_TITLES], first):
         names, body = [tidy(cell) for cell in row.cells], rows[place + 1 :]
         following = [other.cells for other in body if len(other.cells) == width]
-        are_names = not _has_numbers(names) and bool(body) and _has_numbers(body[0].cells)
+        are_names = not has_numbers(names) and bool(body) and has_numbers(body[0].cells)
         if len(names) == width and 2 * sum(map(bool, names)) <= width:
             continue  # a title with empty cells beside it
         if len(names) == width + 1 and not names[-1]:
@@ -231,10 +271,10 @@ def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]
             continue
         names[0] = names[0].removeprefix("#").strip()
         _check_names(names, row.begin)
-        if following and len(following) > 2 and not _has_numbers(following[0]):
-            numbers = [sum(map(_has_numbers, zip(cells, strict=True))) for cells in following[1:]]
+        if following and len(following) > 2 and not has_numbers(following[0]):
+            numbers = [sum(map(has_numbers, zip(cells, strict=True))) for cells in following[1:]]
             is_record = any(has_spaced_number(tidy(cell)) for cell in following[0])
-            if min(numbers) and not _has_numbers(names) and not is_record:
+            if min(numbers) and not has_numbers(names) and not is_record:
                 raise Unclear(
                     Message(
                         f"lines {row.begin} and {body[0].begin} both look like column names",
@@ -251,7 +291,7 @@ def _comments(rows: Sequence[Row]) -> int:
     """How many rows above the column names begin with #. The names may begin with # too (numpy,
     VCF), or follow such rows of the same width (cBioPortal)."""
     count = next((n for n, row in enumerate(rows) if not row.cells[0].startswith("#")), 0)
-    if not count or _has_numbers(rows[count].cells):
+    if not count or has_numbers(rows[count].cells):
         widths = [len(row.cells) for row in rows[: count + 1]]
         return widths.index(widths[-1]) if widths[-1] in widths[:-1] else 0
     names = [tidy(cell) for cell in rows[count].cells]
@@ -264,7 +304,7 @@ def _comments(rows: Sequence[Row]) -> int:
         is_missing(name) or is_missing_word(name) or name in cells
         for name, cells in zip(names, columns, strict=True)
     )
-    are_names = not is_record and (len(wide) > 1 or any(map(_has_numbers, columns)))
+    are_names = not is_record and (len(wide) > 1 or any(map(has_numbers, columns)))
     return count if are_names else wide[0]
 
 
@@ -282,14 +322,19 @@ def table_rows(sheet: Iterable[tuple[int, Sequence[str]]], preparation: int) -> 
     rows = [Row(cells, number, number) for number, cells in sheet if any(cells)]
     if len(rows) < 2:
         raise Unclear("there is no row below the column names")
-    place, names = _header(rows, preparation)
-    note = LossNote(f"the column names are in line {rows[place].begin}; what is above is left out")
-    below = tuple(row.begin for row in rows[place + 1 :])
-    return SheetRows(names, below, (note,) if place else ())
-
-
-def _has_numbers(cells: Sequence[str]) -> bool:
-    return any(NUMBER.fullmatch(cell.strip().replace(",", ".")) for cell in cells)
+    first = _preamble_length(rows, preparation)
+    place, names = _header_from(rows, first) if first else _first_header(rows, preparation)
+    below = [row.begin for row in rows[place + 1 :]]
+    notes = []
+    if place:
+        line = rows[place].begin
+        notes.append(LossNote(f"the column names are in line {line}; what is above is left out"))
+    # Without a preamble, such lines have always been rows, and stored jobs count them.
+    if first and (count := footer_length(rows[place + 1 :])):
+        lines = in_lines(below[-count:][:SHOWN_LINES], count)
+        notes.append(LossNote(f"what is below the table is left out ({lines})"))
+        del below[-count:]
+    return SheetRows(names, tuple(below), tuple(notes))
 
 
 def _are_row_names(cells: Sequence[str]) -> bool:

@@ -1,0 +1,163 @@
+"""Find a table between the preamble and the footer that an export has written around it.
+
+A preamble has titles, and lines of names and values, in any number. The header is the line that
+fits the table below it:
+- it has names, which are no numbers and do not occur in their own columns;
+- the rows below it are as wide as it is, and agree in what their columns hold;
+- the lines above it are no such rows.
+If several lines fit, the largest table counts.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from gossipd.inputs.columns import NUMBER, is_missing
+from gossipd.inputs.missing_words import is_missing_word
+from learner.data.tables.files.notation import MOSTLY, tidy
+from learner.data.tables.files.quotes import Row
+
+JUDGED_ROWS = 20  # below a line; they show what the columns hold
+ROWS_ABOVE = 3  # a record among so many lines above a line shows that it is inside a table
+MIN_ROWS = 2
+MAX_FOOTER_LINES = 20
+LARGE_TABLE_ROWS = 1000  # the search ends in a table of this length, because a sheet may be long
+PAIR = 2  # the filled cells of a line with a name and a value
+AMOUNT = re.compile(r"[<>≤≥=+-]*\d[\d.,]*")
+
+
+@dataclass(frozen=True, slots=True)
+class Header:
+    """A line that fits the rows below it: its `place` among the rows, how many `names` it has, and
+    how many `rows` its table."""
+
+    place: int
+    names: int
+    rows: int
+
+    @property
+    def rank(self) -> tuple[bool, int]:
+        """Names and values are rather a preamble than a table, however many they are."""
+        return self.names > PAIR, self.names * self.rows
+
+
+def find_header(rows: Sequence[Row]) -> Header | None:
+    """Return the header of the largest table among rows that are not empty; None if no line fits.
+
+    Of several lines of names in direct succession, this is the first."""
+    places: list[int] = []
+    end = len(rows)
+    for place in range(len(rows)):
+        if _fits(rows, place):
+            places.append(place)
+        elif places and place == places[-1] + LARGE_TABLE_ROWS and _filled(rows[places[-1]]) > PAIR:
+            end = place
+            break
+    headers = []
+    for place, following in itertools.pairwise([*places, end]):
+        table = _same_width(rows[place + 1 : following])
+        headers.append(Header(_first_of_names(rows, place), _filled(rows[place]), len(table)))
+    return max(headers, key=lambda header: header.rank, default=None)
+
+
+def footer_length(rows: Sequence[Row]) -> int:
+    """Count the last rows that follow an empty line, and have only a remark or a labelled value."""
+    length = 0
+    for count in range(1, min(MAX_FOOTER_LINES, len(rows) - 1) + 1):
+        row = rows[-count]
+        filled = _filled(row)
+        if filled > PAIR or (2 * filled > len(row.cells) and not _is_labelled(row)):
+            break
+        if _follows_gap(rows, len(rows) - count):
+            length = count
+    return length
+
+
+def has_numbers(cells: Sequence[str]) -> bool:
+    """Whether a cell is a number, with either decimal mark."""
+    return any(NUMBER.fullmatch(cell.strip().replace(",", ".")) for cell in cells)
+
+
+def _fits(rows: Sequence[Row], place: int) -> bool:
+    """Whether the row at `place` is the header of those below it."""
+    row = rows[place]
+    if has_numbers(row.cells) or place + MIN_ROWS >= len(rows) or _is_labelled(row):
+        return False
+    width = len(rows[place + 1].cells)
+    # A separator may follow the last name, or the last cell of each row.
+    if abs(len(row.cells) - width) > 1 or _filled(row) < PAIR or 2 * _filled(row) <= width:
+        return False
+    is_set_off = _follows_gap(rows, place) or _filled(rows[place - 1]) < _filled(row)
+    if not has_numbers(rows[place + 1].cells) and not (is_set_off and _is_widest(rows, place)):
+        return False
+    body = _same_width(rows[place + 1 : place + 1 + JUDGED_ROWS])
+    if len(body) < MIN_ROWS:
+        return False
+
+    columns = [[tidy(record.cells[index]) for record in body] for index in range(width)]
+    for name, cells in zip(map(tidy, row.cells), columns, strict=False):
+        if name and (name in cells or is_missing_word(name)):
+            return False
+    numeric = [index for index, cells in enumerate(columns) if _are_amounts(cells)]
+    if not numeric:  # then only categories tell a table from a text
+        has_category = any(2 * len(set(cells)) <= len(cells) for cells in columns if any(cells))
+        return has_category and is_set_off and _is_widest(rows, place)
+    if not has_numbers(body[0].cells):
+        return False
+    above = rows[max(0, place - ROWS_ABOVE) : place]
+    records = sum(_is_record(line, width, numeric) for line in above)
+    return records < (ROWS_ABOVE if _follows_gap(rows, place) else 1)
+
+
+def _is_widest(rows: Sequence[Row], place: int) -> bool:
+    """Whether a row has more filled cells than any of the rows above it."""
+    filled = _filled(rows[place])
+    return all(_filled(rows[above]) < filled for above in reversed(range(place)))
+
+
+def _first_of_names(rows: Sequence[Row], place: int) -> int:
+    """Go up from a header over lines that may be the names too, such as those above units."""
+    header = rows[place]
+    while not _follows_gap(rows, place):
+        above = rows[place - 1]
+        is_as_full = len(above.cells) == len(header.cells) and _filled(above) >= _filled(header)
+        if not is_as_full or has_numbers(above.cells) or _is_labelled(above):
+            break
+        place -= 1
+    return place
+
+
+def _same_width(rows: Sequence[Row]) -> list[Row]:
+    """Return the rows that have as many cells as the first."""
+    return [row for row in rows if len(row.cells) == len(rows[0].cells)]
+
+
+def _are_amounts(cells: Sequence[str]) -> bool:
+    known = [cell for cell in cells if not is_missing(cell)]
+    amounts = sum(AMOUNT.fullmatch(cell) is not None for cell in known)
+    return amounts >= max(MIN_ROWS, MOSTLY * len(known))
+
+
+def _is_record(row: Row, width: int, numeric: Sequence[int]) -> bool:
+    """Whether a line could be a row of a table that has amounts in the `numeric` columns."""
+    if len(row.cells) != width or 2 * _filled(row) <= width or _is_labelled(row):
+        return False
+    return any(AMOUNT.fullmatch(tidy(row.cells[index])) for index in numeric)
+
+
+def _is_labelled(row: Row) -> bool:
+    """Whether a line is like 'Study:', 'Example'. A header may have colons too, after each name."""
+    cells = [cell for cell in map(tidy, row.cells) if cell]
+    return bool(cells) and cells[0].endswith(":") and not cells[-1].endswith(":")
+
+
+def _filled(row: Row) -> int:
+    return sum(bool(cell.strip()) for cell in row.cells)
+
+
+def _follows_gap(rows: Sequence[Row], place: int) -> bool:
+    """Whether a row is the first one, or has an empty line above it."""
+    return place == 0 or rows[place].begin > rows[place - 1].end + 1

@@ -1,0 +1,58 @@
+"""Tables below a preamble and above a footer."""
+
+import pytest
+
+from benchmarks.tables.variants import workbook
+from learner.data.tables.files.notation import Unclear
+from learner.data.tables.files.reading import read
+
+NAMES = ["id", "sex", "age", "weight", "died"]
+ROWS = [[f"S{n}", "mf"[n % 2], 30 + n, 60.5 + n, n % 2] for n in range(30)]
+VISITS = [[f"Visit {n}", f"Week {n}", f"E{n}"] for n in range(200)]
+PREAMBLES = {
+    "visits": [["Study:", "Example"], ["Subjects:", 30], *VISITS, []],
+    "no empty line": [["Study", "Example"], ["Subjects", 30], *VISITS[:2]],
+    "values": [["Study", "Example"], *([f"Limit {n}", n] for n in range(300)), []],
+    "prose": [*([f"Note {n}, as agreed with the board"] for n in range(90)), [], []],
+    "as wide": [["Site", "North", "Ward", "Seven", "East"], ["Rows:", 30, "Of", 40, "x"], []],
+}
+FOOTER = [[], ["Exported by:", "Ann"], ["End of the report"]]
+
+
+def written(tmp_path, lines, separator):
+    if separator == "xlsx":
+        raw = workbook(lines)
+    else:
+        raw = "".join(separator.join(map(str, line)) + "\n" for line in lines).encode()
+    (tmp_path / "export").write_bytes(raw)
+    return read(str(tmp_path / "export"))
+
+
+@pytest.mark.parametrize("separator", [",", ";", "\t", "xlsx"])
+@pytest.mark.parametrize("preamble", PREAMBLES)
+def test_the_header_is_the_line_that_fits_the_rows_below_it(tmp_path, preamble, separator):
+    above = PREAMBLES[preamble]
+    table = written(tmp_path, [*above, NAMES, *ROWS, *FOOTER], separator)
+    assert list(table.columns) == NAMES
+    assert len(table) == len(ROWS)
+    notes = "\n".join(table.notes)
+    assert f"the column names are in line {len(above) + 1};" in notes
+    assert str(len(above) + len(ROWS) + 3) in notes
+
+
+def test_a_table_of_texts_is_found_too(tmp_path):
+    rows = [["mf"[n % 2], "abc"[n % 3], "xy"[n % 2], f"S{n}"] for n in range(30)]
+    table = written(tmp_path, [*VISITS, [], ["sex", "ward", "arm", "id"], *rows], "\t")
+    assert (list(table.columns), len(table)) == (["sex", "ward", "arm", "id"], 30)
+
+
+def test_a_record_without_numbers_is_no_header(tmp_path):
+    rows = [*ROWS[:3], ["Sx", "other", "old", "heavy", "lost"], *ROWS[3:]]
+    table = written(tmp_path, [NAMES, *rows], ",")
+    assert (list(table.columns), len(table)) == (NAMES, 31)
+
+
+def test_two_lines_of_names_below_a_preamble_are_a_question(tmp_path):
+    units = ["code", "letter", "years", "kg", "flag"]
+    with pytest.raises(Unclear, match="lines 202 and 203 both look like column names"):
+        written(tmp_path, [*VISITS, [], NAMES, units, *ROWS], ",")
