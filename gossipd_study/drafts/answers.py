@@ -14,6 +14,7 @@ from gossipd_study.drafts.check import check
 from gossipd_study.drafts.drafted_job import DraftedJob, draft_from_options
 from gossipd_study.drafts.options import DraftOptions, Notify
 from gossipd_study.questions import CheckData, Drafted, DraftJob
+from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
@@ -31,6 +32,14 @@ def answer_check(question: CheckData) -> Checked:
 def answer_draft(question: DraftJob) -> Drafted:
     """Draft a job for `gossipd init`, and print its notes. Raises LearnerError."""
     job = draft_for(question, notify=_print_note)
+    # The page asks these beside its draft; a terminal has only flags for a new one.
+    unread = [
+        str(drafted.unread_amounts.prefixed(f"{name}: "))
+        for name, drafted in job.columns.items()
+        if drafted.unread_amounts
+    ]
+    if unread:
+        raise LearnerError("data", Message("\n".join(unread)))
     for line in job.account.lines():
         _print_note(line)
     warnings = {}

@@ -17,11 +17,12 @@ from gossipd.system import shell
 from gossipd_study.drafts.column_draft import Draft
 from gossipd_study.drafts.measurements import read_numbers
 from gossipd_study.drafts.second_spellings import second_spellings
-from learner.data.messages import AS_MISSING, chained
+from learner.data.messages import AS_MISSING, chained, with_flags
 from learner.data.tables import suspicions
 from learner.data.tables.files.cells import Cells, number_text
 from learner.data.tables.files.reading import Table
 from learner.data.tables.own_codes import by_column
+from learner.data.tables.unread_amounts import amount_question, unread_amounts
 from learner.job.columns import OwnTable
 
 
@@ -54,6 +55,10 @@ def with_cell_doubts(
                 if code not in explained:
                     codes[number_text(code)] = int((values == code).sum())
             asked[name] = _with_codes(drafted, codes, are_numbers=True)
+            if amounts := unread_amounts(cells, values):
+                question = with_flags(amount_question(drafted.heading, amounts))
+                doubted = _with_doubt(asked[name], question)
+                asked[name] = replace(doubted, quotes_cell=True, unread_amounts=question)
             # `levels` omits a rare second number, so check the cells too.
             if not codes and list(column.levels) == [0] and not numpy.nan_to_num(values).any():
                 remedy = _as_missing(drafted.heading, "if that means not measured", "0")

@@ -47,6 +47,7 @@ from gossipd_study.drafts.personal_columns import leave_out_identifiers, without
 from gossipd_study.drafts.plan import apply_roles, kinds_for
 from gossipd_study.drafts.rare_values import with_rare_bands
 from gossipd_study.drafts.redcap import bookkeeping_columns
+from gossipd_study.drafts.serial_dates import ask_about_serial_dates
 from gossipd_study.drafts.survival import draft_with_time
 from learner.data.account import Account, Lost
 from learner.data.messages import chained, suffixed
@@ -144,6 +145,7 @@ def drafted_columns(
     if why_no_pictures:
         _leave_out_pictures(drafts, why_no_pictures)
     leave_out_identifiers(drafts, cleaned, codebook, wanted={*choices.kinds, *numbered_dates})
+    ask_about_serial_dates(drafts, cleaned, settled={*kinds, *plan.columns})
     fitted = _try_on_table(table, drafts, own)
     remaining = without_free_text(drafts, cleaned, wanted=choices.kinds, is_study=is_study)
     if remaining != drafts:

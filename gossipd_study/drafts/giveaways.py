@@ -24,9 +24,10 @@ from typing import Any
 
 import numpy
 
-from gossipd.inputs.columns import days, number
+from gossipd.inputs.columns import SCALED, days, number
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from gossipd.system import shell
+from gossipd.tasks.scoring import leaning
 from gossipd_study.drafts import meanings
 from gossipd_study.drafts.column_draft import Draft, KindQuestion, kind_remedy, left_out
 from learner.data.tables.events import happened, time_and_event
@@ -44,6 +45,11 @@ MIN_XI = 0.9
 # The precision and the recall from which "is empty" or "is filled" gives a class away.
 MIN_PURITY = 0.98
 MIN_COVERAGE = 0.5
+# The same for values that only rows with the event have, if these are the minority. One cause of
+# death may explain only a part of the deaths.
+MIN_EVENT_COVERAGE = 0.2
+MAX_VALUE_CHANCE = 0.01  # that one of several values is in a single class by coincidence
+MAX_CODES = 5  # a column with more different numbers is a score, whose ends may well be pure
 MAX_CHANCE = 1e-6  # that a pattern is a coincidence
 MIN_DIFFERENT_TIMES = 12  # fewer are terms or visits that were planned
 UNITS = r"(time|days?|weeks?|months?|mos?|years?|yrs?|duration)"
@@ -106,12 +112,14 @@ def _warnings(
     rows = _sample_rows(table, drafts)
     outcomes = {name: drafted for name, drafted in drafts.items() if drafted.column.predict}
     outcome_columns = {outcome.heading: outcome.column for outcome in outcomes.values()}
-    targets = [(outcome, values[name][rows]) for name, outcome in outcomes.items()]
+    targets = [
+        (outcome, values[name][rows], _event_of(outcome)) for name, outcome in outcomes.items()
+    ]
     # Also test event versus no event. If both 'relapse' and 'death' are events, an input may give
     # the event away without telling which of the two it was.
     for name, outcome in outcomes.items():
         if outcome.column.events:
-            targets.append((outcome, happened(outcome.column, values[name][rows])))
+            targets.append((outcome, happened(outcome.column, values[name][rows]), 1.0))
 
     warnings = {}
     for name, drafted in drafts.items():
@@ -119,9 +127,11 @@ def _warnings(
             continue
         inputs = _as_numbers(drafted.column, table.columns[drafted.heading].only(rows))
         warning = _follow_up_warning(drafted, inputs, outcome_columns)
-        for outcome, target in targets:
+        for outcome, target, event in targets:
             if not warning:
                 warning = _dependence_warning(inputs, target, outcome)
+            if not warning and _has_telling_values(drafted.column, inputs, target, outcome, event):
+                warning = Message(f"some of its values nearly tell {outcome.heading}")
         if warning:
             warnings[name] = warning
     return warnings
@@ -184,11 +194,51 @@ def _dependence_warning(inputs: Numbers, target: Numbers, outcome: Draft) -> Mes
     return NO_MESSAGE
 
 
-def _singles_out_a_class(classes: Places, class_sizes: Any) -> bool:
+def _event_of(outcome: Draft) -> float | None:
+    """Return the number that an outcome has for its event, if its words tell."""
+    if outcome.column.kind == "yes/no":  # yes is 1, and no is -1
+        return leaning(outcome.heading) or None
+    return meanings.which_is_event(outcome.column.values)
+
+
+def _has_telling_values(
+    column: Column, inputs: Numbers, target: Numbers, outcome: Draft, event: float | None
+) -> bool:
+    """Return whether some values of an input single out a class, as a filled cell can.
+
+    `event` is the number of the event in `target`; of two classes, the default is the rarer one."""
+    has_target = ~numpy.isnan(target)
+    if outcome.column.kind == "number" or has_target.sum() < MIN_ROWS:
+        return False
+    labels, classes, class_sizes = numpy.unique(
+        target[has_target], return_inverse=True, return_counts=True
+    )
+    _, value_of_row, value_sizes = numpy.unique(
+        inputs[has_target], return_inverse=True, return_counts=True
+    )
+    event_class = None
+    if event is not None and event in labels:
+        event_class = labels.tolist().index(event)
+    elif len(labels) == 2:
+        event_class = int(class_sizes.argmin())
+
+    # The most frequent value, such as 0 or 'alive', may stand for an empty cell.
+    is_unusual = value_of_row != value_sizes.argmax()
+    if _singles_out_a_class(classes[is_unusual], class_sizes, event_class):
+        return True
+    if event_class is None or (column.kind in SCALED and len(value_sizes) > MAX_CODES):
+        return False
+    events = numpy.bincount(value_of_row, weights=classes == event_class)
+    prevalence = class_sizes[event_class] / len(classes)
+    is_telling = (events >= MIN_PURITY * value_sizes) & (prevalence**events < MAX_VALUE_CHANCE)
+    return _singles_out_a_class(classes[is_telling[value_of_row]], class_sizes, event_class)
+
+
+def _singles_out_a_class(classes: Places, class_sizes: Any, event: int | None = None) -> bool:
     """Return whether a subset of rows is nearly all of one class, and covers much of that class.
 
     `classes` is of the subset, such as the rows with a date of death; `class_sizes` is of all
-    rows."""
+    rows. Of the class `event`, a smaller part is enough."""
     if not len(classes):
         return False
     counts = numpy.bincount(classes, minlength=len(class_sizes))
@@ -197,6 +247,8 @@ def _singles_out_a_class(classes: Places, class_sizes: Any) -> bool:
     prevalence = class_sizes[main_class] / class_sizes.sum()
     # A value that is rarely measured is missing in much of the majority class. That is no leak.
     min_coverage = MIN_COVERAGE if prevalence <= 0.5 else MIN_PURITY
+    if main_class == event:
+        min_coverage = MIN_EVENT_COVERAGE if prevalence <= 0.5 else MIN_COVERAGE
     is_pure = count >= MIN_PURITY * len(classes)
     covers_class = count >= min_coverage * class_sizes[main_class]
     is_beyond_chance = prevalence < MIN_PURITY and prevalence**count < MAX_CHANCE

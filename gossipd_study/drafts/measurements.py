@@ -27,6 +27,7 @@ from learner.data.tables.encoding import logarithms
 from learner.data.tables.files.cells import Cells, Numbers
 from learner.data.tables.files.notation import MOSTLY
 from learner.data.tables.groups import RECORD, WHO
+from learner.data.tables.unread_amounts import MAX_NUMBER
 from learner.job.columns import Column
 from learner.job.scales import rounded
 
@@ -59,12 +60,20 @@ def scaled_column(kind: str, unit: str, values: Numbers) -> Column:
     """Return a column with the rounded mean and spread of these values.
 
     The first digit of the spread is enough for scaling, and one record rarely changes it."""
+    values = _without_overflows(values)
     typical, spread = rounded(float(values.mean()), float(values.std()))
     return Column(kind, unit=unit, typical=typical, spread=spread)
 
 
+def _without_overflows(values: Numbers) -> Numbers:
+    """Drop numbers such as 1e300, which have no square. The owner is asked about them later."""
+    usable = values[abs(values) <= MAX_NUMBER]
+    return usable if len(usable) else numpy.zeros(1)
+
+
 def draft_number(heading: str, values: Numbers, unit: str) -> Draft:
     """Draft an input from its numbers, none of which is NaN. Serial numbers are left out."""
+    values = _without_overflows(values)
     are_whole = bool((values == values.round()).all())
     if are_whole and (why := _why_serial_number(heading, values)):
         return left_out(why)

@@ -139,7 +139,7 @@ def compare(
     added to `report.account`, the tally of the data that the model will not see."""
     report = Report(_title(table, file_name))
     own_with_matching = with_job_names(own.for_table(table.columns), columns, table.columns)
-    fitted = fit(table, columns, own_with_matching, is_strict=is_strict)
+    fitted = fit(table, columns, own_with_matching, is_strict=is_strict, can_ask=is_strict)
     fitted.notes += far_shares(fitted)
     if fitted.problems:
         report.fits = False

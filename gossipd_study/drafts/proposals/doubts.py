@@ -17,7 +17,8 @@ from gossipd.quantities import counted
 from gossipd_study.drafts.measurements import unit_of_cells
 from gossipd_study.drafts.second_spellings import second_spellings
 from learner.data.tables.files.cells import Cells, number_text
-from learner.data.tables.suspicions import date_codes, known_sample, missing_codes
+from learner.data.tables.suspicions import MEASURED, date_codes, known_sample, missing_codes
+from learner.data.tables.unread_amounts import MAX_ASKED, unread_amounts
 from learner.job.columns import Column
 from learner.job.own_words import OwnWords, word_pairs
 
@@ -58,13 +59,21 @@ def doubts_about(
 
 
 def _missing_code_doubts(heading: str, cells: Cells, column: Column | None) -> Iterator[Doubt]:
-    """Ask about numbers, such as 999, that lie apart from the others."""
+    """Ask about numbers, such as 999, that lie apart from the others, and about '90+'."""
     values = cells.numbers
     if values is None:
         values = cells.converted(partial(number, unit=unit_of_cells(heading, cells.counts)))
+    known = known_sample(values)
+    is_number = column.kind == "number" if column else len(set(known.tolist())) >= MEASURED
+    amounts = unread_amounts(cells, values) if is_number else {}
+    if column is not None or sum(amounts.values()) < len(known):
+        for text, count in list(amounts.items())[:MAX_ASKED]:
+            rows = counted(count, "row")
+            question = f"Is “{text}” ({rows}) a missing value? If not, enter its number."
+            yield Doubt(question, cell=text, value="", kinds=("number",))
     if column is None or column.kind != "number":
         column = Column(spread=0.0)  # there is no scale to compare with
-    for code in missing_codes(known_sample(values), column):
+    for code in missing_codes(known, column):
         text = number_text(code)
         count = int((values == code).sum())
         rows = counted(count, "row")

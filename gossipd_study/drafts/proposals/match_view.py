@@ -120,7 +120,8 @@ def classes_view(classes: Sequence[str], counts: Mapping[str, int], own: OwnTabl
 def matching_view(source: str, table: Table, job: Job, own: OwnTable, proposal: Proposal) -> View:
     """Show each column of the job beside the owner's. `own` has the proposal applied."""
     columns = read(job.data.columns)  # parses them into a `Column` for each name
-    fitted = fit(table.copy(), columns, own, is_strict=refuses_biased_tables(job))
+    is_strict = refuses_biased_tables(job)
+    fitted = fit(table.copy(), columns, own, is_strict=is_strict, can_ask=is_strict)
     fitted.notes += far_shares(fitted)  # values far more or less frequent than in the job
     fitted.notes += _regression_notes(fitted, job)
     matches = list(proposal.matches)

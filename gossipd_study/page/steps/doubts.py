@@ -51,6 +51,8 @@ def answered(chosen: Chosen, answers: Mapping[str, object]) -> Chosen:
             continue
         if isinstance(answer, str):
             meaning = _typed_number(doubt, answer, chosen.given.get("decimal", ""))
+        elif list(doubt["kinds"]) == ["number"]:  # such as 90+, which cannot stand for itself
+            raise ValueError(f"Enter the number for which {doubt['cell']} stands.")
         else:
             meaning = doubt["value"] if answer else doubt["cell"]
         words = values.get(name) or chosen.matching.get("values", {}).get(name, {})

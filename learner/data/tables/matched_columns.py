@@ -22,6 +22,7 @@ from learner.data.tables.forms import for_column
 from learner.data.tables.own_codes import in_jobs_words, without_words
 from learner.data.tables.table_fit import Fit
 from learner.data.tables.unnamed_ids import unnamed_ids
+from learner.data.tables.unread_amounts import amount_question, unread_amounts
 from learner.job import reasons
 from learner.job.columns import Column, OwnTable
 from learner.job.own_words import all_words
@@ -55,6 +56,9 @@ def read_column(
     losses.count_cells(fitted.account, name, column, given, values)
     if column.predict and (column.events or not events.time_and_event(fitted.columns)):
         fitted.stops += losses.unread_class(name, column, given, values)
+    is_measured = column.kind == "number" and column.spread and not conversion.problems
+    if is_measured and (amounts := unread_amounts(given, values)):
+        fitted.questions.append(Problem(name, amount_question(name, amounts), reasons.UNCLEAR))
     if column.kind in rules.WRITTEN:
         fitted.texts[name] = cells.as_texts
     if column.kind == "category":  # "none" may be one of its values

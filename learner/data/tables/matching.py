@@ -64,10 +64,12 @@ def fit(
     *,
     is_split: bool = True,
     is_strict: bool = False,
+    can_ask: bool = False,
 ) -> Fit:
     """How the table fits the columns. It takes the cells out of the table, to need less memory.
     Groups matter only if it `is_split` for training. Stops are problems if it `is_strict`, and else
-    notes: jobs of earlier releases train in spite of them."""
+    notes: jobs of earlier releases train in spite of them. Questions are problems if the caller
+    `can_ask` the owner, and else notes, so that a stored job goes on."""
     own = own or OwnTable()
     fitted = Fit(columns)
     own = with_job_names(_with_matching(fitted, table, own), columns, table.columns)
@@ -137,6 +139,11 @@ def fit(
     used = set(pairs.values())
     fitted.unused = [name for name in names if name not in used]
     _count_losses(fitted, [n for n in columns if pairs.get(n) in names and n not in times], lacking)
+    if can_ask:
+        fitted.problems += fitted.questions
+    elif is_split:
+        for question in fitted.questions:
+            fitted.note(question.column, question.message)
     if is_split:
         _report_losses(fitted, len(table), is_strict=is_strict)
     return fitted

@@ -23,6 +23,7 @@ from learner.data.messages import AS_MISSING, FlagAnswer
 from learner.data.tables.files.cells import Cells, Mask, Numbers, Places, number_text
 from learner.data.tables.heaps import heaps
 from learner.data.tables.own_codes import FIRST_DAY, LAST_DAY, counted_days, date_text
+from learner.data.tables.unread_amounts import MAX_NUMBER
 from learner.job.columns import DATE_NUMBERS, Column
 from learner.schema import toml_value
 
@@ -60,9 +61,9 @@ def placeholder_dates(dates: Numbers) -> Mask:
 
 
 def known_sample(values: Numbers) -> Numbers:
-    """Enough of the numbers that are not missing."""
+    """Enough of the numbers that are not missing, and not too large to compute with."""
     some = values[:: len(values) // ENOUGH + 1]
-    return some[numpy.isfinite(some)]
+    return some[abs(some) <= MAX_NUMBER]
 
 
 def middle(known: Numbers, column: Column) -> tuple[float, float]:

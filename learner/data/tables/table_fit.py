@@ -32,6 +32,8 @@ class Fit:
     keys: Digests | None = None  # of the rows, if their pictures tell them apart
     account: Account = field(default_factory=Account)
     stops: list[losses.Stop] = field(default_factory=list)
+    # About cells that state an amount. Until their owner answers, they are read as before.
+    questions: list[Problem] = field(default_factory=list)
     emptied: list[str] = field(default_factory=list)  # inputs with values only in unusable rows
 
     def note(self, column: str, message: Message | str) -> None:

@@ -91,3 +91,27 @@ def test_an_amount_is_given_away_in_another_unit_but_not_by_being_mostly_zero(wa
 def test_time_and_event_can_both_be_given_away(warnings):
     columns = {"t": DAYS, "m": DAYS // 30, "buried": numpy.where(DIED, DATES, "")}
     assert [*warnings(columns, time="t")] == ["buried", "m"]
+
+
+@pytest.mark.parametrize(
+    "cells",
+    [
+        numpy.where(DIED & (CHANCE < 0.8), "Tumor", "lebt oder andere Ursache"),
+        numpy.where(DIED & (CHANCE < 0.4), 1, 0),
+        numpy.where(DIED & (CHANCE < 0.6), numpy.where(DAYS % 2, "C50", "I21"), "none"),
+        numpy.where(DIED & (CHANCE < 0.6), "morgue", numpy.where(DAYS % 2, "home", "ward")),
+    ],
+    ids=["a cause", "a code", "several causes", "one of several places"],
+)
+def test_values_that_only_the_dead_have_give_the_outcome_away(warnings, cells):
+    assert "some of its values nearly tell died" in warnings({"x": cells})["x"]
+
+
+def test_a_cause_of_death_is_found_where_most_have_died(warnings):
+    status = numpy.where(DIED, "alive", "dead")
+    cause = numpy.where(~DIED & (CHANCE < 0.7), "cancer", "other or alive")
+    assert [*warnings({"died": status, "x": cause})] == ["x"]
+
+
+def test_a_group_in_which_none_has_died_gives_nothing_away(warnings):
+    assert warnings({"stage": numpy.where(~DIED & (CHANCE < 0.7), "early", "late")}) == {}
