@@ -31,7 +31,9 @@ def _is_missed(node: Node, target: str) -> bool:
     """Whether a link to this member or address is wanted. Members that have left are not."""
     overlay = node.overlay
     if not is_id(target):
-        return not overlay.all_links
+        relays = filter(None, map(overlay.table.get, overlay.table.relays))
+        is_relay = any(target in relay.own_addresses for relay in relays)  # named by its id
+        return not overlay.all_links and not is_relay
     if target in overlay.all_links or node.is_revoked(target) or not overlay.table.get(target):
         return False
     is_needed = target in overlay.table.relays or target in overlay.graph.wanted
