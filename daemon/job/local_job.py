@@ -347,6 +347,10 @@ class LocalJob:
         if stopped:
             self.local.timeline.mark()
 
+    def on_script_asking(self) -> None:
+        """A script asks for its run, so the job no longer waits for its owner to start one."""
+        self._supervisor.people.try_again()
+
     async def withdraw(self, kind: str) -> None:
         """Decline the job or withdraw from it, and wait for the learner's end.
 
