@@ -15,6 +15,8 @@ SEED = "GOSSIPD_SEED"  # the laboratory sets it to the run's
 DEFAULT_SEED = 1  # as in a job
 WITHOUT_CLASSES = ("iid", "contiguous", "quantity")  # the kinds that only count the labels
 
+_was_asked = False
+
 
 @dataclass(frozen=True, slots=True)
 class _Settings:
@@ -31,6 +33,8 @@ def part() -> tuple[int, int]:
     `gossipd local` and the laboratory give each owner a part. Elsewhere it is `(0, 1)`, unless
     GOSSIPD_DATA_PART is set, as in `2/8` for the second of eight. Raises ValueError for another
     text there."""
+    global _was_asked
+    _was_asked = True
     text = os.environ.get(PART, "").strip()
     if not text:
         return 0, 1
@@ -38,6 +42,11 @@ def part() -> tuple[int, int]:
     if not (number.isdecimal() and count.isdecimal() and 1 <= int(number) <= int(count)):
         raise ValueError(f"{PART} is {text!r}; write it as 2/8 for the second of eight parts")
     return int(number) - 1, int(count)
+
+
+def has_asked_for_part() -> bool:
+    """Whether this process has called `part` or `split`."""
+    return _was_asked
 
 
 def split(

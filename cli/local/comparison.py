@@ -43,6 +43,8 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
     for flag, value in (("--lie", arguments.lie), ("--export", arguments.export)):
         if value:
             raise mistake(flag, "does not go with --compare", IN_EXPERIMENT)
+    if arguments.data_dir:
+        raise mistake("--data-dir", "is not for a script", "give the script its own arguments")
     if script is None or not job.trains_script:
         hint = "for a built-in model, write an experiment with `kinds`: gossipd manual laboratory"
         raise mistake("--compare", "needs a training script", hint)
@@ -55,6 +57,9 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
         if not (Path(program).name.startswith("python") and words and words[0].endswith(".py")):
             hint = "write --train 'python train.py'"
             raise mistake("--train", "--compare needs a Python script, with one process", hint)
+        if Path(program).parent not in (Path(), Path(sys.executable).parent):
+            finding = f"--compare runs the script with gossipd's Python, {sys.executable}"
+            raise mistake("--train", finding, "install gossipd in the script's environment")
         file = words.pop(0)
     partition = replace(job.partition, parts=arguments.peers or job.partition.parts)
     return Request(

@@ -18,6 +18,8 @@ SAME_FOR_ALL_SEEDS = (
     "all seeds give the same result, because the script seeds everything itself. gossipd seeds"
     " torch, NumPy and gossipd.split: leave the script's own seeds out"
 )
+UNEQUAL_SEEDS = "the runs' lengths differ from seed to seed; the steps above are the first one's"
+LINE_STYLES = ("-", "-", "--", ":")  # one way's curve may lie on another's
 Metrics = dict[str, float]
 
 
@@ -57,6 +59,8 @@ def summarize(request: Request, results: Sequence[Result]) -> Summary:
     repeated = [runs for runs in whole.values() if len(runs) > 1]
     if repeated and all(run.metrics == runs[0].metrics for runs in repeated for run in runs):
         notes.append(SAME_FOR_ALL_SEEDS)
+    if len({max(run.steps) for runs in whole.values() for run in runs if run.way == "alone"}) > 1:
+        notes.append(UNEQUAL_SEEDS)
     return {
         "script": request.file,
         "peers": len(first.steps),
@@ -102,11 +106,15 @@ def _spreads(of_runs: Iterable[Mapping[str, float]]) -> Metrics:
 
 
 def _curve(runs: Sequence[Result]) -> list[dict[str, Any]]:
-    by_steps: dict[int, list[Metrics]] = {}
-    for run in runs:
-        for steps, metrics in dict(run.curve).items():  # the merge replaces the last round
-            by_steps.setdefault(steps, []).append(metrics)
-    return [{"steps": steps, "metrics": _means(by_steps[steps])} for steps in sorted(by_steps)]
+    """Average the seeds at equal shares of their runs, which may differ in length."""
+    curves = [list(dict(run.curve).items()) for run in runs]  # the merge replaces the last round
+    count = min(map(len, curves))
+    points = []
+    for place in range(1, count + 1):
+        of_runs = [curve[place * len(curve) // count - 1] for curve in curves]
+        steps = round(statistics.fmean(steps for steps, _ in of_runs))
+        points.append({"steps": steps, "metrics": _means(metrics for _, metrics in of_runs)})
+    return points
 
 
 def _shown_metrics(summary: Summary) -> list[str]:
@@ -149,7 +157,8 @@ def _cells(summary: Summary, way: str, names: Sequence[str]) -> list[str | None]
 
 def _explanation(summary: Summary) -> list[str]:
     steps = summary["steps"]
-    length = counted(max(steps), "step")
+    unit = "fit" if Path(summary["script"]).is_dir() else "step"  # Flower's client hides its steps
+    length = counted(max(steps), unit)
     if min(steps) < max(steps):
         length = f"{min(steps)} to {length}"
     means = f"Means over {counted(summary['peers'], 'owner')} with {length} each"
@@ -157,11 +166,11 @@ def _explanation(summary: Summary) -> list[str]:
         means += f", ± the standard deviation over {len(summary['seeds'])} seeds"
     lines = [f"{means}. SENT is one owner's upload."]
     if "gossipd" in summary["comparison"]:
-        each = counted(summary["local_steps"], "step")
+        each = counted(summary["local_steps"], unit)
         lines.append(f"A round has {each}. gossipd's algorithm is {summary['algorithm']}.")
     if summary["uplink_mbit"]:
         lines.append(
-            f"TIME is an estimate for uplinks of {summary['uplink_mbit']:g} Mbit/s, and steps of"
+            f"TIME is an estimate for uplinks of {summary['uplink_mbit']:g} Mbit/s, and {unit}s of"
             f" {1000 * summary['step_s']:.3g} ms as here. It leaves out latency and downloads."
         )
     if plan := summary["plan"]:
@@ -178,10 +187,11 @@ def draw(summary: Summary, path: Path) -> None:
         raise ControlError(USAGE, f"there are no metrics to draw in {path}")
     figure = Figure(figsize=(5 * len(names), 4), layout="constrained")
     for axes, name in zip(figure.subplots(1, len(names), squeeze=False)[0], names, strict=True):
-        for way, curve in summary["curves"].items():
+        for (way, curve), style in zip(summary["curves"].items(), LINE_STYLES, strict=False):
             points = [point for point in curve if name in point["metrics"]]
             values = [point["metrics"][name] for point in points]
-            axes.plot([point["steps"] for point in points], values, marker=".", label=way)
+            steps = [point["steps"] for point in points]
+            axes.plot(steps, values, linestyle=style, marker=".", label=way)
         axes.set_xlabel("steps of each owner")
         axes.set_ylabel(name, parse_math=False)
         axes.grid(alpha=0.25)

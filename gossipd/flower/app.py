@@ -4,7 +4,7 @@ Rules kept here:
 - every owner runs the ServerApp up to its rounds, because the strategy writes the client's config;
 - the server's evaluation, and its code after the rounds, run at each owner whose part of the data
   is the first. So they run at all real owners, and once in a trial on one machine, whose peers
-  would write the same files;
+  would write the same files. In the laboratory, nobody would read them;
 - a failure of the server's evaluation does not end the training: a partner may lack its data;
 - gradients are corrected only on request. An app's rounds are whole epochs, and at a learning rate
   that FedAvg hardly bears, the correction then keeps the model from learning at all.
@@ -16,6 +16,7 @@ import contextlib
 import traceback
 from collections.abc import Collection
 
+from gossipd.client import laboratory_folder
 from gossipd.flower.calls import Calls
 from gossipd.flower.clients import App, Config, Result
 from gossipd.flower.correction import FitCorrection
@@ -118,7 +119,7 @@ class _ServedClient:
         self.outcome = Outcome()
         self._app = app
         self._strategy = strategy
-        self._evaluates_at_server = _is_first_part()
+        self._evaluates_at_server = _is_first_part() and laboratory_folder() is None
 
     def first(self) -> Named:
         return self._app.first()

@@ -3,19 +3,23 @@
 The script takes its turns as with a daemon. Only the beginning differs, because there is no control
 API. Instead the owner's folder has two files:
 
-- SETUP, from the laboratory: the `job` as it was written, and whether the run `pools` gradients;
+- SETUP, from the laboratory: the `job` as it was written, whether the run `pools` gradients, and
+  two seeds. All owners begin with the `shared_seed`, so that they split a data set at random in the
+  same way. From `attach` on, torch has the `own_seed`, unless the script has chosen one;
 - PROPOSAL, from the script: the `job` with the script's length, and what the choice of the
   algorithm depends on. The laboratory listens for the scripts once it has the first owner's.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
 import time
 from collections.abc import Callable
 from pathlib import Path
 
 from gossipd.client import Target
+from gossipd.parts import has_asked_for_part
 from gossipd.script.connecting import try_to_connect
 from gossipd.script.connection import Attachment
 from gossipd.script.evaluations import Metrics
@@ -42,24 +46,39 @@ class Laboratory:
     def __init__(
         self, folder: Path, planner: Planner, trained: TrainedModel, optimizers: Optimizers | None
     ) -> None:
+        import torch
+
         setup = json.loads((folder / SETUP).read_bytes())
         self._folder = folder
         self._job = planner.planned(setup["job"])
         self._trained = trained
+        self._planned_steps = planner.steps
+        self._has_asked_for_part = has_asked_for_part()
         self._has_connected = False
         parameters = [weight for weight in trained.exchanged_parameters() if weight.requires_grad]
         self._has_gradients = bool(parameters)
         self._pooled = None
         if setup["pools"] and parameters:
             self._pooled = PooledGradients(parameters, optimizers)
+        if torch.initial_seed() == setup["shared_seed"]:
+            torch.manual_seed(setup["own_seed"])
 
     def outside_training(
         self, evaluate: Callable[[], Metrics] | None
     ) -> Callable[[], Metrics] | None:
-        """Wrap `evaluate`, so that gradients which it computes are not pooled."""
-        if evaluate is None or self._pooled is None:
-            return evaluate
-        return self._pooled.paused()(evaluate)
+        """Wrap `evaluate`, so that it does not change the training: its gradients are not pooled,
+        and the random numbers that its DataLoader draws are put back."""
+        if evaluate is None:
+            return None
+
+        def evaluate_apart() -> Metrics:
+            import torch
+
+            paused = contextlib.nullcontext() if self._pooled is None else self._pooled.paused()
+            with paused, torch.random.fork_rng(devices=[]):
+                return evaluate()
+
+        return evaluate_apart
 
     def connect(self, target: Target, hello: Hello) -> Attachment:
         """Wait until the laboratory listens, and attach. Raises Refused, or SystemExit where a
@@ -74,6 +93,8 @@ class Laboratory:
             "has_samples": hello.samples > 1,
             "has_gradients": self._has_gradients,
             "has_single_steps": hello.follows_clock,
+            "has_asked_for_part": self._has_asked_for_part,
+            "steps": self._planned_steps,
         }
         write_whole(self._folder / PROPOSAL, json.dumps(proposal).encode(), sync="nothing")
         while (attachment := try_to_connect(target, self._trained.weights, hello)) is None:

@@ -17,6 +17,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+import atexit
 import gc
 import importlib
 import json
@@ -28,8 +29,9 @@ import threading
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
+from types import ModuleType
 
-from gossipd.script.process_peers import end_all
+from gossipd.script.process_peers import attached_peers, end_all
 from gossipd.system import processes
 
 MODULE = "gossipd.script.owner_process"
@@ -57,6 +59,7 @@ def run(start: Start) -> None:
     """Run the script in this process, as Python would."""
     threading.Thread(target=_end_with, args=(os.getppid(),), daemon=True).start()
     _seed_generators(start.seed)
+    atexit.unregister(end_all)
     try:
         if start.words[0] == "-m":
             sys.argv = list(start.words[1:])
@@ -64,12 +67,22 @@ def run(start: Start) -> None:
             runpy.run_module(start.words[1], run_name="__main__", alter_sys=True)
         else:
             sys.argv = list(start.words)
-            sys.path.insert(0, str(Path(start.words[0]).resolve().parent))
-            runpy.run_path(start.words[0], run_name="__main__")
+            _run_file(Path(start.words[0]))
     except SystemExit as exit:
         if exit.code not in (None, 0):
             raise
-    end_all()  # now, because `evaluate` can start no threads once Python is exiting
+    # Not at the exit, where `evaluate` could start no threads, and its errors would be lost.
+    for peer in attached_peers():
+        peer.end()
+
+
+def _run_file(file: Path) -> None:
+    """Unlike with `runpy`, it stays `__main__`, so that a later `evaluate` can pickle its data."""
+    sys.path.insert(0, str(file.resolve().parent))
+    module = ModuleType("__main__")
+    module.__file__ = str(file.absolute())
+    sys.modules["__main__"] = module
+    exec(compile(file.read_bytes(), module.__file__, "exec", dont_inherit=True), vars(module))
 
 
 def _end_with(parent: int) -> None:

@@ -99,7 +99,7 @@ class Planner:
         place of `steps`: it gets the job as it was written."""
         self._fit_job = fit_job
         self._target = target
-        self._steps = steps
+        self.steps = steps
         self._has_samples = has_samples
         self._passes_samples = passes_samples
         self._planned_run = ""
@@ -153,14 +153,14 @@ class Planner:
         if self._fit_job is not None:
             return self._fit_job(written)
         length = _length_of(written)
-        if self._steps and not _keeps(written, "rounds"):
-            local_steps = min(length["local_steps"], self._steps)
-            length = {"rounds": self._steps // local_steps, "local_steps": local_steps}
+        if self.steps and not _keeps(written, "rounds"):
+            local_steps = min(length["local_steps"], self.steps)
+            length = {"rounds": self.steps // local_steps, "local_steps": local_steps}
         return _with_length(written, length)
 
     def _announce_length(self, written: JobTable, planned: JobTable) -> None:
         """Say what length the script's steps have given a run, and what that leaves out."""
-        if not self._steps or _keeps(written, "rounds"):
+        if not self.steps or _keeps(written, "rounds"):
             return
         training = planned["training"]
         local_steps = training["local_steps"]
@@ -172,8 +172,8 @@ class Planner:
             )
         else:
             text += ", as the script plans"
-            if rest := self._steps % local_steps:
-                text += f"; the last {rest} of its {self._steps} steps fill no round"
+            if rest := self.steps % local_steps:
+                text += f"; the last {rest} of its {self.steps} steps fill no round"
         if (named := written["training"].get("local_steps", local_steps)) != local_steps:
             text += f"; the job's training.local_steps = {named} is more than that, and ignored"
         if written["training"].get("rounds", training["rounds"]) != training["rounds"]:
@@ -182,13 +182,13 @@ class Planner:
 
     def name_ignored_steps(self, *, rounds: int, run_steps: int) -> None:
         """Say why a run that has so many `rounds` and steps is not as long as the script plans."""
-        if not (self._steps and rounds) or 0 <= self._steps - run_steps < run_steps // rounds:
+        if not (self.steps and rounds) or 0 <= self.steps - run_steps < run_steps // rounds:
             return
         job = _script_job(self._target)
         if not job.settings:
             return
         text = (
-            f"this script's steps={self._steps} is ignored: the run has"
+            f"this script's steps={self.steps} is ignored: the run has"
             f" {_length_in_words(job.settings['training'])}"
         )
         if _keeps(job.as_written(job.settings), "rounds"):

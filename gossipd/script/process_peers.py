@@ -75,6 +75,11 @@ def forget(peer: AttachedPeer) -> None:
         _peers.pop(key, None)
 
 
+def attached_peers() -> list[AttachedPeer]:
+    """List the peers of all threads."""
+    return list(_peers.values())
+
+
 def _note_exit(status: object = None, /) -> NoReturn:
     """Call `sys.exit`, and remember whether the status is an error."""
     global _has_failed
@@ -90,6 +95,6 @@ def end_all() -> None:
         say(INTERRUPTED)  # `gossipd run` says it itself
     if _has_failed or error is not None:  # an error ended the script
         return
-    for peer in list(_peers.values()):
+    for peer in attached_peers():
         with contextlib.suppress(Exception, KeyboardInterrupt):  # the process is exiting
             peer.end()

@@ -36,6 +36,10 @@ from learner.protocol.comparison import WAYS, Progress, Request, Result
 from learner.schema import SchemaError
 
 KINDS = {"alone": "local", "fedavg": "federated", "gossipd": "gossip", "pooled": "centralized"}
+NO_METRICS = (
+    "there is nothing to compare: the script's `evaluate` has given no finite metric. In a Flower"
+    " app, the ClientApp has to evaluate, and the strategy has to ask it to"
+)
 CURVE_POINTS = 20
 PROBE_ROUNDS = 4  # the first has no changes to compress yet
 
@@ -63,6 +67,8 @@ class _Comparison:
             outcome = self._run(way, job)
         except CannotPool as error:
             return Result(way, job.seed, failure=str(error))
+        if not outcome.metrics and not outcome.error:
+            raise LearnerError("script", "\n".join([NO_METRICS, *outcome.notes]))
         if self._first_weights is None:
             self._first_weights = outcome.first_weights
             self._planned_job = outcome.job
@@ -83,7 +89,7 @@ class _Comparison:
             step_s=self._step_s,
             estimated_s=self._estimated_s(way, outcome),
             curve=[
-                (min(figures.round, training.rounds) * training.local_steps, figures.metrics)
+                (min(figures.round * training.local_steps, max(outcome.steps)), figures.metrics)
                 for figures in outcome.rounds
             ],
             notes=outcome.notes,
@@ -211,6 +217,8 @@ def main() -> int:
         return 1
     except (KeyboardInterrupt, BrokenPipeError):  # the command has ended
         return 1
+    finally:
+        signals.on_termination(lambda number: None)  # it is ending anyway
     return 0
 
 

@@ -27,6 +27,7 @@ from typing import Any
 
 from learner.errors import LearnerError
 from learner.job.bases.pinning import located, written_base
+from learner.job.byzantine.attacks import why_cannot_act
 from learner.job.defaults import open_keys
 from learner.job.reading import job_from_table, read_table
 from learner.job.settings import Job
@@ -154,15 +155,15 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
                 pins[written] = job_from_table(table["job"], source=where).model.pinned
             table = _put(table, "job.model.pinned", pins[written], where)
         job = job_from_table(table["job"], source=where)
-        script = _script_of(script_settings, experiment, job, where)
         liars = parse(Liars, table["liars"], source=where)
+        script = _script_of(script_settings, experiment, job, liars, where)
         given = experiment.conditions, experiment.federation, liars
         runs.append(Spec(point, kind, job, *given, data_dir, snapshots, script))
     return runs
 
 
 def _script_of(
-    settings: ScriptSettings, experiment: Experiment, job: Job, source: str
+    settings: ScriptSettings, experiment: Experiment, job: Job, liars: Liars, source: str
 ) -> Script | None:
     """Return the script of a run, if it has one. Raises SchemaError."""
     if not settings.file:
@@ -174,6 +175,11 @@ def _script_of(
         settings.file, settings.arguments, settings.config, experiment.directory, open_keys(job)
     )
     problems = check_script(script, job, source)
+    if liars.active and "federated" in experiment.kinds:
+        message = "federated averaging has no neighbours that lie"
+        problems.append(Problem(source, "kinds", message, "leave it out, or [liars]"))
+    if liars.active and (reason := why_cannot_act(liars.attack, trains_script=True)):
+        problems.append(Problem(source, "liars.attack", reason))
     if experiment.measures:
         message = "need the records and the gradients, which a script keeps to itself"
         problems.append(Problem(source, "measures", message, "leave them out"))
@@ -219,6 +225,8 @@ def run_spec(
 ) -> Outcome:
     """Do one run. Raises LearnerError with the run's label."""
     try:
+        if spec.script is not None and device != "auto":
+            raise LearnerError("job", "a script chooses its own device; leave --device out")
         if spec.script is not None:
             return run_script(
                 spec.script,

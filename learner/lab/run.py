@@ -355,7 +355,7 @@ def mixing_peers(
     if kind == "gossip" and job.plan.is_fixed and len(parts) > 1:
         if liars.active or conditions.slow:
             raise LearnerError(
-                "job", "plan.bits is not simulated with liars or slow lines; leave one of them out"
+                "job", "a fixed plan is not simulated with liars or slow lines; leave one out"
             )
         return PlannedPeers(
             job,

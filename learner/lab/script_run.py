@@ -10,7 +10,6 @@
 
 from __future__ import annotations
 
-import itertools
 import math
 import statistics
 import time
@@ -31,15 +30,13 @@ from learner.lab.federated import Federated, Federation
 from learner.lab.liars import Liars
 from learner.lab.rounds import Lockstep
 from learner.lab.run import Outcome, Peers, check_kind, complete, mixing_peers, torch_threads
+from learner.lab.scripts.notes import notes_on
 from learner.lab.scripts.owners import NO_RECORDS, Owners, Proposal, open_owners
 from learner.lab.scripts.script import Script, check_script
 from learner.lab.weights import Weights
 from learner.training.evaluation import Evaluation, mean_of
 
 BYTES_PER_WEIGHT = 4
-MAX_NOTES = 5  # of the scripts' own warnings
-PREFIX = "gossipd: "  # of those
-ROUTINE = ("waiting: ", "this script has ended in round")
 NO_SINGLE_STEPS = "a Flower client trains a whole round at once, so its gradients cannot be pooled"
 NO_GRADIENTS = "the script takes its steps without a backward pass or an optimizer of PyTorch"
 
@@ -236,6 +233,12 @@ class _PooledScripts(Lockstep):
             trainers=owners.trainers,
         )
         self._pool = owners.pool
+        self._trainers = owners.trainers
+
+    def _mixed(self, message: Tensor) -> Tensor:
+        """An owner whose script has ended lacks the later steps, and takes the others' model."""
+        steps = torch.tensor([trainer.steps + trainer.steps_done for trainer in self._trainers])
+        return message[steps == steps.max()].mean(0).expand_as(message).clone()
 
     def step(self) -> None:
         self._pool.begin_round(self.present)
@@ -266,7 +269,9 @@ def _summarize(outcome: ScriptOutcome, owners: Owners, peers: Lockstep | Federat
     if not outcome.error:
         outcome.metrics = outcome.rounds[-1].metrics
         outcome.main = _main_metric(outcome.metrics, outcome.job)
-    outcome.notes += _warnings_of(owners)
+    training = outcome.job.training
+    run_steps = training.rounds * training.local_steps
+    outcome.notes += notes_on(trainers, kind=outcome.kind, run_steps=run_steps)
     outcome.warning = "; ".join(outcome.notes)
 
 
@@ -274,16 +279,3 @@ def _main_metric(metrics: dict[str, float], job: Job) -> str:
     """Name the metric that the job chooses models by, the accuracy, or the script's own first."""
     candidates = (job.training.best_by.removeprefix("-"), *metrics)
     return next((name for name in candidates if name in metrics and name != "loss"), "loss")
-
-
-def _warnings_of(owners: Owners) -> list[str]:
-    """Collect what gossipd has told the scripts' owners, who see none of their output."""
-    warnings: dict[str, None] = {}
-    for trainer in owners.trainers:
-        for line in trainer.process.output():
-            text = line.removeprefix(PREFIX)
-            if line.startswith(PREFIX) and not text.startswith(ROUTINE):
-                warnings[text] = None
-        if trainer.guard_warnings:
-            warnings[f"owner {trainer.number}: {trainer.guard_warnings[0]}"] = None
-    return list(itertools.islice(warnings, MAX_NOTES))

@@ -4,7 +4,7 @@ and drawing again costs nothing."""
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import torch
@@ -58,6 +58,7 @@ def compute(
     with open_evaluator(stored) as evaluator:
         chosen = evaluator.samples(on, samples)
         plane, variance = _plane(snapshots, kind, evaluator)
+        plane = replace(plane, buffer_range=_buffer_range(snapshots, evaluator.layout.trained))
         about = {
             "kind": kind, "on": on, "size": size, "samples": samples, "low": plane.low,
             "high": plane.high, "marks": plane.marks, "variance": variance,
@@ -165,6 +166,13 @@ def _plane(
         paths[AVERAGE] = torch.stack([start, *(shot.mixed.mean(0) for shot in shots)])
         return principal_plane(paths)
     raise LearnerError("job", f"{kind!r} is no landscape; known: random, models, paths")
+
+
+def _buffer_range(shots: list[Snapshot], trained: int) -> Tensor:
+    """The least and the largest value of each buffer in all models, float32 [2, d − trained]."""
+    stages = [stage for shot in shots for stage in (shot.start, shot.local, shot.mixed)]
+    buffers = torch.cat([models[:, trained:] for models in stages])
+    return torch.stack([buffers.amin(0), buffers.amax(0)])
 
 
 def _furthest(models: Tensor) -> tuple[int, int]:

@@ -21,7 +21,8 @@ MARGIN = 0.25  # around the models that a plane shows, as a part of their extent
 @dataclass(frozen=True, slots=True)
 class Plane:
     """The vectors origin + a·u + b·v, all float32 [d]. `low` and `high` are the corners (a, b) of
-    what is shown, `marks` the coordinates of named models."""
+    what is shown, `marks` the coordinates of named models. The last k values of a vector stay
+    within `buffer_range`, float32 [2, k]: beyond the models, a variance could become negative."""
 
     origin: Tensor
     u: Tensor
@@ -29,11 +30,16 @@ class Plane:
     low: tuple[float, float]
     high: tuple[float, float]
     marks: dict[str, list[tuple[float, float]]]
+    buffer_range: Tensor | None = None
 
     def at(self, points: Tensor) -> Tensor:
         """The vectors, float32 [k, d], at coordinates [k, 2]."""
         points = points.to(self.origin.dtype)
-        return self.origin + points[:, :1] * self.u + points[:, 1:] * self.v
+        vectors = self.origin + points[:, :1] * self.u + points[:, 1:] * self.v
+        if self.buffer_range is not None:
+            low, high = self.buffer_range
+            vectors[:, len(self.origin) - len(low) :].clamp_(low, high)
+        return vectors
 
 
 def random_plane(model: Tensor, layout: Layout, seed: int) -> Plane:

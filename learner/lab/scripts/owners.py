@@ -57,13 +57,20 @@ NO_EVALUATE = (
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """What the first owner's script says before the run (`gossipd.script.laboratory`)."""
+    """What a script says before the run (`gossipd.script.laboratory`)."""
 
     job: dict[str, Any]
     uncorrected: str
     has_samples: bool
     has_gradients: bool
     has_single_steps: bool
+    has_asked_for_part: bool
+    steps: int  # that it plans, or 0
+
+    @classmethod
+    def read(cls, folder: Path) -> Proposal:
+        """Read it from an owner's folder."""
+        return cls(**json.loads((folder / PROPOSAL).read_bytes()))
 
 
 class Owner(ScriptTrainer):
@@ -78,6 +85,7 @@ class Owner(ScriptTrainer):
         self.steps = 0
         self.step_times_s: list[float] = []
         self.guard_warnings: list[str] = []
+        self.last_metrics: dict[str, float] = {}
         self._pool = pool
         self._gradients: Tensor | None = None
         self._scoring = scoring_of(job, NO_RECORDS)
@@ -94,6 +102,7 @@ class Owner(ScriptTrainer):
             if hasattr(self, "_server"):
                 self.close()
             raise
+        self.proposal = Proposal.read(folder)
         self._script.warnings.clear()  # they are about a network's partners
         self.between_steps = self._serve_pool
 
@@ -152,6 +161,7 @@ class Owner(ScriptTrainer):
         if not evaluations:
             raise self._failure()
         evaluation = scored(evaluations[0], self._scoring, NO_RECORDS)
+        self.last_metrics = evaluation.metrics
         return [replace(evaluation, predictions=None)]
 
     def _failure(self) -> LearnerError:
@@ -247,7 +257,8 @@ class _Starter:
         self, script: Script, written: Job, folder: Path, *, pools: bool, threads: int
     ) -> None:
         job_table = leaving_length_open(as_table(written), written)
-        self._setup = json.dumps({"job": job_table, "pools": pools})
+        self._seed = seeds.integer(written.seed, seeds.SHARED, "script")
+        self._setup = {"job": job_table, "pools": pools, "shared_seed": self._seed}
         self._script = script
         self._job = written
         self._folder = folder
@@ -261,7 +272,8 @@ class _Starter:
     def start(self, number: int) -> OwnerProcess:
         folder = self._folder / str(number)
         folder.mkdir()
-        (folder / SETUP).write_text(self._setup, "utf-8")
+        setup = self._setup | {"own_seed": seeds.integer(self._job.seed, number, "script")}
+        (folder / SETUP).write_text(json.dumps(setup), "utf-8")
         variables = {
             LABORATORY: str(folder),
             PART: f"{number + 1}/{self._job.partition.parts}",
@@ -273,7 +285,7 @@ class _Starter:
             self._common.directory,
             self._common.environment | variables,
             str(folder / "script.log"),
-            seeds.integer(self._job.seed, number, "script"),
+            self._seed,
         )
         with self._lock:
             if self._is_killed:
@@ -282,11 +294,11 @@ class _Starter:
             return self._processes[-1]
 
     def await_proposal(self, process: OwnerProcess) -> Proposal:
-        path = self._folder / "0" / PROPOSAL
-        while not path.exists():
+        folder = self._folder / "0"
+        while not (folder / PROPOSAL).exists():
             check_running(process, 0)
             time.sleep(POLL_S)
-        return Proposal(**json.loads(path.read_bytes()))
+        return Proposal.read(folder)
 
     def attach(self, job: Job, number: int, process: OwnerProcess, pool: GradientPool) -> Owner:
         trainer = Owner(job, number, self._folder / str(number), process, pool)

@@ -84,8 +84,9 @@ class Script:
 
     def _code_files(self) -> set[Path]:
         if self.path.is_dir():
-            modules = [*self.path.glob("*.py"), *self.path.glob("[!.]*/*.py")]
-            return {self.path / FLOWER_PROJECT, *modules}
+            packages = {module.parent for module in self.path.glob("[!.]*/*.py")}
+            modules = [module for package in packages for module in package.rglob("*.py")]
+            return {self.path / FLOWER_PROJECT, *self.path.glob("*.py"), *modules}
         files = {self.path}
         unread = [self.path]
         while unread:

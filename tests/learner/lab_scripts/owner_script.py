@@ -1,5 +1,6 @@
 """A training script whose batches depend only on the owner and the step."""
 
+import pickle
 import sys
 
 import torch
@@ -52,6 +53,13 @@ def main():
     optimizer = torch.optim.Adam(model.parameters(), lr=config["lr"])
 
     def evaluate():
+        torch.rand(1)  # as a DataLoader does
+        if fault == "short":
+            pickle.dumps(network)  # as one with spawned workers does
+        if fault == "late error" and owner == 1:
+            raise RuntimeError("the test set is gone")
+        if fault == "infinite":
+            return {"loss": float("inf") if owner else 1.0}
         if fault == "outputs":
             return {"outputs": model(x), "targets": y}
         with torch.enable_grad():  # as in a test against adversarial examples
@@ -61,6 +69,9 @@ def main():
             "loss": nn.functional.cross_entropy(model(x[own]), y[own]),
         }
 
+    if fault == "random":
+        own = torch.randperm(len(y))[:50]
+        print("gossipd:", own[:5].tolist(), flush=True)
     if fault == "no attach":
         return
     peer = gossipd.attach(
@@ -73,9 +84,9 @@ def main():
     for step in range(config["steps"]):
         if fault == "crash" and owner == 1 and step == 15:
             raise RuntimeError("the disk is gone")
-        if fault == "short" and step == 15 + 10 * owner:
+        if fault in ("short", "late error") and step == 15 + 10 * owner:
             sys.exit(0)
-        batch = batch_of(own, step)
+        batch = own[torch.randint(len(own), (BATCH,))] if fault == "random" else batch_of(own, step)
         if fault == "accumulates" and owner == 1:
             model(x[batch]).sum().backward()
         if fault == "diverges" and step == 15:

@@ -97,6 +97,34 @@ def test_scripts_that_end_early_are_still_scored(simulate, kind):
     assert outcome.steps == [15, 25, 35]
     assert outcome.snapshots[-1].round == 4
     assert outcome.metrics.keys() == {"accuracy", "loss"}
+    assert "loop until peer.finished" in outcome.warning
+
+
+def test_pooling_goes_on_with_the_owners_that_are_left(simulate):
+    outcome = simulate({"fault": "short", "steps": 90}, kind="centralized")
+    x, y = owner_script.records()
+    model = owner_script.network()
+    vector_to_parameters(outcome.first_weights[0].clone(), model.parameters())
+    optimizer = torch.optim.Adam(model.parameters(), lr=0.01)
+    for step in range(35):
+        owners = [owner for owner in range(3) if step < 15 + 10 * owner]
+        parts = [owner_script.own_records(y, owner, 3) for owner in owners]
+        batch = torch.cat([owner_script.batch_of(part, step) for part in parts])
+        owner_script.train_step(model, optimizer, x[batch], y[batch])
+    expected = parameters_to_vector(model.parameters()).detach().expand(3, -1)
+    torch.testing.assert_close(outcome.models, expected, atol=1e-5, rtol=1e-4)
+
+
+def test_owners_split_alike_and_draw_their_own_batches_whenever_they_evaluate(simulate):
+    outcome = simulate({"fault": "random"}, kind="local")
+    assert len(outcome.notes) == 1  # the split, which all have printed
+    assert not torch.equal(outcome.models[0], outcome.models[1])
+    rarely = simulate({"fault": "random"}, kind="local", evaluations=1)
+    assert torch.equal(rarely.models, outcome.models)
+
+
+def test_a_mean_that_lacks_owners_says_so(simulate):
+    assert "loss is a mean over 1 of 3" in simulate({"fault": "infinite", "steps": 10}).warning
 
 
 def test_pooled_owners_stay_equal_if_one_has_more_backward_passes(simulate):
@@ -136,6 +164,7 @@ def test_divergence_ends_only_the_run(simulate):
     [
         ({"fault": "crash"}, {}, "(?s)owner 1 .*RuntimeError: the disk is gone"),
         ({"fault": "crash"}, {"kind": "centralized"}, "(?s)owner 1 .*the disk is gone"),
+        ({"fault": "late error"}, {"evaluations": 1}, "the test set is gone"),
         ({"fault": "no attach"}, {}, "must call gossipd.attach"),
         ({"fault": "no evaluate"}, {}, "no `evaluate`"),
         ({"fault": "other model"}, {}, "owner 1: .* must build the same model"),

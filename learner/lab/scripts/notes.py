@@ -1,0 +1,58 @@
+"""What the user should know about a run of scripts, whose output they do not see."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from learner.lab.scripts.owners import Owner
+
+MAX_WARNINGS = 5  # of those that gossipd has printed in the scripts
+PREFIX = "gossipd: "
+ROUTINE = ("waiting: ", "this script has ended in round")
+SAME_DATA = (
+    "the script has called neither gossipd.part nor gossipd.split before it attached, so all owners"
+    " may have the same data"
+)
+ENDED_EARLY = (
+    "some owners' loops ended before the run, so the others trained on without them, and the code"
+    " after those loops has run. For equal steps, loop until peer.finished"
+)
+CUT_SHORT = "the run has the first owner's `steps`, and other owners plan more"
+
+
+def notes_on(owners: Sequence[Owner], *, kind: str, run_steps: int) -> list[str]:
+    """List the notes after a run of this kind and length."""
+    notes = []
+    first = owners[0].proposal
+    if len(owners) > 1 and not first.has_asked_for_part:
+        notes.append(SAME_DATA)
+    if any(owner.has_ended for owner in owners):
+        notes.append(ENDED_EARLY)
+    if any(owner.proposal.steps > max(first.steps, run_steps) for owner in owners):
+        notes.append(CUT_SHORT)
+    notes += _incomplete_means(owners, kind)
+    notes += [
+        f"owner {owner.number}: {owner.guard_warnings[0]}"
+        for owner in owners
+        if owner.guard_warnings
+    ][:MAX_WARNINGS]
+    return notes + list(dict.fromkeys(_printed_warnings(owners)))[:MAX_WARNINGS]
+
+
+def _incomplete_means(owners: Sequence[Owner], kind: str) -> Iterator[str]:
+    counts = Counter(name for owner in owners for name in owner.last_metrics)
+    for name, count in counts.items():
+        if count < len(owners):
+            yield (
+                f"in the {kind} run, {name} is a mean over {count} of {len(owners)} owners: the"
+                " others give no finite value"
+            )
+
+
+def _printed_warnings(owners: Sequence[Owner]) -> Iterator[str]:
+    for owner in owners:
+        for line in owner.process.output():
+            text = line.removeprefix(PREFIX)
+            if line.startswith(PREFIX) and not text.startswith(ROUTINE):
+                yield text
