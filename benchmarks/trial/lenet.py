@@ -40,7 +40,7 @@ def own_indices(labels: Tensor, classes: int) -> Tensor:
     pieces = []
     for label in held[owner]:
         sharers = [other for other in range(count) if label in held[other]]
-        members = (labels == label).nonzero().flatten()
+        members = labels.eq(int(label)).nonzero().flatten()
         pieces.append(members.tensor_split(len(sharers))[sharers.index(owner)])
     return torch.cat(pieces)
 
@@ -76,7 +76,7 @@ def main(folder: Path) -> None:
         batch = torch.randint(len(y), (BATCH,))
         optimizer.zero_grad()
         loss = nn.functional.cross_entropy(model(x[batch]), y[batch])
-        loss.backward()
+        loss.backward()  # type: ignore[no-untyped-call]
         optimizer.step()
         peer.step(loss=loss)
     print(time.process_time() - began_s)  # only with GOSSIPD_ALONE does it get here

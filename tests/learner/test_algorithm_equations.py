@@ -482,6 +482,7 @@ def test_a_model_of_little_age_has_little_influence():
     old, new = apart("gossip-learning", problem, x)
     alone = torch.eye(1, dtype=torch.float64)
     play(old, alone, range(1, 100))
+    old.trainer.begin(100)
     before = [old.local(100), new.local(100)]
     assert [float(message[0, -1]) for message in before] == [100, 1]
     messages, row = torch.cat(before), torch.full((1, 2), 0.5, dtype=torch.float64)
