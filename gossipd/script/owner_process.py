@@ -101,7 +101,7 @@ def _seed_generators(seed: int) -> None:
 
 def serve(modules: Sequence[str]) -> None:
     """Answer requests until the input ends. Each fork runs the script instead."""
-    answers = os.fdopen(os.dup(sys.stdout.fileno()), "w")
+    answers = os.fdopen(os.dup(sys.stdout.fileno()), "w", encoding="utf-8")
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # a package may print when it is imported
     can_fork = _import_packages(modules)
     gc.freeze()  # or a collection in a fork would copy the pages of all objects

@@ -198,7 +198,7 @@ def compare(request: Request, on_progress: Callable[[Progress], None]) -> Iterat
 
 def main() -> int:
     """Answer the request on standard input. Returns the exit code."""
-    answers = os.fdopen(os.dup(sys.stdout.fileno()), "w")
+    answers = os.fdopen(os.dup(sys.stdout.fileno()), "w", encoding="utf-8")
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # the job's own code may print
 
     def write(**line: Any) -> None:

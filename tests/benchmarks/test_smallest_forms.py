@@ -231,7 +231,14 @@ FORMS = [
     ),
 ]
 # Programs that benchmarks start.
-HELPERS = ("helpers.", "goodput.programs", "rounds.flower_app", "rounds.line")
+HELPERS = (
+    "helpers.",
+    "goodput.programs",
+    "rounds.flower_app",
+    "rounds.line",
+    "near_pooled.owner",
+    "trial.lenet",
+)
 # These have their long tests in other files.
 ELSEWHERE = {
     "real_lines": "tests/benchmarks/test_real_lines.py",
