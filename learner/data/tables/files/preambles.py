@@ -63,6 +63,26 @@ def find_header(rows: Sequence[Row]) -> Header | None:
     return max(headers, key=lambda header: header.rank, default=None)
 
 
+def is_inside_table(rows: Sequence[Row], place: int, *, names_at: int) -> bool:
+    """Whether a line that fits as a header rather belongs to a table with the names in `names_at`.
+
+    It may repeat these names, or be a record without numbers below some that are nearly empty."""
+    names = [tidy(cell) for cell in rows[names_at].cells]
+    cells = [tidy(cell) for cell in rows[place].cells]
+    if len(names) != len(cells):
+        return False
+    if names == cells:
+        return True
+    body = _same_width(rows[place + 1 : place + 1 + JUDGED_ROWS])
+    columns = zip(*(record.cells for record in body), strict=True)
+    has_values = [any(map(str.strip, column)) for column in columns]
+    named_above = sum(map(bool, itertools.compress(names, has_values)))
+    named_here = sum(map(bool, itertools.compress(cells, has_values)))
+    if named_above != named_here:
+        return named_above > named_here
+    return not _follows_gap(rows, place) and not any(map(_is_labelled, rows[:place]))
+
+
 def footer_length(rows: Sequence[Row]) -> int:
     """Count the last rows that follow an empty line, and have only a remark or a labelled value."""
     length = 0

@@ -30,7 +30,13 @@ from learner.data.tables.files.notation import (
     tidy,
 )
 from learner.data.tables.files.packing import Packed
-from learner.data.tables.files.preambles import PAIR, find_header, footer_length, has_numbers
+from learner.data.tables.files.preambles import (
+    PAIR,
+    find_header,
+    footer_length,
+    has_numbers,
+    is_inside_table,
+)
 from learner.data.tables.files.quotes import Row, rows_in
 
 SAMPLE_BYTES, SAMPLE_LINES, MAX_BYTES = 1 << 18, 20, 1 << 26
@@ -230,6 +236,8 @@ def _preamble_length(rows: Sequence[Row], preparation: int) -> int:
         place, _ = _first_header(rows, preparation)
         # Stored jobs may have their names from a line with #.
         if place >= header.place or rows[place].cells[0].startswith("#"):
+            return 0
+        if is_inside_table(rows, header.place, names_at=place):
             return 0
     return header.place
 

@@ -52,6 +52,21 @@ def test_a_record_without_numbers_is_no_header(tmp_path):
     assert (list(table.columns), len(table)) == (NAMES, 31)
 
 
+@pytest.mark.parametrize("separator", [",", "xlsx"])
+@pytest.mark.parametrize(
+    "odd_lines",
+    [
+        [["Sa", "", "", "", ""]] * 3 + [["Sx", "other", "old", "", ""]],
+        [["Sa", "", "", "", ""]] * 3 + [["Sx", "other", "old", "heavy", "lost"]],
+        [[], *[["Ward B", "", "", "", ""]] * 3, [], NAMES],
+    ],
+)
+def test_a_line_below_sparse_rows_takes_no_records_away(tmp_path, odd_lines, separator):
+    table = written(tmp_path, [NAMES, *ROWS[:8], *odd_lines, *ROWS[8:]], separator)
+    assert list(table.columns) == NAMES
+    assert len(table) >= len(ROWS)
+
+
 def test_two_lines_of_names_below_a_preamble_are_a_question(tmp_path):
     units = ["code", "letter", "years", "kg", "flag"]
     with pytest.raises(Unclear, match="lines 202 and 203 both look like column names"):
