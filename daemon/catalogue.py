@@ -120,7 +120,9 @@ class Catalogue:
         )
         self.sent = SentLog(store, self.report)
         self.snapshots = Snapshots(store, config.data_dir, self.jobs)
-        timeline = Timeline(self.snapshots.mark, self.snapshots.on_unknown_word)
+        timeline = Timeline(
+            self.snapshots.mark, self.snapshots.on_unknown_word, self.snapshots.on_unknown_notice
+        )
         self._local = LocalPeer(overlay, store, events, self.sent, PlannedSteps(), timeline)
         self.bases = BaseDirectory(config.bases_dir)
         self.first = LocalJob(

@@ -28,6 +28,7 @@ import trio
 
 from daemon.control import named_tokens
 from daemon.job.local_job import LocalJob
+from daemon.job.state.messages import Notice
 from daemon.job.state.topics import MARK
 from daemon.storage import audit
 from daemon.storage.stale_state import distrust_running, stale_at
@@ -83,6 +84,12 @@ class Snapshots:
             return False
         first.notices.publish(MARK, secrets.token_hex(4), at_once=True)
         return True
+
+    def on_unknown_notice(self, notice: Notice) -> None:
+        """As `on_unknown_word`, unless another job knows the notice. Its signature does not name
+        the job, so a Byzantine member can return it in any."""
+        if all(job.notices.own_notices.is_unknown(notice) for job in self._jobs()):
+            self.on_unknown_word(notice.proof.at)
 
     def on_unknown_word(self, signed_at: int) -> None:
         """Apply the rule for restores, unless the word is older than the last restore."""

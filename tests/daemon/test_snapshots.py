@@ -8,7 +8,7 @@ import trio
 
 from daemon.catalogue import Terms
 from daemon.job.posting import notices
-from daemon.job.state.topics import MARK, WITHDRAWAL
+from daemon.job.state.topics import MARK, TOTALS, WITHDRAWAL
 from daemon.storage.stale_state import EPSILON_UNKNOWN
 from overlay.enrolment.messages import Denied
 from overlay.wire.codec import WireError
@@ -166,3 +166,13 @@ async def test_a_restart_is_no_restore_even_if_a_neighbour_has_older_words(peers
         with pytest.raises(WireError):
             b.job.notices.on_note(a.id, type(forged)(b.id, MARK.name, "", "forged", forged.proof))
         assert not b.saw("store.set_back")
+
+
+@pytest.mark.parametrize("topic", [MARK, WITHDRAWAL, TOTALS], ids=lambda topic: topic.name)
+async def test_a_notice_that_returns_in_another_job_is_no_restore(peers, small_job, topic):
+    async with peers(certified=True) as start:
+        founder = await start("founder", learner=NO_LEARNER)
+        second = await founder.catalogue.add(replace(small_job, name="second"), Terms())
+        founder.job.notices.post(topic.name, "a word")
+        second.notices.on_note("a Byzantine member", founder.job.notices.own(topic.name))
+        assert not founder.saw("store.set_back")

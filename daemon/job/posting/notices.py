@@ -77,7 +77,7 @@ class Notices:
     def __init__(self, local: LocalPeer) -> None:
         self._local = local
         self.table = NoticeTable()
-        self._own = OwnNotices(local.store, self.table)
+        self.own_notices = OwnNotices(local.store, self.table)
         self._transfer = NoticeTransfer(local, self.table, self._may_send)
         # The notices to forward, with the neighbour that sent each; '' for this peer's own.
         self._to_forward: dict[Key, str] = {}
@@ -193,7 +193,7 @@ class Notices:
         its topic's pause."""
         if topic_named(notice.topic).is_binding:
             try:
-                self._own.add(notice)
+                self.own_notices.add(notice)
             except StoreFailed as error:
                 self._local.report(error.kind, {"reason": str(error)})
         self._accept(notice, sender="")
@@ -210,7 +210,7 @@ class Notices:
             for notice in notices:
                 if self._is_lost(notice):
                     self._verify(notice)
-                    self._local.timeline.on_unknown_word(notice.proof.at)
+                    self._local.timeline.on_unknown_notice(notice)
                 known = self.table.get(notice.key)
                 if known is not None and _rank(known) >= _rank(notice):
                     continue
@@ -235,7 +235,7 @@ class Notices:
         if not _binds(notice, self._local.overlay.my_id):
             return False
         is_forgotten = _is_superseded(notice.run, self._local.progress.run)
-        return not is_forgotten and self._own.is_unknown(notice)
+        return not is_forgotten and self.own_notices.is_unknown(notice)
 
     def _verify(self, notice: Notice) -> None:
         """Raise WireError unless the notice's member has signed it."""
