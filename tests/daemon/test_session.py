@@ -433,7 +433,7 @@ async def test_a_job_that_cannot_be_stored_is_not_sent(peers, small_job):
         before = one.job.board.posted
         put = one.store.put
 
-        def full(values):
+        def full(values, *, durable=False):
             raise StoreFull("no space left for the database")
 
         one.store.put = full

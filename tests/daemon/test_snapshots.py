@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from daemon.catalogue import Terms
+from daemon.catalogue import STORED, Terms
 from daemon.job.posting import notices
 from daemon.job.state.topics import MARK, TOTALS, WITHDRAWAL
 from daemon.storage.stale_state import EPSILON_UNKNOWN
@@ -175,4 +175,16 @@ async def test_a_notice_that_returns_in_another_job_is_no_restore(peers, small_j
         second = await founder.catalogue.add(replace(small_job, name="second"), Terms())
         founder.job.notices.post(topic.name, "a word")
         second.notices.on_note("a Byzantine member", founder.job.notices.own(topic.name))
+        assert not founder.saw("store.set_back")
+
+
+async def test_a_crash_while_a_job_is_added_is_no_restore(peers, small_job):
+    async with peers(certified=True) as start:
+        founder = await start("founder", learner=NO_LEARNER)
+        member = await start("member", learner=NO_LEARNER)
+        await founder.catalogue.add(replace(small_job, name="second"), Terms())
+        await member.until(member.catalogue.shown)
+        founder.store.put({STORED: "{}"})  # the list of jobs is written last
+        founder = await restarted(start, founder, by=member, learner=NO_LEARNER)
+        await founder.until(founder.catalogue.shown)
         assert not founder.saw("store.set_back")

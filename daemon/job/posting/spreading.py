@@ -27,6 +27,7 @@ import base64
 import json
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import astuple, replace
+from functools import partial
 
 from daemon.job.posting.approval_keeper import ApprovalKeeper
 from daemon.job.posting.attachments import Attachments
@@ -57,6 +58,7 @@ APPROVAL_KEYS = (
     "job_approved_growth",
 )
 PERMITTED = "permitted"  # the store's key for the names from `permit`
+LAST_SIGNED = "job_signed"  # and that for the time and version of this peer's last own job
 # Before this protocol version, data augmentation broke the guarantee ε of differential privacy
 # (`daemon.job.training.failed_epsilon`).
 SECRET_AUGMENTATION_SINCE = 19
@@ -168,7 +170,8 @@ class JobSpreader:
         approval = self.board.approval_by_submission(posted, is_repeat=is_repeat)
         entries = _job_entries(posted, own=True) | _approval_entries(approval)
         entries |= self.approval_keeper.entries_for_submission(posted)
-        await self._store.in_thread(self._store.put, entries)
+        # A peer whose own job is lost with the power would count as restored (`daemon.snapshots`).
+        await self._store.in_thread(partial(self._store.put, entries, durable=True))
         return posted, approval
 
     async def approve(
@@ -374,7 +377,7 @@ class JobSpreader:
         if objection := self._authors.objection(offer):
             self._local.report("job.unauthorised", {"from": short(peer), "reason": objection})
             return
-        if posted.brief()["author"] == self._local.overlay.my_id and not self.board.is_void:
+        if self._is_lost(posted):
             self._local.timeline.on_unknown_word(posted.proof.at)
         previous = self.board.posted
         self.board.post(posted)
@@ -389,6 +392,15 @@ class JobSpreader:
         self._local.remember(_job_entries(posted, own=False) | self._move_approval(posted))
         self._on_posted()
         self._send_on(posted, but=peer)
+
+    def _is_lost(self, posted: PostedJob) -> bool:
+        """Whether this peer has signed a neighbour's job, and its store does not know that.
+
+        A known one can return after a void job, or if a crash has interrupted `job.add`."""
+        if posted.brief()["author"] != self._local.overlay.my_id or self.board.is_void:
+            return False
+        last_signed: list[int] = json.loads(self._store.get(LAST_SIGNED, "[]"))
+        return [posted.proof.at, posted.version] > last_signed
 
     def _move_approval(self, posted: PostedJob) -> dict[str, str]:
         """Carry an approval over to a resubmitted job with differential privacy, if no ε was spent.
@@ -418,7 +430,10 @@ class JobSpreader:
 
 def _job_entries(posted: PostedJob, *, own: bool) -> dict[str, str]:
     """Return the store's entries for a job."""
-    return {"job_offer": _encode_offer(posted.offer), "job_own": "yes" if own else ""}
+    entries = {"job_offer": _encode_offer(posted.offer), "job_own": "yes" if own else ""}
+    if own:
+        entries[LAST_SIGNED] = json.dumps([posted.proof.at, posted.version])
+    return entries
 
 
 def _approval_entries(approval: Approval) -> dict[str, str]:
