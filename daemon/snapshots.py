@@ -41,11 +41,13 @@ MARK_DUE = "mark_due"  # in the store: 'yes' while a change is not marked
 MARKED_EVENTS = ("invitation.made", "invitation.cancelled", "member.enrolled")
 PAUSE_S = 1.0  # after a shared mark: the times of notices are whole seconds, and must rise
 RETRY_S = 10.0  # while the disk is full
+# It advises no approval, because the notice of a withdrawal may be yet to return.
 SET_BACK = (
     "another member has something that this peer signed on {day}, and that its data directory does"
     " not know. So the directory was set back, as by a snapshot, and counts as restored: tickets,"
-    " named tokens and approvals are dropped. Repeat any block, revocation or withdrawal since"
-    " then, and go on with: gossipctl job approve"
+    " named tokens and approvals are dropped, and copies of your data that you have deleted may be"
+    " back. Repeat any block, revocation, withdrawal or deletion since then. To see what each job"
+    " needs: gossipctl status"
 )
 
 

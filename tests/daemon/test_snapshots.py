@@ -66,7 +66,9 @@ async def test_a_withdrawal_holds_again_before_anything_is_sent(
         assert b.job.board.withdrawal == "withdrawn"
         assert b.id in a.progress.withdrawals
         assert not b.local.bytes_sent
-        assert len(b.saw("store.set_back")) == 1
+        (event,) = b.saw("store.set_back")
+        assert "deleted may be back" in event["reason"]
+        assert "job approve" not in event["reason"]
 
 
 async def test_a_used_ticket_is_cancelled_and_a_new_one_stays(peers):

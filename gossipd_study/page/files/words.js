@@ -60,7 +60,7 @@ const SENTENCES = {
   "peer.refused": (data) => `a model was refused: ${data.cause ?? data.reason ?? ""}`,
   "disk.full": () => "the disk is full",
   "store.damaged": (data) => data.reason,
-  "store.set_back": () => "This computer was set back to an earlier state, so invitations and approvals are dropped.",
+  "store.set_back": () => "This computer was set back to an earlier state, so invitations and approvals are dropped. Deleted copies of your data may be back.",
   "store.recovered": (data) => data.reason,
 };
 
