@@ -28,6 +28,7 @@ import trio
 
 from daemon.control import named_tokens
 from daemon.job.local_job import LocalJob
+from daemon.job.state.messages import Notice
 from daemon.job.state.topics import MARK
 from daemon.storage import audit
 from daemon.storage.stale_state import distrust_running, stale_at
@@ -40,11 +41,13 @@ MARK_DUE = "mark_due"  # in the store: 'yes' while a change is not marked
 MARKED_EVENTS = ("invitation.made", "invitation.cancelled", "member.enrolled")
 PAUSE_S = 1.0  # after a shared mark: the times of notices are whole seconds, and must rise
 RETRY_S = 10.0  # while the disk is full
+# It advises no approval, because the notice of a withdrawal may be yet to return.
 SET_BACK = (
     "another member has something that this peer signed on {day}, and that its data directory does"
     " not know. So the directory was set back, as by a snapshot, and counts as restored: tickets,"
-    " named tokens and approvals are dropped. Repeat any block, revocation or withdrawal since"
-    " then, and go on with: gossipctl job approve"
+    " named tokens and approvals are dropped, and copies of your data that you have deleted may be"
+    " back. Repeat any block, revocation, withdrawal or deletion since then. To see what each job"
+    " needs: gossipctl status"
 )
 
 
@@ -83,6 +86,12 @@ class Snapshots:
             return False
         first.notices.publish(MARK, secrets.token_hex(4), at_once=True)
         return True
+
+    def on_unknown_notice(self, notice: Notice) -> None:
+        """As `on_unknown_word`, unless another job knows the notice. Its signature does not name
+        the job, so a Byzantine member can return it in any."""
+        if all(job.notices.own_notices.is_unknown(notice) for job in self._jobs()):
+            self.on_unknown_word(notice.proof.at)
 
     def on_unknown_word(self, signed_at: int) -> None:
         """Apply the rule for restores, unless the word is older than the last restore."""

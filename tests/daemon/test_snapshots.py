@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 import trio
 
-from daemon.catalogue import Terms
+from daemon.catalogue import STORED, Terms
 from daemon.job.posting import notices
-from daemon.job.state.topics import MARK, WITHDRAWAL
+from daemon.job.state.topics import MARK, TOTALS, WITHDRAWAL
 from daemon.storage.stale_state import EPSILON_UNKNOWN
 from overlay.enrolment.messages import Denied
 from overlay.wire.codec import WireError
@@ -66,7 +66,9 @@ async def test_a_withdrawal_holds_again_before_anything_is_sent(
         assert b.job.board.withdrawal == "withdrawn"
         assert b.id in a.progress.withdrawals
         assert not b.local.bytes_sent
-        assert len(b.saw("store.set_back")) == 1
+        (event,) = b.saw("store.set_back")
+        assert "deleted may be back" in event["reason"]
+        assert "job approve" not in event["reason"]
 
 
 async def test_a_used_ticket_is_cancelled_and_a_new_one_stays(peers):
@@ -166,3 +168,25 @@ async def test_a_restart_is_no_restore_even_if_a_neighbour_has_older_words(peers
         with pytest.raises(WireError):
             b.job.notices.on_note(a.id, type(forged)(b.id, MARK.name, "", "forged", forged.proof))
         assert not b.saw("store.set_back")
+
+
+@pytest.mark.parametrize("topic", [MARK, WITHDRAWAL, TOTALS], ids=lambda topic: topic.name)
+async def test_a_notice_that_returns_in_another_job_is_no_restore(peers, small_job, topic):
+    async with peers(certified=True) as start:
+        founder = await start("founder", learner=NO_LEARNER)
+        second = await founder.catalogue.add(replace(small_job, name="second"), Terms())
+        founder.job.notices.post(topic.name, "a word")
+        second.notices.on_note("a Byzantine member", founder.job.notices.own(topic.name))
+        assert not founder.saw("store.set_back")
+
+
+async def test_a_crash_while_a_job_is_added_is_no_restore(peers, small_job):
+    async with peers(certified=True) as start:
+        founder = await start("founder", learner=NO_LEARNER)
+        member = await start("member", learner=NO_LEARNER)
+        await founder.catalogue.add(replace(small_job, name="second"), Terms())
+        await member.until(member.catalogue.shown)
+        founder.store.put({STORED: "{}"})  # the list of jobs is written last
+        founder = await restarted(start, founder, by=member, learner=NO_LEARNER)
+        await founder.until(founder.catalogue.shown)
+        assert not founder.saw("store.set_back")
