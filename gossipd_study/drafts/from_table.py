@@ -19,6 +19,7 @@ from gossipd_study.drafts.column_draft import as_toml, job_columns
 from gossipd_study.drafts.columns import drafted_columns
 from gossipd_study.drafts.design_effect import design_effect
 from gossipd_study.drafts.exchange import weights_for_table
+from gossipd_study.drafts.footers import footer_questions
 from gossipd_study.drafts.model_draft import (
     HEAD_ON_BASE,
     TABLE_NETWORK,
@@ -97,7 +98,7 @@ def draft_from_table(options: DraftOptions, notify: Notify) -> ModelDraft:
         outcome_count=1 if task.has_events else len(outcomes),  # time and status count as one
         adjustment=adjustment,
         statistics_section=statistics,
-        questions=questions,
+        questions=[*footer_questions(table), *questions],
     )
 
 

@@ -17,6 +17,7 @@ from gossipd_study.drafts.codebook import codebook_of
 from gossipd_study.drafts.column_draft import Draft
 from gossipd_study.drafts.columns import account_of, apply_own_settings
 from gossipd_study.drafts.drafting import draft
+from gossipd_study.drafts.footers import footer_questions
 from gossipd_study.drafts.measurements import read_numbers
 from gossipd_study.drafts.personal_columns import leave_out_identifiers
 from gossipd_study.drafts.report import Report
@@ -47,6 +48,7 @@ def describe(table: Table, file_name: str, own: OwnTable | None = None) -> Repor
     """Report each column's heading, the kind that a draft would give it, and its values."""
     own = own or OwnTable()
     report = Report(_title(table, file_name))
+    report.add_findings(footer_questions(table))
     # The settings of a daemon may be for another table.
     report.add_findings(
         suffixed(message, " here") for message in unknown_columns(table.columns, own)
@@ -138,6 +140,7 @@ def compare(
     `other_losses` counts data that were dropped elsewhere, such as the ends of long texts. They are
     added to `report.account`, the tally of the data that the model will not see."""
     report = Report(_title(table, file_name))
+    report.add_findings(footer_questions(table))
     own_with_matching = with_job_names(own.for_table(table.columns), columns, table.columns)
     fitted = fit(table, columns, own_with_matching, is_strict=is_strict, can_ask=is_strict)
     fitted.notes += far_shares(fitted)
