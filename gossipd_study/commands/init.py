@@ -76,7 +76,10 @@ def _init(arguments: argparse.Namespace) -> int:
     if arguments.values:
         print("every site reads the values that you have listed, also rare ones")
     _print_who_gets_weights(arguments)
-    check = f"gossipd data check {quote(str(arguments.data))} --job {quote(str(job))}"
+    check = (
+        f"gossipd data check {quote(str(arguments.data))} --job {quote(str(job))}"
+        f" --config {quote(str(config))}"  # it has the answers, such as those of --recode
+    )
     print(f"read and correct {job}, then compare: {check}\n{start}")
     return 0
 

@@ -327,7 +327,10 @@ def test_the_flags_of_the_questions_answer_them(table, tmp_path, monkeypatch):
     assert "--recode sex:Man=Male --recode sex:M=Male" in questions
 
     flags = ("--recode", "age:300=91", "--recode", "sex:M=Male", "--recode", "sex:Man=Male")
-    assert "open questions" not in gossipd("init", "answered", *init, *flags).stderr
+    answered = gossipd("init", "answered", *init, *flags)
+    assert "open questions" not in answered.stderr
+    suggested = answered.stdout.partition("then compare: ")[2].splitlines()[0]
+    assert " --config " in suggested
     own = tomllib.loads((tmp_path / "answered/gossipd.toml").read_text())
     assert own["data"]["values"] == {"age": {"91": "300"}, "sex": {"Male": ["M", "Man"]}}
 
