@@ -119,7 +119,9 @@ class Catalogue:
             touch=self._touch,
         )
         self.sent = SentLog(store, self.report)
-        self.snapshots = Snapshots(store, config.data_dir, self.jobs)
+        self.snapshots = Snapshots(
+            store, config.data_dir, self.jobs, on_token_revoked=application.on_token_revoked
+        )
         timeline = Timeline(
             self.snapshots.mark, self.snapshots.on_unknown_word, self.snapshots.on_unknown_notice
         )

@@ -17,6 +17,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import math
 import secrets
@@ -27,6 +28,7 @@ from pathlib import Path
 import trio
 
 from daemon.control import named_tokens
+from daemon.control.access import NAMED
 from daemon.job.local_job import LocalJob
 from daemon.job.state.messages import Notice
 from daemon.job.state.topics import MARK
@@ -54,11 +56,20 @@ SET_BACK = (
 class Snapshots:
     """Implements the `Timeline` of a peer's jobs. `count` says how often it was set back."""
 
-    def __init__(self, store: Store, data_dir: Path, jobs: Callable[[], list[LocalJob]]) -> None:
-        """`jobs` returns all of them, the network's first one first."""
+    def __init__(
+        self,
+        store: Store,
+        data_dir: Path,
+        jobs: Callable[[], list[LocalJob]],
+        *,
+        on_token_revoked: Callable[[str], None],
+    ) -> None:
+        """`jobs` returns all of them, the network's first one first. `on_token_revoked` is as in
+        `daemon.application`."""
         self._store = store
         self._data_dir = data_dir
         self._jobs = jobs
+        self._on_token_revoked = on_token_revoked
         self._is_mark_due = bool(store.get(MARK_DUE))
         self._unstored_at = 0.0  # the time of a restore that the store has yet to take
         self.count = 0
@@ -107,6 +118,9 @@ class Snapshots:
         self._jobs()[0].local.report("store.set_back", {"reason": reason})
 
     def _distrust_store(self) -> None:
+        with contextlib.suppress(OSError):  # a damaged file must be deleted too
+            for token in named_tokens.NamedTokens(self._data_dir).every():
+                self._on_token_revoked(NAMED + token.name)
         try:
             remove(self._data_dir / named_tokens.FILE)
             self._store.change(lambda db: distrust_running(db, self._unstored_at))

@@ -1,6 +1,7 @@
 """Peers in memory whose data directory is set back, without `gossipd restore`."""
 
 import shutil
+import time
 from dataclasses import replace
 
 import pytest
@@ -115,6 +116,19 @@ async def test_a_lost_decision_shows_even_after_a_newer_mark(peers, change):
         assert await b.call("token.list") == []
         assert not b.job.board.limits.allowed
         assert b.store.get(EPSILON_UNKNOWN)
+
+
+async def test_a_set_back_ends_the_pages_of_named_tokens(peers, monkeypatch):
+    holders = []
+    monkeypatch.setattr(
+        "gossipd_study.application.StudyApplication.on_token_revoked",
+        lambda _, holder: holders.append(holder),
+    )
+    async with peers() as start:
+        peer = await start("a")
+        await peer.call("token.issue", name="ann")
+        peer.catalogue.snapshots.on_unknown_word(int(time.time()))
+        assert holders == ["token ann"]
 
 
 async def test_a_founder_meets_its_own_later_job(peers, small_job):
