@@ -218,6 +218,16 @@ async def test_copies_are_deleted_only_when_asked_and_no_job_uses_them(peers, jo
         assert (await north.catalogue.join(second, Terms(joined=True))).board.withdrawal
 
 
+async def test_a_deletion_names_a_damaged_database_that_stays(peers, job):
+    async with peers() as start:
+        north = await start("North", job=job)
+        damaged = north.config.data_dir / "state.db.damaged-20260101-120000"
+        damaged.write_bytes(b"digests")
+        answer = await north.call("job.withdraw", delete=True)
+        assert answer["stays"][-1].endswith(f"Delete it yourself: {damaged}")
+        assert damaged.exists()
+
+
 @pytest.mark.long
 async def test_the_status_lists_a_member_outside_the_roster(peers, job):
     async with peers(certified=True) as start:

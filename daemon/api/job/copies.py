@@ -26,6 +26,7 @@ from daemon.node import Node
 from daemon.storage import record_hashes
 from daemon.storage.database import DATABASE
 from daemon.storage.kept import kept_copies
+from daemon.storage.rescue import damaged_files
 from daemon.storage.store import StoreFailed
 from gossipd.messages import Message
 from gossipd.system.files import remove, remove_tree
@@ -79,6 +80,12 @@ def find_copies(node: Node, job: LocalJob) -> Copies:
         if other is not job and not other.board.withdrawal
     ]
     stays = list(ALWAYS_STAYS)
+    # They cannot be rewritten, and the owner may still need what the rescue could not read.
+    if damaged := damaged_files(node.config.data_dir):
+        stays.append(
+            "Here: a damaged database, which may have digests from which a record can be guessed."
+            f" Delete it yourself: {', '.join(map(str, damaged))}"
+        )
     hashes = record_hashes.files_by_job(node.config.data_dir)
     users = []
     for other in others:  # whose records may be the same people's
