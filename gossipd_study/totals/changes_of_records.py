@@ -16,6 +16,11 @@ UNKNOWN = (
     " If only a few have, the other sites can read those from the difference of the totals."
 )
 SUBTRACT = "The other sites can subtract the totals, also masked ones, and so"
+# It holds for every small count of a grown table, although a sentence names only the smallest.
+SMALL_COUNT = (
+    "get this count, which can show a new patient's category. If a category is a term of a"
+    " regression, they can also get sums over three or more new patients who share it."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,20 +75,20 @@ def _described(difference: Difference, state: State, digest: str, min_records: i
     day = time.strftime("%Y-%m-%d", time.localtime(state.approved_at))
     near = difference.near
     have_few_changed = 0 < difference.records < min_records
+    has_only_grown = difference.new >= min_records and not difference.gone
+    is_growth = has_only_grown and (near is None or near.counts_new_records)
     if difference.records:
         changed = counted(difference.records, "record")
         sentences = [f"Your data differ by {changed} from those that you approved on {day}."]
     else:
         sentences = [f"Your data are those that you approved on {day}, but the totals are new."]
     if near is not None:
-        sentences.append(_what_it_shows(near))
+        sentences.append(_what_it_shows(near, is_growth=is_growth))
     elif have_few_changed:
         sentences.append(f"{SUBTRACT} read single patients' values.")
     else:
         sentences.append(f"{SUBTRACT} get the counts and sums of just these records.")
     is_solvable = near is not None and not near.column and near.records <= MAX_SOLVABLE
-    has_only_grown = difference.new >= min_records and not difference.gone
-    is_growth = has_only_grown and (near is None or near.counts_new_records)
     return Change(
         " ".join(sentences),
         records=difference.records or (near.records if near else 0),
@@ -94,7 +99,7 @@ def _described(difference: Difference, state: State, digest: str, min_records: i
     )
 
 
-def _what_it_shows(near: NearTotal) -> str:
+def _what_it_shows(near: NearTotal, *, is_growth: bool) -> str:
     new = _total(near.column, near.subset)
     earlier = _total(near.earlier_column, near.earlier_subset)
     earlier = "ones" if earlier == new else f"totals {earlier}"
@@ -102,6 +107,8 @@ def _what_it_shows(near: NearTotal) -> str:
     if near.value:
         records += f", in the count of {near.value}"
     text = f"The totals {new} differ from the earlier {earlier} by only {records}. {SUBTRACT}"
+    if is_growth:
+        return f"{text} {SMALL_COUNT}"
     columns = list(near.shows)
     if len(columns) > MAX_NAMED:
         columns[MAX_NAMED:] = [f"and {len(columns) - MAX_NAMED} more"]

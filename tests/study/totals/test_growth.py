@@ -74,6 +74,10 @@ def test_growth_has_small_counts_but_no_small_sums(tmp_path, rows, regression, i
     reply = RecordsCompared("new", tuple(differences(read(rows), [before.hashes], LIMIT)), 0)
     change = most_revealing([State(Path(), 0.0, "", "old", True)], reply, LIMIT)
     assert (change.is_small, change.is_growth) == (True, is_growth)
+    assert ("can show a new patient's category" in change.text) == is_growth
+    if is_growth:
+        assert "counts and sums" not in change.text
+        assert "single patients' values" not in change.text
 
 
 @pytest.mark.long
