@@ -4,7 +4,8 @@ Rules kept here:
 - a copy can be made while the daemon runs: the database is copied by SQLite, and checkpoints never
   change once they have their name;
 - a copy has this peer's private key, so only its owner can read the file;
-- a copy has none of the owner's records, and no hash from which one can be guessed;
+- a copy has none of the owner's records, and no hash from which one can be guessed, except for the
+  fingerprints of whole tables that releases up to 0.5.0 have stored (docs/upgrading.md);
 - a copy is unpacked into an empty directory only, and no file of it lands elsewhere. This is
   checked here, because `extractall(filter=)` exists from Python 3.11.4 on;
 - nothing is unpacked before the sizes and names of all files are checked;
