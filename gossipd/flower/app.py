@@ -4,7 +4,7 @@ Rules kept here:
 - every owner runs the ServerApp up to its rounds, because the strategy writes the client's config;
 - the server's evaluation, and its code after the rounds, run at each owner whose part of the data
   is the first. So they run at all real owners, and once in a trial on one machine, whose peers
-  would write the same files. In the laboratory, nobody would read them;
+  would write the same files. The laboratory shows no output, and skips the evaluation;
 - a failure of the server's evaluation does not end the training: a partner may lack its data;
 - gradients are corrected only on request. An app's rounds are whole epochs, and at a learning rate
   that FedAvg hardly bears, the correction then keeps the model from learning at all.

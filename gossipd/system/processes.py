@@ -125,7 +125,7 @@ def replace_process(command: Sequence[str], environment: Mapping[str, str]) -> N
 def fork() -> int:
     """Make a child of the kind TREE, if the system CAN_FORK. Returns its id, and 0 in the child."""
     if sys.platform == "win32":
-        raise NotImplementedError
+        raise OSError("Windows cannot fork")
     else:
         pid = os.fork()
         if not pid:
@@ -136,7 +136,7 @@ def fork() -> int:
 def poll_fork(pid: int) -> int | None:
     """Return the `returncode` of a `fork` once, or None while it runs."""
     if sys.platform == "win32":
-        raise NotImplementedError
+        raise OSError("Windows cannot fork")
     else:
         ended, status = os.waitpid(pid, os.WNOHANG)
         return os.waitstatus_to_exitcode(status) if ended else None

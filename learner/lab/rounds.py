@@ -340,15 +340,15 @@ class Lockstep:
         mixed = message.clone()
         for peer, (received, weights) in inboxes.items():
             good = guard(received, weights)
-            found = self._rules[peer](message[peer], good.received, good.weights, self.round)
-            mixed[peer] = found.vector
+            mixture = self._rules[peer](message[peer], good.received, good.weights, self.round)
+            mixed[peer] = mixture.vector
             if self._top_k is None:
                 continue
-            assert found.weights is not None  # see job.combinations
+            assert mixture.weights is not None  # see job.combinations
             senders = [*remaining.rows[peer], *[-1] * len(weights)]
             theirs = [self._copy_of(senders[row], received[row]) for row in good.passed]
-            pairs = zip(found.weights, theirs, strict=True)
-            mixed[peer] = self._top_k.mix(found.vector, self._copies[peer], pairs)
+            pairs = zip(mixture.weights, theirs, strict=True)
+            mixed[peer] = self._top_k.mix(mixture.vector, self._copies[peer], pairs)
         return mixed
 
     def _copy_of(self, sender: int, message: Tensor) -> Copy:

@@ -65,9 +65,9 @@ def compute(
         }  # fmt: skip
         surface = results.surface(stored.run, f"{kind} on {on}", about)
 
-        def store(found: dict[Point, Values]) -> None:
-            results.add_points(surface, found)
-            on_points(len(found))
+        def store(new_points: dict[Point, Values]) -> None:
+            results.add_points(surface, new_points)
+            on_points(len(new_points))
 
         _explore(evaluator, plane, chosen, size, results.points(surface), store)
     return read(results, surface, f"{kind} on {on}", about)

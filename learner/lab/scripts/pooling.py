@@ -4,7 +4,7 @@ That equals one model that trains on the owners' batches joined. Each owner's th
 when its script has gradients.
 
 Rules kept here:
-- the mean is of the owners that are in a turn. So a script that has ended holds nobody up;
+- the mean is of the owners that are in a turn. So no owner waits for a script that has ended;
 - if some owners are about to step while others have only finished a backward pass, those go on
   without a mean. They accumulate more batches for this step.
 """
