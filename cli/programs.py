@@ -33,7 +33,8 @@ def ask_about(folder: Path, question: Question[Answer]) -> Answer:
     learner. The code that a job brings along is confined. Raises ControlError, also if this machine
     confines it less than the daemon's, for which it was approved."""
     about = json.loads((folder / "about.json").read_text(encoding="utf-8"))
-    found, here = about.get("reach"), not_prevented()
+    found = about.get("reach")
+    here = not_prevented()
     if found and (more := [gap for gap in here if gap not in about.get("not_prevented", here)]):
         raise ControlError(
             REFUSED,

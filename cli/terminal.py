@@ -31,7 +31,9 @@ def elapsed(doing: str) -> Iterator[None]:
     if not sys.stderr.isatty():
         yield
         return
-    done, began, screen = threading.Event(), time.monotonic(), unescaped(sys.stderr)
+    done = threading.Event()
+    began = time.monotonic()
+    screen = unescaped(sys.stderr)
 
     def show() -> None:
         shown = ""

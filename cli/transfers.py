@@ -146,7 +146,8 @@ class _Body:
     """The body of a response. Its errors are ControlErrors, so an OSError is one of a file."""
 
     def __init__(self, target: Target, response: HTTPResponse) -> None:
-        self._target, self._response = target, response
+        self._target = target
+        self._response = response
 
     def read(self, size: int) -> bytes:
         """At most `size` bytes, none at the end."""

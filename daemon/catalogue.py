@@ -63,7 +63,8 @@ from overlay.wire.codec import WireError
 from overlay.wire.messages import Want
 
 # Overflow rules: further jobs are not taken. Those that were removed are known for ever.
-MAX_JOBS, MAX_KNOWN = 64, 256
+MAX_JOBS = 64
+MAX_KNOWN = 256
 STORED = "added_jobs"  # in the store: the owner's terms for each
 LEFT = "left_first_job"  # in the store: whether this peer does not take part in it
 
@@ -108,7 +109,9 @@ class Catalogue:
     ) -> None:
         """`start_learner` as in Supervisor, for the configuration of one job. `clock` gives the
         Unix time by which jobs take turns."""
-        self._overlay, self._store, self._config = overlay, store, config
+        self._overlay = overlay
+        self._store = store
+        self._config = config
         self._application = application
         self._start_learner = start_learner
         self._added: dict[str, _Added] = {}
@@ -231,10 +234,8 @@ class Catalogue:
     def _open(self, job: str, terms: Terms) -> _Added:
         """A job that does not run yet."""
         group = AddedGroup(self._overlay, job, self._participation)
-        peer, config = (
-            AddedPeer(group, self._store, self._local),
-            _config_of(self._config, job, terms),
-        )
+        peer = AddedPeer(group, self._store, self._local)
+        config = _config_of(self._config, job, terms)
         start_learner = self._start_learner(config)
         local_job = LocalJob(
             peer,

@@ -30,10 +30,12 @@ RETRY_S = 60.0  # after the disk was full
 
 def appoint(node: Node, peer: str) -> None:
     """The founder gives a member the authority's key."""
-    record, key = node.overlay.members.get(peer), node.credentials.authority_key
+    record = node.overlay.members.get(peer)
+    key = node.credentials.authority_key
     assert record is not None
     assert key is not None
-    network, notices = node.credentials.network, node.catalogue.notices
+    network = node.credentials.network
+    notices = node.catalogue.notices
     receiver = read_chain(record.chain).public_key
     sealed = seal_for(receiver, key.private_bytes_raw(), purpose=PURPOSE + network)
     given = notices.read_own(DEPUTIES) or {}
@@ -61,7 +63,8 @@ async def take_appointment(node: Node) -> None:
 
 
 def _take(node: Node) -> None:
-    credentials, me = node.credentials, node.overlay.my_id
+    credentials = node.credentials
+    me = node.overlay.my_id
     for notice, sealed_keys in node.catalogue.notices.read_signed(DEPUTIES):
         if read_chain(notice.proof.chain).role != "founder":
             continue

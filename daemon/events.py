@@ -122,7 +122,8 @@ class EventLog:
 
     def report(self, kind: str, data: dict[str, Any]) -> None:
         """Record an event and write it to the log."""
-        event, line = self.add(kind, data), _line({**data, **self._about})
+        event = self.add(kind, data)
+        line = _line({**data, **self._about})
         if kind in LASTING:
             last, at = self._logged.get(kind, ("", 0.0))
             self._logged[kind] = line, event.at

@@ -165,7 +165,8 @@ def _without_download(method: Method, job: LocalJob) -> Method:
 
     @functools.wraps(method.handler)
     async def handler(**given: Any) -> Any:
-        config, run = job.config, given.get("run") or job.run
+        config = job.config
+        run = given.get("run") or job.run
         saved = await StoredRuns(job).find(run)
         if saved is not None and saved.newest is not None and (settings := saved.job) is not None:
             evaluates = method.without_daemon is WithoutDaemon.EVALUATES
@@ -186,7 +187,8 @@ async def open_reader(config: Config, folder: Path) -> AsyncIterator[Reader]:
     credentials = Credentials(data_dir if (data_dir / "identity.pem").exists() else folder)
     store, has_own_names = _copy_store(data_dir, folder)
     if has_own_names:
-        node, data = replace(config.node, data_dir=str(folder)), config.data
+        node = replace(config.node, data_dir=str(folder))
+        data = config.data
         config = replace(config, node=node, data=replace(data, dir=str(config.datasets)))
     with closing(store):
         async with open_unwrapping_nursery() as nursery:
@@ -242,11 +244,11 @@ def _idle_node(
     peer = credentials.peer_id if signer else store.get("peer") or credentials.peer_id
     name = store.get("name") or config.display_name
     me = Record(peer, name, (), 1, config.learner.enabled and not store.get(LEFT), -1)
-    keeper, network, now = MemberKeeper(store), NoNetwork(), trio.current_time()
-    profile, network_id = (
-        PROFILES[config.overlay.profile],
-        credentials.network or store.get("network"),
-    )
+    keeper = MemberKeeper(store)
+    network = NoNetwork()
+    now = trio.current_time()
+    profile = PROFILES[config.overlay.profile]
+    network_id = credentials.network or store.get("network")
     machine = OverlayMachine(
         me, network_id=network_id, profile=profile, rng=random.Random(), now=now, signer=signer
     )

@@ -60,8 +60,11 @@ class SiteTickets:
         exclude: Callable[[Revocation], Awaitable[bool]],
     ) -> None:
         """`exclude` stores and spreads a revocation."""
-        self._credentials, self._store, self._overlay = credentials, store, overlay
-        self._catalogue, self._exclude = catalogue, exclude
+        self._credentials = credentials
+        self._store = store
+        self._overlay = overlay
+        self._catalogue = catalogue
+        self._exclude = exclude
         self._local = catalogue.first.local
         self._sites = self._local.sites
         self._tickets: dict[str, tuple[str, int]] = json.loads(store.get(STORED, "{}"))
@@ -174,7 +177,8 @@ class SiteTickets:
         mine = self._credentials
         for peer in self._sites.members_of(site):
             if peer != newcomer and mine.authority_key is not None:
-                signer, reason = mine.signer(), f"replaced as {site} by {short(newcomer)}"
+                signer = mine.signer()
+                reason = f"replaced as {site} by {short(newcomer)}"
                 revocation = signer.revocation(peer, reason, self._overlay.members.get(peer))
                 await self._exclude(seal(revocation, mine.authority_key, signer.network, chain=()))
         self._sites.add(newcomer, site)
@@ -253,7 +257,8 @@ class SiteTickets:
         return {site: at for site, (ticket, at) in self._tickets.items() if ticket in unused}
 
     def _tell(self, tickets: dict[str, int]) -> None:
-        notices, overlay = self._catalogue.notices, self._overlay
+        notices = self._catalogue.notices
+        overlay = self._overlay
         if not self._credentials.may_enrol:
             return
         sites = tickets | dict.fromkeys(sorted(self._sites.held())[-MAX_TOLD:], JOINED)
@@ -273,5 +278,6 @@ class SiteTickets:
                 else:
                     invited[site] = max(at, invited.get(site, 0))
         if invited != self._sites.invited or enrolled != self._sites.enrolled:
-            self._sites.invited, self._sites.enrolled = invited, frozenset(enrolled)
+            self._sites.invited = invited
+            self._sites.enrolled = frozenset(enrolled)
             self._local.touch()

@@ -31,7 +31,11 @@ if TYPE_CHECKING:
     from gossipd.api.calls import CallFunction, Params
     from gossipd.messages import Message
 
-REFUSED, USAGE, UNREACHABLE, NOT_ALLOWED, TIMED_OUT = 1, 2, 3, 4, 5
+REFUSED = 1
+USAGE = 2
+UNREACHABLE = 3
+NOT_ALLOWED = 4
+TIMED_OUT = 5
 LABORATORY = "GOSSIPD_LABORATORY"  # see `laboratory_folder`
 MAX_TIMEOUT_S = 1e6  # close to the largest timeout that a socket accepts
 PIECE_BYTES = 1 << 20  # of an upload; a daemon reads four of them after it has refused

@@ -33,7 +33,9 @@ class GossipHandler:
         """The arguments are those of `gossipd.attach`. MONAI's SupervisedTrainer knows its model
         and optimizer. If another engine accumulates gradients, give its optimizer's `steps`."""
         self.peer: Peer | None = None
-        self._model, self._optimizer, self._options = model, optimizer, options
+        self._model = model
+        self._optimizer = optimizer
+        self._options = options
         self._planned = 0  # the trainer's own optimizer steps; 0 if its data do not tell
         self._iterations = 0  # and its iterations, before any were added
         self._schedules: list[tuple[Schedule, bool]] = []  # and whether it counts epochs
@@ -57,7 +59,8 @@ class GossipHandler:
 
     def _on_start(self, engine: Any) -> None:
         """A trainer may run several times."""
-        self._has_begun, self._schedules = False, []
+        self._has_begun = False
+        self._schedules = []
 
     def _begin(self, engine: Any) -> None:
         """Attach, and wait for the first turn."""

@@ -55,7 +55,9 @@ class GossipCallback(Callback):
 
     def on_fit_start(self, trainer: Any, pl_module: Any) -> None:
         """A Trainer may fit several times."""
-        self._has_begun, self._ends_in_batch, self._schedules = False, False, []
+        self._has_begun = False
+        self._ends_in_batch = False
+        self._schedules = []
 
     def on_train_start(self, trainer: Any, pl_module: Any) -> None:
         """Attach, and wait for the first turn."""
@@ -191,7 +193,8 @@ def _planned_steps(trainer: Any, max_epochs: int | None, max_steps: int) -> int:
 def _stop(trainer: Any) -> None:
     """Also before `min_epochs` and `min_steps`: further steps would change the joint model."""
     trainer.should_stop = True
-    trainer.fit_loop.min_epochs, trainer.fit_loop.epoch_loop.min_steps = 0, None
+    trainer.fit_loop.min_epochs = 0
+    trainer.fit_loop.epoch_loop.min_steps = None
 
 
 def _saves_last_epoch(saver: Any) -> bool:

@@ -79,7 +79,8 @@ class Secret:
     def _renew(self) -> None:
         # The first 4 of the 16 bytes count the stream's blocks (RFC 8439, 2.3): they begin at 0,
         # because the cipher fails when they overflow, after 2**32 blocks of 64 bytes.
-        key, start = os.urandom(32), bytes(4) + os.urandom(12)
+        key = os.urandom(32)
+        start = bytes(4) + os.urandom(12)
         self._stream = Cipher(algorithms.ChaCha20(key, start), mode=None).encryptor()
         self._left = 1 << 37  # bytes, half of that
 
@@ -115,7 +116,9 @@ class RandomBatches(Sampler[list[int]]):
     """Batches in which each of `records` is with the probability `rate`."""
 
     def __init__(self, secret: Secret, records: int, rate: float) -> None:
-        self._secret, self._records, self._rate = secret, records, rate
+        self._secret = secret
+        self._records = records
+        self._rate = rate
         self.unused = UnusedBatches()
 
     def __len__(self) -> int:
@@ -144,7 +147,8 @@ def attach(
 
     if torch.distributed.is_available() and torch.distributed.is_initialized():
         raise Refused("a private script must be one process, or a record could count several times")
-    secret, loader = Secret(), DPDataLoader.from_data_loader(loader)
+    secret = Secret()
+    loader = DPDataLoader.from_data_loader(loader)
     records: Any = loader.dataset
     batches = RandomBatches(secret, len(records), 1 / len(loader))
     vars(loader)["batch_sampler"] = batches  # DataLoader has no other way to replace it
@@ -159,7 +163,8 @@ def attach(
 
     def add_secret_noise() -> None:
         # opacus adds none. Afterwards the multiplier is the true one again, for its accountants.
-        multiplier, noisy.noise_multiplier = noisy.noise_multiplier, 0.0
+        multiplier = noisy.noise_multiplier
+        noisy.noise_multiplier = 0.0
         try:
             add_opacus_noise()
         finally:
@@ -172,7 +177,8 @@ def attach(
     def on_turn(message: Message) -> None:
         if not message["noise"]:
             raise Refused(NOT_PRIVATE)
-        private.noise_multiplier, private.max_grad_norm = message["noise"], message["clip"]
+        private.noise_multiplier = message["noise"]
+        private.max_grad_norm = message["clip"]
         steps.begin_turn()
 
     private.add_noise = add_secret_noise

@@ -62,14 +62,17 @@ def _of_floats(values: NDArray[np.float64]) -> NDArray[np.float64]:
 
 
 def _of_integers(values: NDArray[Any], kind: str) -> NDArray[np.int64]:
-    flat, label = values.astype("<i8").ravel(), f"{kind} {values.shape}"
+    flat = values.astype("<i8").ravel()
+    label = f"{kind} {values.shape}"
     for at in range(0, max(1, flat.size), PIECE):
         flat[at : at + PIECE] = np.frombuffer(_ask(flat[at : at + PIECE].tobytes(), label), "<i8")
     return flat.reshape(values.shape)
 
 
 def _ask(terms: bytes, label: str) -> bytes:
-    daemon, text, said = connect(), base64.b64encode(terms).decode(), ""
+    daemon = connect()
+    text = base64.b64encode(terms).decode()
+    said = ""
     while True:
         refuse_if_preempted()
         answer = daemon.call(

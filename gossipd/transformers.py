@@ -94,7 +94,9 @@ class GossipCallback(TrainerCallback):
         peer = self.peer = attach(context["model"], in_trainer=True, **usual | self._options)
         peer.step()  # from now on, exchanges wait for the losses
         self._logged_at = self._begins_at = state.global_step
-        self._loss, self._is_due, self._schedule = 0.0, False, None
+        self._loss = 0.0
+        self._is_due = False
+        self._schedule = None
         self._is_joint = peer.is_in_job or peer.finished
         control.should_training_stop = peer.finished
         if self._is_joint:
@@ -150,13 +152,15 @@ class GossipCallback(TrainerCallback):
         if self._is_due and loss is not None:
             self._is_due = False
             mean = self._loss / max(1, state.global_step - self._begins_at)
-            self._loss, self._begins_at = 0.0, state.global_step
+            self._loss = 0.0
+            self._begins_at = state.global_step
             self._step(args, control, mean)
 
     def on_train_end(self, args: Any, state: Any, control: Any, **context: Any) -> None:
         """Another callback, such as EarlyStoppingCallback, may end the Trainer before the run."""
         if self._holds_best_back:
-            args.load_best_model_at_end, self._holds_best_back = True, False
+            args.load_best_model_at_end = True
+            self._holds_best_back = False
         if self.peer is not None and self.peer.is_in_job:
             wait_for_joint_model(self.peer)
             if self.peer.finished and args.save_strategy != "no":
@@ -176,7 +180,8 @@ class GossipCallback(TrainerCallback):
     def _hold_best_back(self, args: Any, state: Any) -> None:
         """Each owner's best checkpoint is another model, and most are from between exchanges."""
         if self._is_joint and args.load_best_model_at_end:
-            args.load_best_model_at_end, self._holds_best_back = False, True
+            args.load_best_model_at_end = False
+            self._holds_best_back = True
             best = state.best_model_checkpoint
             say(
                 "load_best_model_at_end is not applied: all owners end with the joint model"
@@ -191,7 +196,9 @@ class _RunSchedule:
     at all owners, warm-up included. One that the script has made is stretched to that length."""
 
     def __init__(self, scheduler: Any, args: Any, own_steps: int) -> None:
-        self._scheduler, self._args, self._steps = scheduler, args, own_steps
+        self._scheduler = scheduler
+        self._args = args
+        self._steps = own_steps
         self._schedule = Schedule(scheduler)
         rules = getattr(scheduler, "lr_lambdas", [None])
         self._is_described = isinstance(rules[0], partial) and all(
@@ -200,13 +207,15 @@ class _RunSchedule:
 
     def follow(self, peer: Peer) -> None:
         if self._is_described and self._steps != peer.steps:  # a run can be prolonged, too
-            rules, self._steps = self._scheduler.lr_lambdas, peer.steps
+            rules = self._scheduler.lr_lambdas
+            self._steps = peer.steps
             rules[:] = [self._described(peer.steps)] * len(rules)
         self._schedule.move_to(peer.steps_done * self._steps // peer.steps)
 
     def _described(self, steps: int) -> Any:
         """The factor of the learning rate as a function of the step."""
-        args, rate = self._args, self._scheduler.optimizer.defaults.get("lr")
+        args = self._args
+        rate = self._scheduler.optimizer.defaults.get("lr")
         made = get_scheduler(
             args.lr_scheduler_type,
             torch.optim.SGD([torch.zeros(1)], lr=rate or args.learning_rate),

@@ -55,7 +55,8 @@ def answer(question: TryGpu) -> Checked:
         raise LearnerError("model", f"PyTorch {torch.__version__} finds no GPU that works; {CHECK}")
     trials: dict[str, Callable[[torch.device], str]]
     if question.is_brief:
-        lines, trials = [], {"confined code": partial(_in_laboratory, JOBS["convolutions"])}
+        lines = []
+        trials = {"confined code": partial(_in_laboratory, JOBS["convolutions"])}
     else:
         lines = _machine(device)
         trials = {name: partial(_in_laboratory, table) for name, table in JOBS.items()}
@@ -66,7 +67,8 @@ def answer(question: TryGpu) -> Checked:
         try:
             lines.append(f"ok      {name}: {trial(device)}")
         except Exception as error:  # of any driver or kernel
-            works, frames = False, traceback.extract_tb(error.__traceback__)[-4:]
+            works = False
+            frames = traceback.extract_tb(error.__traceback__)[-4:]
             places = ", ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in frames)
             lines += f"FAILED  {name}: {type(error).__name__}: {error} ({places})".splitlines()
     return Checked(works, lines)
@@ -97,7 +99,8 @@ def _compare(on_gpu: Tensor, on_cpu: Tensor) -> str:
 
 
 def _in_laboratory(table: dict[str, Any], device: torch.device) -> str:
-    job, changes = _job(table), []
+    job = _job(table)
+    changes = []
     for where in (device, CPU):
         outcome = lab.run(job, device=str(where), snapshots=job.training.rounds)
         if outcome.error:
@@ -109,7 +112,8 @@ def _in_laboratory(table: dict[str, Any], device: torch.device) -> str:
 def _private_step(device: torch.device) -> str:
     """The clipped gradients must be the CPU's, and the noise must have its size."""
     job = _job({"model": {"name": "convnet"}, "privacy": {"mechanism": "records"}})
-    data, batch = load_job(job), torch.arange(8)
+    data = load_job(job)
+    batch = torch.arange(8)
 
     def gradients(where: torch.device, noise: float) -> Tensor:
         trainer = one_peer_on(job, data, 0, where, Secret())
@@ -126,14 +130,16 @@ def _private_step(device: torch.device) -> str:
 
 def _as_peer(algorithm: str, device: torch.device) -> str:
     """Rounds as a daemon asks for them, with their time and memory, and a restart."""
-    job, backend = _job({"model": LARGE, "algorithm": algorithm}), torch.get_device_module(device)
+    job = _job({"model": LARGE, "algorithm": algorithm})
+    backend = torch.get_device_module(device)
     if counts_memory := hasattr(backend, "max_memory_allocated"):  # Apple's does not
         gc.collect()  # the models of earlier trials
         backend.reset_peak_memory_stats(device)
         earlier_bytes = backend.memory_allocated(device)
     with tempfile.TemporaryDirectory() as folder:
         configure = partial(messages.Configure, job.to_json(), "", "", 0, folder, True, 0)
-        session, empty = Session(configure(device=str(device)), lambda working: None), bytearray()
+        session = Session(configure(device=str(device)), lambda working: None)
+        empty = bytearray()
         for number in range(1, job.training.rounds + 1):
             done, model = session.run_local(messages.RunLocal(number), empty)
             session.mix(messages.Mix(number, 0.5, (0.5,)), bytearray(model))

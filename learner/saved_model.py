@@ -57,7 +57,8 @@ def answer(question: SavedModel) -> dict[str, Any]:
         _check_preparation(job, question)
     if question.export:
         if job.trains_script:
-            meaning, module = found.meaning, _script_model(folder, found)
+            meaning = found.meaning
+            module = _script_model(folder, found)
         else:
             meaning = _meaning(job, found) or meaning_of(job, _data(job, question)) | origin(
                 job, run=folder.name, round=found.metadata.round, trained=found.metadata.trained,
@@ -110,7 +111,8 @@ def _meaning(job: Job, found: Checkpoint) -> dict[str, Any]:
 
 
 def _data(job: Job, question: SavedModel) -> Dataset:
-    own, run = OwnTable(**question.own), Path(question.folder)
+    own = OwnTable(**question.own)
+    run = Path(question.folder)
     return data.load_job(
         job, question.source, question.data_dir, own, run, bases_dir=question.bases
     )
@@ -118,7 +120,8 @@ def _data(job: Job, question: SavedModel) -> Dataset:
 
 def _model(job: Job, found: Checkpoint, meaning: dict[str, Any], bases_dir: str) -> nn.Module:
     """The module with the checkpoint's weights. Raises LearnerError."""
-    shape, outputs = tuple(meaning.get("shape", ())), meaning.get("outputs", 0)
+    shape = tuple(meaning.get("shape", ()))
+    outputs = meaning.get("outputs", 0)
     job = job.frozen_by(found.meaning.get(FREEZING, AS_RELEASED))
     model = networks.build(
         job.model, shape, outputs, job.seed, columns=job.data.columns, bases_dir=bases_dir

@@ -158,7 +158,8 @@ def declared(cls: type[Any], section: str = "") -> tuple[Declared, ...]:
 
 def table_without(settings: Any, is_left_out: Callable[[Declared, Any], bool]) -> dict[str, Any]:
     """`as_table` without some settings, and without the sections that become empty."""
-    table, cls = as_table(settings), settings.__class__
+    table = as_table(settings)
+    cls = settings.__class__
     for one in declared(cls):
         if is_left_out(one, one.value_in(settings)):
             part = table[one.section] if one.section else table
@@ -312,7 +313,8 @@ def _check_bounds(
     field: dataclasses.Field[Any], value: Any, source: str, name: str, problems: list[Problem]
 ) -> None:
     choices = field.metadata.get("choices") or ()
-    minimum, maximum = field.metadata.get("minimum"), field.metadata.get("maximum")
+    minimum = field.metadata.get("minimum")
+    maximum = field.metadata.get("maximum")
     form, is_possible = field.metadata.get("also") or ("", lambda value: False)
     for item in value if isinstance(value, tuple) else (value,):
         if len(problems) > MAX_PROBLEMS:

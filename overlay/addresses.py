@@ -24,7 +24,8 @@ ANYWHERE = ("192.0.2.1", "2001:db8::1")
 # a dial of this one fails at once, and sends no packet.
 NOWHERE = "wss://127.0.0.1:0"
 # Through another member, which passes on the connection or arranges a direct one.
-RELAYED, PUNCHED = "relay://", "punch://"
+RELAYED = "relay://"
+PUNCHED = "punch://"
 Way = Literal["direct", "punched", "relayed"]
 # RFC 1918, RFC 6598 (providers' own networks), RFC 3927 and RFC 4193, RFC 4291 (link-local).
 PRIVATE = tuple(

@@ -239,7 +239,8 @@ class Overlay:
     ) -> tuple[Offer, memoryview]:
         """Fetch a blob from a neighbour, as soon as its data link is up. If the link is lost, the
         transfer goes on over the next one. See `DataLink.fetch`. Raises FetchFailed."""
-        assembly, lost = None, None
+        assembly = None
+        lost = None
         while True:
             data = await self._data_link(peer, lost)
             try:
@@ -253,7 +254,8 @@ class Overlay:
                     interrupted=assembly,
                 )
             except Interrupted as interrupted:
-                assembly, lost = interrupted.assembly, data
+                assembly = interrupted.assembly
+                lost = data
 
     async def _data_link(self, peer: str, lost: DataLink | None) -> DataLink:
         """The data link to a neighbour, as soon as it is up. After a `lost` one, live peers dial

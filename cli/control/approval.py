@@ -34,7 +34,8 @@ if TYPE_CHECKING:
     from gossipd.api.approval import BroughtCode, SecureSums, ShownJob
     from gossipd.api.node import NodeStatus
 
-YES, LATER = ("y", "yes"), ("l", "later")
+YES = ("y", "yes")
+LATER = ("l", "later")
 DETAILS = ("d", "details")
 QUESTION = (
     f"{ASKS_JOB} y: yes; l: yes, and {LATER_VERSIONS}; n: not now. For all details: d."

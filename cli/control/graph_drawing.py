@@ -23,7 +23,9 @@ SHORT = 8
 MAX_LABELS = 60
 # With more members, the better but slower layout takes too long.
 MAX_EVEN = 150
-MINE, NEIGHBOUR, OTHER = "#e76f51", "#f4c56a", "#8ecae6"
+MINE = "#e76f51"
+NEIGHBOUR = "#f4c56a"
+OTHER = "#8ecae6"
 
 
 def dot(answer: Topology) -> str:

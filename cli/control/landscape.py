@@ -54,7 +54,8 @@ def _draw(target: Target, picture: Path, moments: int) -> dict[str, Any]:
 
 def landscape(answer: dict[str, Any]) -> str:
     """`gossipctl landscape`."""
-    drawing, names = answer["drawing"], ", ".join(answer["neighbours"])
+    drawing = answer["drawing"]
+    names = ", ".join(answer["neighbours"])
     return (
         f"{answer['file']}: this peer in {len(answer['own'])} rounds, and {names}\n"
         f"cost: {size(answer['fetched_bytes'])} from neighbours, {drawing['points']} evaluations in"

@@ -178,7 +178,8 @@ def topology(answer: Topology) -> str:
         rows.append(("", "(this peer)", number(answer["self_weight"])))
     head: tuple[str, ...] = ("MIXES IN", "NAME", "WEIGHT")
     if answer["graph"] == "overlay":  # these links have no weights
-        rows, head = [(peer, name) for peer, name, _ in rows if peer], ("LINK TO", "NAME")
+        rows = [(peer, name) for peer, name, _ in rows if peer]
+        head = ("LINK TO", "NAME")
     shown = pairs(lines)
     return shown + "\n\n" + table(head, rows) if rows else shown
 

@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 PAGE = 5000  # rounds in one answer
 BATCH = 1000  # metrics in one request to MLflow, its limit; and 100 parameters
-MAX_PARAMETERS, MAX_VALUE = 100, 6000
+MAX_PARAMETERS = 100
+MAX_VALUE = 6000
 MAX_NAME = 250  # in MLflow, of a metric, a parameter or a run
 MAX_FOLDER = 100  # characters of ASCII
 # Windows takes a file with such a name for a device, whatever its ending.
@@ -149,7 +150,8 @@ def to_mlflow(
             settings[f"job.{key}"] = settings[key]
         settings[key] = value
     samples = list(_samples(history.rounds))
-    keys, names = mlflow_names(settings), mlflow_names(name for _, name, _ in samples)
+    keys = mlflow_names(settings)
+    names = mlflow_names(name for _, name, _ in samples)
     parameters = [Param(keys[key], str(value)[:MAX_VALUE]) for key, value in settings.items()]
     metrics = [
         Metric(names[name], value, int(1000 * row["at"]), row["round"])

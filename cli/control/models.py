@@ -158,7 +158,8 @@ def _write(target: Target, arguments: Arguments) -> None:
     wanted = ({"best": True} if arguments.best else {}) | chosen_run(arguments)
     if arguments.last_complete:
         wanted["last_complete"] = True
-    patient, file = _patient(target, arguments), Path(arguments.file)
+    patient = _patient(target, arguments)
+    file = Path(arguments.file)
     if arguments.own and chosen_run(arguments):
         raise ControlError(REFUSED, "--home and --alone are for the current run; leave out RUN")
     if arguments.own and is_folder(arguments.file):

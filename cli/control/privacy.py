@@ -143,7 +143,8 @@ def epsilons(*parts: tuple[list[tuple[float, float, int]], float]) -> list[float
 
 def privacy(answer: SpentPrivacy) -> str:
     """`gossipctl privacy`."""
-    sums, meter = answer.get("sums"), answer["meter"]
+    sums = answer.get("sums")
+    meter = answer["meter"]
     is_summed = bool(sums) and (meter is None or meter.get("run") == answer["run"])
     return "\n\n".join([_meter(meter, is_summed), pairs([*_limits(answer), *secure_sums(sums)])])
 
@@ -162,8 +163,10 @@ def secure_sums(sums: SecureSums | None) -> list[tuple[str, str]]:
 def _meter(meter: MeterReading | None, is_summed: bool) -> str:
     if meter is None:
         return NOT_YET_SUMMED if is_summed else NOT_YET
-    right, error = 100 * meter["right"], 200 * meter["error"]
-    seen, others = meter["messages"], meter["others"]
+    right = 100 * meter["right"]
+    error = 200 * meter["error"]
+    seen = meter["messages"]
+    others = meter["others"]
     who = "If a neighbour"
     if is_summed:
         who = "This is measured on your update alone, which only members that collude get.\nIf one"
@@ -178,7 +181,8 @@ def _meter(meter: MeterReading | None, is_summed: bool) -> str:
 
 
 def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
-    job, owner = answer["job"], answer["owner"]
+    job = answer["job"]
+    owner = answer["owner"]
     lines: list[tuple[str, Any]] = []
     if answer["restored"]:
         lines.append(("ATTENTION", "restored from a backup: gossipctl privacy confirm --help"))

@@ -82,7 +82,8 @@ def findings(answer: Diagnosis) -> str:
 def status(answer: NodeStatus) -> str:
     """`gossipctl status`."""
     answer = with_defaults(answer, LATER)
-    train, job = answer["train"], answer["job"]
+    train = answer["train"]
+    job = answer["job"]
     # Port 0 is `overlay.addresses.NOWHERE`, whose module needs the daemon's libraries.
     listen = "nowhere" if answer["listen"].endswith(":0") else answer["listen"]
     lines = [

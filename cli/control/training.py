@@ -185,7 +185,8 @@ def _waiting(waiting: Waiting | None) -> str | None:
 def _last(train: TrainProgress) -> list[tuple[str, Any]]:
     """The last model's main figure, what the newest mixing did, and a script's own figures."""
     last = train["last"]
-    before, after = percent(train["accuracy_before"]), percent(train["accuracy_after"])
+    before = percent(train["accuracy_before"])
+    after = percent(train["accuracy_after"])
     is_mixing = train["state"] == "training" and before and after
     own = {name: v for name, v in (train["reported"] or {}).items() if name not in METRICS}
     return [
@@ -196,7 +197,8 @@ def _last(train: TrainProgress) -> list[tuple[str, Any]]:
 
 
 def _last_of_older_daemon(train: TrainProgress) -> list[tuple[str, Any]]:
-    before, after = percent(train["accuracy_before"]), percent(train["accuracy_after"])
+    before = percent(train["accuracy_before"])
+    after = percent(train["accuracy_after"])
     return [
         ("accuracy", f"{before or DASH} before mixing, {after} after" if after else None),
         ("test loss", None if after else number(train["test_loss"])),

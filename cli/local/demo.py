@@ -279,7 +279,8 @@ def _entry(newcomer: Peer, histories: dict[str, list[dict[str, Any]]]) -> dict[s
     if not events:
         raise DemoFailed("the new peer did not start from its neighbours' models")
     start = events[0]["data"]
-    before, drops = [], []
+    before = []
+    drops = []
     for rows in histories.values():
         after = {row["round"]: row["accuracy_after"] for row in rows}
         entered = _entry_round(rows, start["round"], mixed=len(histories))

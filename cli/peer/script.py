@@ -32,7 +32,9 @@ from gossipd.script.config_values import FRESH, SET
 from learner.job.settings import Job
 
 # States in which a daemon still takes part in the job, and how often they are looked at.
-MIXING, POLL_S, QUIET_POLLS = ("bootstrapping", "training", "waiting", "paused"), 0.3, 5
+MIXING = ("bootstrapping", "training", "waiting", "paused")
+POLL_S = 0.3
+QUIET_POLLS = 5
 
 
 def run_script(arguments: argparse.Namespace, job: Job | None) -> int:

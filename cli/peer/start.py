@@ -254,7 +254,8 @@ def _announcer(arguments: argparse.Namespace, start: Start) -> Any:
             print(json.dumps(facts), flush=True)
             return
         ctl = f"gossipctl --data-dir {shell.quote(str(node.config.data_dir))}"
-        me, lines = overlay.members.me, []
+        me = overlay.members.me
+        lines = []
         lines.append(f"gossipd is running: peer {overlay.my_id[:8]} ({me.name})")
         lines += [f"  remembered:       {printable(line)}" for line in start.recalled]
         if node.signer is None:

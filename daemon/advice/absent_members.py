@@ -38,7 +38,8 @@ def examine_absent(node: Node) -> Iterator[Finding]:
     absent = [(former.member, former.expires_at <= now) for former in table.former]
     absent += [(m, has_expired(table, m)) for m in table.members() if not m.is_live]
     live_names = {record.name for record in table.live()}
-    silent, expired = [], []
+    silent = []
+    expired = []
     for member, is_expired in absent:
         if member.record.name in live_names:
             continue

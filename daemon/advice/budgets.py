@@ -66,7 +66,8 @@ def _bound_of_runs(store: JobStore, runs: set[str]) -> float | None:
 
 def unlimited(job: LocalJob) -> Message | None:
     """Warn if later versions of a private job would train unasked."""
-    board, posted = job.board, job.posted
+    board = job.board
+    posted = job.posted
     if posted is None or not posted.job.privacy.active or job.config.privacy.epsilon:
         return None
     if not (board.private_data(posted.job) or posted.job.trains_script):

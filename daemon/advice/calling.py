@@ -38,7 +38,9 @@ from gossipd.messages import Message
 from gossipd.system import processes, shell
 from learner.job.reasons import APPROVAL
 
-LOOK_S, LASTS_S, LIMIT_S = 10.0, 60.0, 60.0
+LOOK_S = 10.0
+LASTS_S = 60.0
+LIMIT_S = 60.0
 APPROVE, LEFT_OUT, CUT_OFF, WORSE, CERTIFICATE = OCCASIONS
 
 
@@ -84,7 +86,8 @@ async def call_owner(node: Node) -> None:
         command = node.config.node.notify
         wanted = node.config.node.notify_about
         for occasion, finding in found.items():
-            lasts, (kind, job) = now - since[occasion] >= LASTS_S, occasion
+            lasts = now - since[occasion] >= LASTS_S
+            (kind, job) = occasion
             if command and lasts and kind in wanted and occasion not in called:
                 called.add(occasion)
                 await _call(node, command, kind, finding, job)

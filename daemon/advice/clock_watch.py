@@ -63,9 +63,11 @@ def look_at_clock(node: Node) -> ClockState:
 
 async def watch_clock(node: Node) -> None:
     """Warn once if the clock stays wrong, and again only after it was right. Runs for ever."""
-    wrong_since, warned = None, False
+    wrong_since = None
+    warned = False
     while True:
-        state, now = look_at_clock(node), trio.current_time()
+        state = look_at_clock(node)
+        now = trio.current_time()
         if state.problem:
             wrong_since = now if wrong_since is None else wrong_since
             if not warned and now - wrong_since >= SETTLED_S:
@@ -73,7 +75,8 @@ async def watch_clock(node: Node) -> None:
                 reason = f"this machine's clock is {state.problem}"
                 node.report("clock.wrong", {"ahead_s": state.ahead_s, "reason": reason})
         elif state.ahead_s is not None:
-            wrong_since, warned = None, False
+            wrong_since = None
+            warned = False
         await trio.sleep(CHECK_S)
 
 

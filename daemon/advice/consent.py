@@ -35,7 +35,8 @@ Lines = list[tuple[str, str | None]]  # labels and texts; one without a text is 
 SHORT = 8  # characters of an id
 GRADIENTS = "with it, the mean gradient of your records in that round, which tells at least as much"
 OPTIMIZER = "the settings in which your optimizer differs from the submitter's, if there are any"
-ASKS_JOB, ASKS_MEMBERS = "Train this job on your data?", "Let these members count?"
+ASKS_JOB = "Train this job on your data?"
+ASKS_MEMBERS = "Let these members count?"
 LATER_VERSIONS = "later versions with the same model, columns and privacy, even with new records"
 GROWTH = (
     "If enough records were added, you are then not asked about small counts among them. These can"
@@ -62,7 +63,8 @@ OLD_LIMITS = (
     " files or reaching your other programs; restart the daemon before you approve."
 )
 REPEAT_KEYS = {"seed", "training.start"}  # the settings that a plain repeat changes
-MAX_CHANGES, MAX_COLUMNS = 12, 30
+MAX_CHANGES = 12
+MAX_COLUMNS = 30
 BASE_RATE = (
     "your site's base rate (how frequent or high the outcome is) to all"
     " who get the model, because each site has its own intercept"
@@ -132,7 +134,8 @@ def code_to_read(brought: BroughtCode, risk: str = CODE) -> str:
     assert brought["text"] is not None
     now = brought["text"].splitlines()
     if brought["before"] is None:
-        changed, shown = "", [f"  {line}" for line in now]
+        changed = ""
+        shown = [f"  {line}" for line in now]
     else:
         before = brought["before"].splitlines()
         found = unified_diff(before, now, n=len(before) + len(now), lineterm="")
@@ -159,7 +162,8 @@ def _limits(brought: BroughtCode) -> list[str]:
 def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[str, Lines]:
     """What the owner of the data is asked to approve, by the titles of its parts."""
     job = answer["job"]
-    training, privacy = job["training"], job["privacy"]
+    training = job["training"]
+    privacy = job["privacy"]
     if training.get("round_s"):
         work = f"{training['round_s']:g} s"
     elif training["local_epochs"]:
@@ -184,7 +188,8 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
     model = "a model for tables" if job["model"]["name"] == "table" else job["model"]["name"]
     trains = f"{model}, {training['rounds']} rounds of {work}"
     if has_no_model := job.get("statistics", {}).get("only"):
-        trains, sends = "no model", "your part of the totals, to the study's sites"
+        trains = "no model"
+        sends = "your part of the totals, to the study's sites"
     unlimited = OPEN if on_page else f"{OPEN} (gossipd manual privacy)"
     if sums or has_no_model:
         unlimited = SUM_ONLY
@@ -272,7 +277,8 @@ def _columns(columns: dict[str, dict[str, Any]], most: int, unmeasured: list[str
 
 def lacking(answer: ShownJob) -> str | None:
     """The job's inputs that the owner has not measured, and what follows from that."""
-    columns, asked = answer["job"]["data"].get("columns") or {}, answer["job"].get("statistics", {})
+    columns = answer["job"]["data"].get("columns") or {}
+    asked = answer["job"].get("statistics", {})
     inputs = {
         name: column.get("kind", "number")
         for name, column in columns.items()

@@ -33,7 +33,8 @@ if TYPE_CHECKING:
 def describe(rounds: list[Rows], at: int, rule: str, me: str) -> GraphFigures:
     """The properties and weights of one graph of a period. `rounds` are the rows of all graphs of
     the period, `at` the index of the one to describe, `me` the peer whose weights are returned."""
-    graph, by = rows_graph(rounds[at]), _rule(rounds[at], rule)
+    graph = rows_graph(rounds[at])
+    by = _rule(rounds[at], rule)
     weight_of = _weight_function(graph, by)
     others = graph.predecessors if graph.is_directed() else graph.neighbors
     mine = {peer: weight_of(me, peer) for peer in others(me)} if me in graph else {}

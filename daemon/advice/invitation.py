@@ -52,7 +52,8 @@ On a machine without a browser, check your data and join with:
 
 def mail(answer: NewTicket, job: dict[str, Any] | None) -> str:
     """The text for an answer of `network.invite`, and the `job` of `job.show`."""
-    count, study = answer["uses"], (job or {}).get("study", {})
+    count = answer["uses"]
+    study = (job or {}).get("study", {})
     labels = {"title": "Study", "purpose": "Purpose", "contact": "Contact"}
     about = "".join(f"{label}: {study[key]}\n" for key, label in labels.items() if study.get(key))
     if study.get("sites"):

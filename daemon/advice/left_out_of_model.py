@@ -61,10 +61,12 @@ def _missed(job: LocalJob, record: Record) -> list[str]:
 
 def _only_inherited(job: LocalJob, record: Record) -> list[str]:
     """This site, or for the author any live one, if others have trained without it."""
-    local, trained = job.local, {part.key for part in record.sites}
+    local = job.local
+    trained = {part.key for part in record.sites}
     if not trained or unrecorded(record.gaps):
         return []
-    me, is_live = local.overlay.my_id, local.overlay.members.is_live
+    me = local.overlay.my_id
+    is_live = local.overlay.members.is_live
     return [
         "this site" if part.peer == me else local.name_of(part.peer)
         for part in record.inherited

@@ -149,10 +149,13 @@ def _heaviest(records: Mapping[str, int], me: str, smallest: int) -> Iterator[st
 
 def described(job: LocalJob) -> SecureSums | None:
     """`sums` in the answers of the control API; None unless the job has secure aggregation."""
-    posted, local = job.posted, job.local
+    posted = job.posted
+    local = job.local
     if posted is None or not posted.job.privacy.secure_aggregation:
         return None
-    approvals, facts, shown = local.approvals, local.progress.sums, job.approval_keeper.shown()
+    approvals = local.approvals
+    facts = local.progress.sums
+    shown = job.approval_keeper.shown()
     waits = bool(job.board.unapproved or posted.refused) or not job.is_trained
     counting = frozenset() if waits else approvals.current.members
     sizes = {local.name_of(peer): n for peer, n in local.sizes.claims.items() if peer in counting}
@@ -236,7 +239,8 @@ def _of_run(
 def _question(job: LocalJob, shown: frozenset[str], new: frozenset[str], smallest: int) -> str:
     """Whom an approval would let count. Ids are shown too, because anybody can take any name."""
     departed = job.approval_keeper.departed()
-    shown, new = shown - departed, new - departed
+    shown = shown - departed
+    new = new - departed
     text = f"These members will count: {_names(job, shown, with_ids=True)}."
     if new and new != shown:
         text += f" New are: {_names(job, new, with_ids=True)}."
@@ -255,7 +259,8 @@ def _can_go_on(job: LocalJob, departed: frozenset[str]) -> bool:
 
 
 def _names(job: LocalJob, peers: Iterable[str], *, with_ids: bool = False) -> str:
-    local, me = job.local, job.local.overlay.my_id
+    local = job.local
+    me = job.local.overlay.my_id
     others = sorted((local.name_of(peer), short(peer)) for peer in peers if peer != me)
     names = [f"{name} ({id})" if with_ids and name != id else name for name, id in others]
     if me in peers:
@@ -266,7 +271,8 @@ def _names(job: LocalJob, peers: Iterable[str], *, with_ids: bool = False) -> st
 def obstacles(job: LocalJob) -> Iterator[tuple[bool, Message]]:
     """Members that do not count for a job with secure aggregation: whether training waits for this
     peer's owner, and the message."""
-    posted, local = job.posted, job.local
+    posted = job.posted
+    local = job.local
     if posted is None or not posted.job.privacy.secure_aggregation:
         return
     if not job.board.unapproved and (departed := job.approval_keeper.departed()):

@@ -239,7 +239,8 @@ async def _ids(
                 ids = [names.find(word, applies_to=is_live) for word in words]
                 return frozenset({node.overlay.my_id, *ids})
             except NameRefused as error:
-                reason, candidates = str(error), error.candidates
+                reason = str(error)
+                candidates = error.candidates
             await node.catalogue.news()
     remedy = "" if candidates else "gossipctl wait can wait until all have joined"
     raise AverageFailed("invalid", reason, remedy, candidates)

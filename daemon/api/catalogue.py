@@ -129,7 +129,8 @@ def _answer(job: LocalJob) -> JobMembership:
 
 def _brief(job: LocalJob) -> ListedJob:
     """One job of the list."""
-    local, posted = job.local, job.posted
+    local = job.local
+    posted = job.posted
     assert posted is not None
     brief = posted.brief()
     author = brief["author"]

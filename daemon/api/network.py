@@ -45,7 +45,8 @@ async def revoke(
     node: Node, /, peer: PeerName, reason: Annotated[str, "for the member and all others"] = ""
 ) -> RevokedMember:
     """Exclude a member from the network."""
-    credentials, signer = node.credentials, node.signer
+    credentials = node.credentials
+    signer = node.signer
     if signer is None:
         raise refused(PLAIN)
     if not credentials.may_enrol:
@@ -153,7 +154,8 @@ async def rotate_key(node: Node, /) -> RotatedKey:
     """Change this peer's key: the daemon starts over under a new id, in the same network."""
     if node.signer is None:
         raise refused(PLAIN)
-    old, had_links = node.overlay.my_id, bool(node.overlay.links)
+    old = node.overlay.my_id
+    had_links = bool(node.overlay.links)
     try:
         new = await rotate(node)
     except (NotRenewed, OSError) as error:

@@ -66,7 +66,8 @@ async def info(node: Node, /) -> NodeInfo:
 @method("node.status", read_only=True)
 async def status(node: Node, job: LocalJob, /) -> NodeStatus:
     """How training goes, and the state of the daemon."""
-    live, posted = node.overlay.members.live(), job.posted
+    live = node.overlay.members.live()
+    posted = job.posted
     traffic = node.overlay.traffic()
     passed_on = node.overlay.passed_on()
     return {

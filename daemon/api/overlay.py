@@ -102,7 +102,8 @@ async def members(node: Node, job: LocalJob, /) -> list[ListedMember]:
 
     A member that has been absent for a day is left out, unless its certificate has expired."""
     table = node.overlay.table
-    left_out, having_key = job.left_out.members() | too_old(node, job), deputies(node)
+    left_out = job.left_out.members() | too_old(node, job)
+    having_key = deputies(node)
     versions = node.catalogue.versions.known()
     return [
         _member(
@@ -120,12 +121,11 @@ async def members(node: Node, job: LocalJob, /) -> list[ListedMember]:
 def _member(
     node: Node, job: LocalJob, member: Member, *, left_out: str, has_key: bool, version: str | None
 ) -> ListedMember:
-    overlay, record = node.overlay, member.record
+    overlay = node.overlay
+    record = member.record
     is_near = record.peer_id in overlay.links or record.peer_id == overlay.my_id
-    state, in_job = (
-        job.local.view.state(record.peer_id),
-        job.local.overlay.members.get(record.peer_id) or record,
-    )
+    state = job.local.view.state(record.peer_id)
+    in_job = job.local.overlay.members.get(record.peer_id) or record
     certificate = _certificate(record)
     return {
         "peer": record.peer_id,
@@ -180,7 +180,8 @@ async def topology(
     round: Annotated[int, "the round of the graph; 0 for the current one"] = 0,
 ) -> Topology:
     """The mixing graph as this peer computes it, with its weights and spectral properties."""
-    hood, whole = job.local.overlay.graph, node.overlay.graph
+    hood = job.local.overlay.graph
+    whole = node.overlay.graph
     which = graph or ("mixing" if hood.learners() else "overlay")
     if which not in ("mixing", "overlay"):
         message = f"{graph!r} is not a graph: use mixing or overlay"
@@ -329,7 +330,8 @@ async def _join_by_ticket(node: Node, text: str) -> JoinedNetwork:
 async def _join_as_site(node: Node, ticket: Ticket) -> JoinedNetwork:
     """A member of a network with a roster uses a ticket, which may be for a site. One that is
     refused, such as that with which the member has joined, still has addresses."""
-    credentials, warning = node.credentials, "the ticket is for no site"
+    credentials = node.credentials
+    warning = "the ticket is for no site"
     try:
         async with node.certificate_lock:
             enrolled = await enrol(

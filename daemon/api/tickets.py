@@ -80,7 +80,8 @@ async def make_ticket(
     """Make a ticket as `invite` describes. Returns it and its warnings. Raises RpcError."""
     if site is not None and node.registrar is None:
         raise refused(f"{PLAIN}; here a peer stands for a site by its name: gossipd start --name")
-    registrar, notes = _registrar(node), []
+    registrar = _registrar(node)
+    notes = []
     if site is not None and ttl_s is TTL_S:  # not given: a parsed 3600 is another object
         ttl_s = SITE_TTL_S
     wanted: Role = "issuer" if role == "issuer" else "member"

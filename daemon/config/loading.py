@@ -21,7 +21,8 @@ from learner.job.toml_files import parse_toml, read_toml
 from learner.schema import Problem, SchemaError, parse, settable, suggestion
 
 # How people write a yes or no in an environment variable.
-YES, NO = ("true", "yes", "on", "1"), ("false", "no", "off", "0")
+YES = ("true", "yes", "on", "1")
+NO = ("false", "no", "off", "0")
 # What Kubernetes sets in a pod for each Service, such as "gossipd" or "gossipd-alice": the name,
 # and the value where a mistyped setting could have that name
 # (https://kubernetes.io/docs/concepts/services-networking/service/#environment-variables).
@@ -187,7 +188,8 @@ def reloaded(old: Config, new: Config) -> tuple[Config, list[str]]:
         part, key = dotted.split(".")
         changed = dataclasses.replace(getattr(old, part), **{key: getattr(getattr(new, part), key)})
         old = dataclasses.replace(old, **{part: changed})
-    before, after = dataclasses.asdict(old), dataclasses.asdict(new)
+    before = dataclasses.asdict(old)
+    after = dataclasses.asdict(new)
     return old, [
         f"{part.name}.{key}"
         for part in settable(Config)

@@ -230,7 +230,8 @@ def _checked(method: Method, arguments: dict[str, Any]) -> dict[str, Any]:
         hint = parameters[name].annotation
         checked[name] = _with_integers(value, hint)
         if not _fits(checked[name], hint):
-            wanted, given = describe(hint), json.dumps(value)[:80]
+            wanted = describe(hint)
+            given = json.dumps(value)[:80]
             message = f"{method.name}: {name} must be {wanted}, not {given}"
             raise RpcError(Code.INVALID_PARAMS, message)
     return checked

@@ -42,7 +42,8 @@ RESERVE_BYTES = 100_000_000
 REFUSED = 422
 RESULT = "result.json"  # in the archive: the method's result
 # Temporary names end in .part, which a backup leaves out.
-FOLDER, NAME = "transfers", "transfer-{}.part"
+FOLDER = "transfers"
+NAME = "transfer-{}.part"
 # Confined code reads and writes beside its checkpoints only, so there are copies.
 COPIES = tuple(f"{job}checkpoints/*/*{NAME.format('*')}*" for job in ("", "jobs/*/"))
 
@@ -60,7 +61,8 @@ class Transfers:
     """The transfers of all listeners of a daemon."""
 
     def __init__(self, data_dir: Path) -> None:
-        self._data_dir, self._folder = data_dir, data_dir / FOLDER
+        self._data_dir = data_dir
+        self._folder = data_dir / FOLDER
         self._places = trio.Semaphore(MAX_TRANSFERS)
 
     def delete_leftovers(self) -> None:

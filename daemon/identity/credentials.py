@@ -145,14 +145,16 @@ class Credentials:
         if read_chain(chain).peer_id != key_id(key):
             raise ValueError("the certificate is for another key")
         self._save_identity(key, chain)
-        self.key, self.chain = key, chain
+        self.key = key
+        self.chain = chain
 
     def renew_own(self, site: str = "") -> None:
         """The founder issues a new certificate for itself, for `site` or the one that it has. It
         ends no earlier than the current one, because the clock may be behind."""
         left_s = self.certified.expires_at - time.time() if self.chain else 0.0
         lifetime_s = max(self._lifetime_s, left_s)
-        key, site = self.key.public_key(), site or self.site
+        key = self.key.public_key()
+        site = site or self.site
         self.renew(self.certify(key, "founder", lifetime_s=lifetime_s, site=site))
 
     def sign_again(self, revocation: Revocation) -> Revocation:
@@ -193,7 +195,8 @@ class Credentials:
         return contexts(identity, identity, self.authority)
 
     def _join(self, enrolled: Enrolled) -> None:
-        self.authority, self.chain = enrolled.authority, enrolled.chain
+        self.authority = enrolled.authority
+        self.chain = enrolled.chain
         write_secret(self._folder / "network.crt", certificates_to_pem(self.authority))
         self._save_identity(self.key, self.chain)
 

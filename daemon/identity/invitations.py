@@ -84,8 +84,11 @@ class Registrar:
         Denied."""
         self._credentials = credentials
         self._store = store
-        self._overlay, self._exclude = overlay, exclude
-        self._report, self._preview, self._sites = report, preview, sites
+        self._overlay = overlay
+        self._exclude = exclude
+        self._report = report
+        self._preview = preview
+        self._sites = sites
         self._previews = trio.CapacityLimiter(MAX_PREVIEWS)
         self._asking = trio.Lock()  # strangers can cause it
 
@@ -143,7 +146,8 @@ class Registrar:
         newcomer = key_id(key)
         if newcomer in self._overlay.members.revocations:
             raise Denied("revoked", "this peer's key was revoked: start with a new data directory")
-        invitation, sites = self._valid(secret), self._sites
+        invitation = self._valid(secret)
+        sites = self._sites
         role = invitation.role
         if sites is not None and sites.site_of(invitation.hash):
             sites.check_admission(invitation.hash, newcomer)
@@ -256,7 +260,8 @@ class Registrar:
     ) -> Chain:
         """A member with this chain gets a new certificate. With a new key, it revokes its old id
         and names the new one as its successor. Raises Denied or BadCertificate."""
-        member, new = check_chain(chain, self.authority, time.time()), key_id(key)
+        member = check_chain(chain, self.authority, time.time())
+        new = key_id(key)
         revocations = self._overlay.members.revocations
         is_known = self._overlay.table.get(member.peer_id) is not None
         out = revocations.against(member, known=is_known)

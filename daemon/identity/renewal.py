@@ -145,7 +145,8 @@ async def take_site(node: Renewing, site: str) -> None:
 async def rotate(node: Renewing) -> str:
     """Change this peer's key; its new id. The daemon starts over under it. Raises NotRenewed,
     OSError or StoreFailed."""
-    credentials, signer = node.credentials, node.signer
+    credentials = node.credentials
+    signer = node.signer
     assert signer is not None
     async with node.certificate_lock:
         key = credentials.next_key or new_key()
@@ -167,7 +168,8 @@ async def _from_an_issuer(
 ) -> Chain:
     """A certificate for this peer's key; or for another, with the `revocation` of the old id: then
     the issuer shows first what it makes, for the old id ends with its answer."""
-    reasons, credentials = [], node.credentials
+    reasons = []
+    credentials = node.credentials
     for _, address in issuers(node.overlay, credentials.certified.role):
         try:
             if revocation is None or credentials.next_key is None:

@@ -33,7 +33,8 @@ SOON_S = 5.0  # after a port is lost; others notice meanwhile that its address i
 TRIED_S = 30.0  # after this time, others have tried the address
 CLOSE_S = 3.0
 RENEW_S = 60.0
-RENEWALS, PAUSE_S = 3, 5.0
+RENEWALS = 3
+PAUSE_S = 5.0
 ASK_S = 8.0
 
 
@@ -48,8 +49,10 @@ class PortMapping:
         """`is_allowed`: the owner's setting."""
         self.mapping: Mapping | None = None
         self.problem = ""
-        self._overlay, self._is_allowed = overlay, is_allowed
-        self._wanted, self._tried = trio.Event(), trio.Event()
+        self._overlay = overlay
+        self._is_allowed = is_allowed
+        self._wanted = trio.Event()
+        self._tried = trio.Event()
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -67,7 +70,8 @@ class PortMapping:
     async def keep_open(self, port: int, announce: Callable[[], None]) -> None:
         """Open `port` while others cannot dial this peer otherwise; `announce` tells them that
         `addresses` may have changed. Runs forever."""
-        wait_s, external_port = AGAIN_S, 0
+        wait_s = AGAIN_S
+        external_port = 0
         while True:
             with trio.move_on_after(CHECK_S):
                 await self._wanted.wait()
@@ -96,7 +100,9 @@ class PortMapping:
         try:
             log.info("the router forwards a port to this peer (%s)", mapping.protocol)
             self._use(mapping, announce)
-            hidden_s, has_worked, renew_at = 0.0, False, _renewal_at(mapping)
+            hidden_s = 0.0
+            has_worked = False
+            renew_at = _renewal_at(mapping)
             while self._is_allowed():
                 await trio.sleep(CHECK_S)
                 has_worked |= self._overlay.is_hidden is False
@@ -120,7 +126,8 @@ class PortMapping:
     def _use(self, mapping: Mapping, announce: Callable[[], None]) -> None:
         if not _is_public(mapping.external_host):
             raise NotMapped(f"the router has no public address ({mapping.external_host or 'none'})")
-        self.mapping, self.problem = mapping, ""
+        self.mapping = mapping
+        self.problem = ""
         announce()
         self._tried.set()
 

@@ -176,7 +176,8 @@ def _forward(client: Any, wanted: Mapping) -> Mapping:
 def _add_port(client: Any, wanted: Mapping) -> int:
     """The external port that leads to this machine from now on. Raises what miniupnpc raises."""
     ports = [wanted.external_port, *random.sample(FREE_PORTS, OTHER_PORTS)]
-    lifetime_s, here = wanted.lifetime_s, (client.lanaddr, wanted.port, NAME, "")
+    lifetime_s = wanted.lifetime_s
+    here = (client.lanaddr, wanted.port, NAME, "")
     while True:
         try:
             client.addportmapping(ports[0], "TCP", *here, lifetime_s)

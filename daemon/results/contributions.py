@@ -30,7 +30,9 @@ def not_in_model(job: LocalJob, record: Record) -> list[str]:
     records are not in the current run's final model."""
     if record.run != job.run or not record.model_sha256 or unrecorded(record.gaps):
         return []
-    local, parts, me = job.local, record.parts, job.local.overlay.members.me
+    local = job.local
+    parts = record.parts
+    me = job.local.overlay.members.me
     others = {
         member.record.peer_id
         for member in local.overlay.members.members()
@@ -44,8 +46,11 @@ def not_in_model(job: LocalJob, record: Record) -> list[str]:
 
 def contributions(job: LocalJob, record: Record) -> Contributions:
     """A record for the control API, with what only this site knows under `own`."""
-    found, tally = record.to_json(), _tally(job, record.run)
-    is_current, progress, own = record.run == job.run, job.local.progress, tally or Tally()
+    found = record.to_json()
+    tally = _tally(job, record.run)
+    is_current = record.run == job.run
+    progress = job.local.progress
+    own = tally or Tally()
     if is_older := tally is None and (not is_current or bool(progress.position.round)):
         found["gaps"] = [GAPS[OLDER]]
     is_loaded = is_current and progress.is_ready and own.data_digest
@@ -69,7 +74,8 @@ def contributions(job: LocalJob, record: Record) -> Contributions:
 async def record_for_export(job: LocalJob, run: str) -> Record:
     """The record that goes with a run's model: an empty one if a file has replaced that, or an
     earlier release has trained it."""
-    record, tally = await job.record.of_run(run), _tally(job, run)
+    record = await job.record.of_run(run)
+    tally = _tally(job, run)
     return Record(run) if tally is None or tally.is_replaced else record
 
 

@@ -65,7 +65,8 @@ async def keep_record(job: LocalJob, application: Application) -> None:
     await job.local.store.in_thread(_versions)  # reads many files, and is remembered
     with job.local.events.subscribe() as events:
         async for event in events:
-            progress, now = job.local.progress, trio.current_time()
+            progress = job.local.progress
+            now = trio.current_time()
             is_due = event.kind.startswith("train.") and now - looked_at >= LOOK_S
             is_result = event.kind == "site.results"
             if not progress.run or not (is_due or is_result or event.kind in TOLD):
@@ -74,7 +75,8 @@ async def keep_record(job: LocalJob, application: Application) -> None:
                 run = progress.run
                 # No await, so that no other run begins before the event is noted.
                 record = read_record(job.local.store, run)
-            before, looked_at = json.dumps(record), now
+            before = json.dumps(record)
+            looked_at = now
             _note_myself(record, job)
             _note_members(record, job)
             sites, total = application.site_figures(job)
@@ -148,8 +150,10 @@ def _versions() -> dict[str, str]:
 
 def _note_members(record: RunHistory, job: LocalJob) -> None:
     """Neighbours that trained this run, and members that told why they do not."""
-    local, members = job.local, record["members"]
-    run, left_out = local.progress.run, job.left_out.members()
+    local = job.local
+    members = record["members"]
+    run = local.progress.run
+    left_out = job.left_out.members()
     states = {peer: state for peer, state in local.view.states().items() if state.run == run}
     for peer in (states | left_out).keys() - {job.local.overlay.my_id}:
         if peer not in members and len(members) >= MAX_MEMBERS:

@@ -40,7 +40,8 @@ class StoredRuns:
     """Those of one job."""
 
     def __init__(self, job: LocalJob) -> None:
-        self._job, self._store = job, job.local.store
+        self._job = job
+        self._store = job.local.store
 
     async def all(self) -> list[SavedRun]:
         """The runs with checkpoints, the last saved first."""
@@ -104,7 +105,8 @@ class StoredRuns:
 
     async def evaluate(self, saved: SavedRun) -> ModelEvaluation:
         """Evaluate a run's model on this peer's held-out data. Raises RpcError."""
-        board, job = self._job.board, self._job_of(saved)
+        board = self._job.board
+        job = self._job_of(saved)
         code = [name for name in job.local_names(own_data=True) if is_code_reference(name)]
         # A client that may only read must not start code that the owner has taken back.
         if saved.run != board.own_run and (names := board.limits.not_allowed(code)):
@@ -117,8 +119,10 @@ class StoredRuns:
                 f"run {saved.run} brings code, which this peer's owner refuses; if you trust it,"
                 ' set learner.code = "ask"'
             )
-        found, store = await self._ask(saved), self._job.local.store
-        fingerprint, tally = found.pop("fingerprint"), read_tally(store, saved.run)
+        found = await self._ask(saved)
+        store = self._job.local.store
+        fingerprint = found.pop("fingerprint")
+        tally = read_tally(store, saved.run)
         if tally is not None and tally.data_digest:
             found["has_same_data"] = data_digest(store, fingerprint) == tally.data_digest
         return cast("ModelEvaluation", found)
@@ -134,7 +138,8 @@ class StoredRuns:
 
     async def _ask(self, saved: SavedRun, export: str = "") -> dict[str, Any]:
         _readable(saved)
-        config, job = self._job.config, self._job_of(saved)
+        config = self._job.config
+        job = self._job_of(saved)
         board = self._job.board
         refusal = unconfined_refusal(board.limits.code, board.limits.file)
         if saved.run != board.own_run and job.brings_code and refusal:

@@ -29,7 +29,8 @@ from gossipd.system.users import user_name
 
 log = logging.getLogger("gossipd")
 
-FILE, HEAD = "audit.jsonl", "audit.head"
+FILE = "audit.jsonl"
+HEAD = "audit.head"
 NO_HEAD = "head_was_missing"  # in the details of the next entry
 VERSION = 1
 KEYS = {"version", "number", "time", "who", "action", "job", "details", "previous", "hash"}
@@ -55,7 +56,8 @@ def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str
         if lines and (last := _entry(lines[-1])) and last["number"] > number:
             if not number:
                 details = {**details, NO_HEAD: True}
-            number, previous = last["number"], last["hash"]
+            number = last["number"]
+            previous = last["hash"]
         entry = {
             "version": VERSION,
             "number": number + 1,
@@ -113,9 +115,11 @@ def read(data_dir: Path) -> tuple[list[Entry], list[str]]:
     """All entries, and what is wrong with them. Raises OSError."""
     try:
         with (data_dir / FILE).open("rb") as file, locked(file.fileno(), shared=True):
-            lines, head = file.read().split(b"\n")[:-1], _head(data_dir)
+            lines = file.read().split(b"\n")[:-1]
+            head = _head(data_dir)
     except FileNotFoundError:
-        lines, head = [], _head(data_dir)
+        lines = []
+        head = _head(data_dir)
     entries: list[Entry] = []
     problems = []
     for at, line in enumerate(lines, 1):

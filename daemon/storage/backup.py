@@ -162,7 +162,8 @@ def _unpack_database(tar: tarfile.TarFile, member: tarfile.TarInfo, path: Path) 
 
 def _check_sizes(tar: tarfile.TarFile, file: Path, data_dir: Path) -> None:
     """Each file's size is known before its contents are read. Raises BackupFailed."""
-    size, free = file.stat().st_size, shutil.disk_usage(data_dir).free
+    size = file.stat().st_size
+    free = shutil.disk_usage(data_dir).free
     needed = counted = 0
     for member in tar:
         needed += max(member.size, 0)

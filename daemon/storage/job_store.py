@@ -39,13 +39,19 @@ class PrefixedStore:
 
     def __init__(self, store: Store, job: str, common: Container[str]) -> None:
         """`common`: the keys whose values are the owner's, whatever is trained."""
-        self._store, self._prefix, self._common = store, f"job {job} ", common
+        self._store = store
+        self._prefix = f"job {job} "
+        self._common = common
         self._job = job
-        self.in_thread, self.runs = store.in_thread, store.runs
-        self.add_rounds, self.rounds = store.add_rounds, store.rounds
-        self.overview, self.sent_in_run = store.overview, store.sent_in_run
+        self.in_thread = store.in_thread
+        self.runs = store.runs
+        self.add_rounds = store.add_rounds
+        self.rounds = store.rounds
+        self.overview = store.overview
+        self.sent_in_run = store.sent_in_run
         self.first_and_last_round = store.first_and_last_round
-        self.add_private_steps, self.private_steps = store.add_private_steps, store.private_steps
+        self.add_private_steps = store.add_private_steps
+        self.private_steps = store.private_steps
 
     def _named(self, key: str) -> str:
         is_common = key in self._common or key.startswith("record ")  # which are by run

@@ -82,7 +82,8 @@ def keep(data_dir: Path, version: int) -> Copy:
 def go_back(data_dir: Path) -> WentBack | None:
     """Use the newest copy of an earlier version, while no daemon runs. None if there is none.
     Raises OSError or sqlite3.Error."""
-    database, chosen = data_dir / DATABASE, data_dir / f"{DATABASE}.chosen"
+    database = data_dir / DATABASE
+    chosen = data_dir / f"{DATABASE}.chosen"
     version = data_version(database)
     if not chosen.exists():
         older = [copy for copy in kept_copies(data_dir) if copy.version < version]

@@ -86,7 +86,8 @@ def _open_to_read(data_dir: Path) -> int | None:
 def _after_readers(stack: ExitStack, descriptor: int, data_dir: Path) -> None:
     """Take the exclusive lock. Raises BlockingIOError if a daemon has it, and AlreadyRunning if
     readers take too long."""
-    until, has_told = time.monotonic() + READERS_S, False
+    until = time.monotonic() + READERS_S
+    has_told = False
     while True:
         with suppress(BlockingIOError):
             stack.enter_context(locks.locked(descriptor, wait=False))

@@ -83,7 +83,8 @@ class MemberKeeper:
     ) -> None:
         """Store revocations (before others hear of them), and delete those with the keys `ended`.
         Raises StoreFailed."""
-        told, ended = {_key(r): r for r in revocations}, list(ended)
+        told = {_key(r): r for r in revocations}
+        ended = list(ended)
         rows = [(key, CONTROL.encode(Revoked((r,)))) for key, r in told.items()]
         await self._store.in_thread(self._store.put_revocations, rows, ended)
         self._revoked = {k: r for k, r in self._revoked.items() if k not in ended} | told
@@ -103,7 +104,8 @@ class MemberKeeper:
     def former(self) -> list[Absent]:
         """The stored former members, and the members that `remembered` has left out because their
         certificates are not valid now."""
-        former, now = [], time.time()
+        former = []
+        now = time.time()
         for row in self._store.former_members():
             try:
                 absent_s = max(0.0, now - row.pop("absent_since"))
@@ -115,7 +117,8 @@ class MemberKeeper:
                 log.warning("a former member cannot be read: %s", error)
         self._saved_former = {member.record.peer_id: member for member, _ in former}
         for waiting in self._waiting.values():
-            record, state = waiting.member.record, waiting.member.state
+            record = waiting.member.record
+            state = waiting.member.state
             if state is not State.REVOKED:
                 state = State.LEFT if state is State.LEFT else State.DEAD
                 former.append(Absent(Member(record, state), FORGET_S))

@@ -55,7 +55,8 @@ HASH_LENGTH = 64  # SHA-256 of a ticket's secret, as text
 KEY_LENGTH = 40  # keys of the table `meta` are shorter
 # SQLITE_CORRUPT and SQLITE_NOTADB; and what a dying disk causes: SQLITE_IOERR with the reasons
 # READ, SHORT_READ and CORRUPTFS.
-DAMAGED, UNREADABLE = (11, 26), (266, 522, 8458)
+DAMAGED = (11, 26)
+UNREADABLE = (266, 522, 8458)
 FULL = 13
 _UNSOUND = re.compile("[\0-\x08\x0b\x0c\x0e-\x1f\ufffd]")
 # The storage classes of a column by its declared type. SQLite stores a whole REAL as an integer.
@@ -225,7 +226,8 @@ def _is_row_of(name: str, kinds: list[str], row: list[Value]) -> bool:
         return False
     if not all(isinstance(v, _CLASSES[kind]) for v, kind in zip(row, kinds, strict=True)):
         return False
-    first, second = str(row[0]), str(row[1])
+    first = str(row[0])
+    second = str(row[1])
     match name:
         case "members":
             return is_id(first) and second.startswith("{")
@@ -279,7 +281,8 @@ def _cell(pages: _Pages, page: bytes, at: int) -> tuple[int, list[Value]]:
     if size > MAX_ROW_BYTES:
         raise ValueError("damaged")
     # How much of a long row is in the leaf itself; the rest is in a chain of overflow pages.
-    most, least = pages.size - 35, (pages.size - 12) * 32 // 255 - 23
+    most = pages.size - 35
+    least = (pages.size - 12) * 32 // 255 - 23
     here = least + (size - least) % (pages.size - 4)
     here = size if size <= most else here if here <= most else least
     payload = bytearray(page[at : at + here])
@@ -295,7 +298,8 @@ def _cell(pages: _Pages, page: bytes, at: int) -> tuple[int, list[Value]]:
 
 def _record(payload: bytes) -> list[Value]:
     end, at = _varint(payload, 0)
-    body, row = end, []
+    body = end
+    row = []
     while at < end:
         kind, at = _varint(payload, at)
         value, body = _value(payload, body, kind)

@@ -35,7 +35,8 @@ class RoundLog:
         self._report = report
         self._waiting: list[Round] = []  # including those that are being written
         self._writing = trio.Lock()
-        self._added, self._pause = trio.lowlevel.ParkingLot(), trio.CancelScope()
+        self._added = trio.lowlevel.ParkingLot()
+        self._pause = trio.CancelScope()
         self._is_losing = False
 
     def add(self, run: str, number: int, data: dict[str, Any]) -> None:

@@ -32,7 +32,8 @@ class SentLog:
     """Collects what neighbours are given, and writes it to the store."""
 
     def __init__(self, store: Store, report: Callable[[str, dict[str, Any]], None]) -> None:
-        self._store, self._report = store, report
+        self._store = store
+        self._report = report
         self._waiting: dict[tuple[int, str, str, str], Sent] = {}
         self._writing = trio.Lock()
 
@@ -57,7 +58,8 @@ class SentLog:
         async with self._writing:  # so that a reader also finds what is being written
             if not self._waiting:
                 return
-            entries, self._waiting = self._waiting, {}
+            entries = self._waiting
+            self._waiting = {}
             try:
                 await self._store.in_thread(self._store.add_sent, entries.values())
             except StoreFailed:

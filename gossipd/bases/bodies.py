@@ -126,7 +126,8 @@ def quietly(library: str) -> Iterator[None]:
             yield
             return
         logging = module.utils.logging
-        level, has_bars = logging.get_verbosity(), logging.is_progress_bar_enabled()
+        level = logging.get_verbosity()
+        has_bars = logging.is_progress_bar_enabled()
         logging.set_verbosity_error()
         logging.disable_progress_bar()
         try:

@@ -16,7 +16,8 @@ from typing import Any
 
 from gossipd.bases.pin import FILE_NAME, PICTURES, PROCESSOR, TEXTS, BaseError
 
-WEIGHTS, INDEX = "model.safetensors", "model.safetensors.index.json"
+WEIGHTS = "model.safetensors"
+INDEX = "model.safetensors.index.json"
 PICKLES = (".bin", ".pt", ".pth", ".ckpt", ".pkl")
 VOCABULARIES = ("vocab.txt", "vocab.json", "merges.txt")
 TEXT_SETTINGS = ("config.json", "tokenizer_config.json", "preprocessor_config.json", PROCESSOR)
@@ -153,7 +154,8 @@ def _image_processor(folder: Path, names: Collection[str]) -> str:
 
 def _kind(folder: Path, config: dict[str, Any], names: Collection[str]) -> str:
     """What a model of transformers reads, if it is an encoder."""
-    family, made_as = config.get("model_type"), str(config.get("architectures"))
+    family = config.get("model_type")
+    made_as = str(config.get("architectures"))
     if not isinstance(family, str):
         raise BaseError(f"it is no model of timm or transformers; take one {EXAMPLES}")
     processor = settings(folder, "preprocessor_config.json")

@@ -21,7 +21,8 @@ from gossipd.inputs.preparation import TEXT_TOKENS, WHOLE
 from gossipd.printable import printable
 
 # On a CPU, larger batches are not faster, and need more memory.
-PICTURES_AT_ONCE, TOKENS_AT_ONCE = 8, 2048
+PICTURES_AT_ONCE = 8
+TOKENS_AT_ONCE = 2048
 TEXTS_SORTED_AT_ONCE = 1024
 
 
@@ -55,7 +56,10 @@ class Encoder:
     ) -> None:
         from PIL import Image
 
-        self.folder, self.kind, self.body, self._prepare = folder, kind, body.eval(), prepare
+        self.folder = folder
+        self.kind = kind
+        self.body = body.eval()
+        self._prepare = prepare
         self.is_whole = False
         example = Image.new("RGB", (64, 48), "grey") if kind == PICTURES else "an example"
         with torch.no_grad():
@@ -150,7 +154,8 @@ class Encoder:
     def _of_texts(self, tokens: Tensor) -> Tensor:
         """Texts of similar length share a batch, which then has little padding."""
         lengths, order = (tokens != text_bodies.PADDING).sum(1).sort(descending=True, stable=True)
-        features, done = torch.empty(len(tokens), self.width), 0
+        features = torch.empty(len(tokens), self.width)
+        done = 0
         while done < len(tokens):
             longest = max(1, int(lengths[done]))
             rows = order[done : done + max(1, TOKENS_AT_ONCE // longest)]

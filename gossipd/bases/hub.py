@@ -98,7 +98,8 @@ def download(name: str, revision: str, file: str, *, say: Tell = None) -> Path:
 
 def _with_retries(ask: Callable[[], Answer], name: str, say: Tell) -> Answer:
     """Ask again while the hub is busy. Raises Unreachable, BaseError."""
-    waits_s, left_s = [*WAITS_S], PATIENCE_S
+    waits_s = [*WAITS_S]
+    left_s = PATIENCE_S
     while True:
         try:
             return ask()

@@ -35,8 +35,10 @@ class Views:
 
 def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Views]:
     """Built from the architecture's name, because timm's own loader also takes pickles."""
-    timm, config = imported("timm"), settings(folder, "config.json")
-    name, told = str(config["architecture"]), config.get("pretrained_cfg", config)
+    timm = imported("timm")
+    config = settings(folder, "config.json")
+    name = str(config["architecture"])
+    told = config.get("pretrained_cfg", config)
     if ":" in name or not timm.is_model(name):
         raise BaseError(f"timm {timm.__version__} has no {name!r:.80}; run pip install -U timm")
     look = {key: told[key] for key in LOOK if key in told}
@@ -65,7 +67,8 @@ def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Views]:
     network.load_state_dict(fitting, strict=False)
 
     look = timm.data.resolve_model_data_config(network)
-    transform, mode = timm.data.create_transform(**look), _mode(look["input_size"][0])
+    transform = timm.data.create_transform(**look)
+    mode = _mode(look["input_size"][0])
     resize = timm.data.create_transform(**look | {"crop_pct": 1.0, "crop_mode": "squash"})
     return Body(network), Views(
         published=lambda picture: transform(_bounded(picture).convert(mode)),
@@ -130,5 +133,6 @@ def _bounded(picture: Image) -> Image:
     width, height = (min(side, MAX_ASPECT * min(picture.size)) for side in picture.size)
     if (width, height) == picture.size:
         return picture
-    left, top = (picture.width - width) // 2, (picture.height - height) // 2
+    left = (picture.width - width) // 2
+    top = (picture.height - height) // 2
     return picture.crop((left, top, left + width, top + height))

@@ -17,7 +17,8 @@ from dataclasses import dataclass
 from pathlib import PurePath
 from typing import Any
 
-PICTURES, TEXTS = "pictures", "texts"
+PICTURES = "pictures"
+TEXTS = "texts"
 LIBRARIES = ("timm", "transformers")
 FILE_NAME = re.compile(
     r"model(-\d{5}-of-\d{5})?\.safetensors|model\.safetensors\.index\.json"

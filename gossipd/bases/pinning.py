@@ -32,7 +32,8 @@ from gossipd.messages import Message, Remedy
 from gossipd.printable import printable
 
 # The E5 models were trained with a prefix, and their authors ask for this one to get features.
-E5, E5_PREFIX = re.compile(r"(^|[/_-])e5-(small|base|large)(?!.*instruct)", re.I), "query: "
+E5 = re.compile(r"(^|[/_-])e5-(small|base|large)(?!.*instruct)", re.I)
+E5_PREFIX = "query: "
 
 
 def pin(written: str, *, bases_dir: Path | None = None, say: Say | None = None) -> Base:
@@ -43,7 +44,8 @@ def pin(written: str, *, bases_dir: Path | None = None, say: Say | None = None) 
 
     try:
         if is_folder(written):
-            folder, listed = Path(os.path.expanduser(written)), None
+            folder = Path(os.path.expanduser(written))
+            listed = None
         else:
             folder, listed = _from_hub(written, say)
         base = described(folder, width=1, licence=listed.licence if listed else "")
@@ -61,7 +63,8 @@ def pin(written: str, *, bases_dir: Path | None = None, say: Say | None = None) 
 
 def described(folder: Path, *, width: int, licence: str = "") -> Base:
     """The pin of the files in a folder, without running them. Raises BaseError, OSError."""
-    contents, path = contents_of(folder), Path(os.path.abspath(folder)).as_posix()
+    contents = contents_of(folder)
+    path = Path(os.path.abspath(folder)).as_posix()
     name = name_of(path)
     cached = SNAPSHOT.fullmatch(path)
     card = folder / "README.md"
@@ -71,7 +74,9 @@ def described(folder: Path, *, width: int, licence: str = "") -> Base:
     # Without the hub, only the questions of the gate in the model card show that there is one.
     gated = bool(re.search("^extra_gated_", _head(card_text), re.MULTILINE))
     if (earlier := pin_in(folder)) and not wrong_files(folder, earlier):
-        licence, prefix, gated = earlier.licence, earlier.prefix, earlier.gated
+        licence = earlier.licence
+        prefix = earlier.prefix
+        gated = earlier.gated
     base = Base(
         name=name,
         kind=contents.kind,

@@ -171,7 +171,8 @@ def _downloaded(
                 one: hub.download(base.name, base.revision, one.name, say=say) for one in lacking
             }
         except BaseError as error:
-            reason, cause = f"cannot be downloaded ({error})", error
+            reason = f"cannot be downloaded ({error})"
+            cause = error
     others = [
         f"{source / one.name} is not the pinned file. "
         for source in sources

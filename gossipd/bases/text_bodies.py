@@ -44,7 +44,10 @@ class Tokenizer:
     """From texts to the numbers of at most `limit` tokens, see `Encoder.prepare`."""
 
     def __init__(self, split: Any, *, limit: int, prefix: str, lowers: bool) -> None:
-        self._split, self.limit, self._prefix, self._lowers = split, limit, prefix, lowers
+        self._split = split
+        self.limit = limit
+        self._prefix = prefix
+        self._lowers = lowers
 
     def __call__(self, texts: Sequence[str], length: int | None = None) -> Tensor:
         return padded(self._tokens(texts, min(length or self.limit, self.limit)), length)
@@ -90,7 +93,9 @@ class TextBody(Body):
 
     def __init__(self, network: Any, poolings: Sequence[str], after: nn.Sequential) -> None:
         super().__init__(network)
-        self.poolings, self.after, self.trims = poolings, after, True
+        self.poolings = poolings
+        self.after = after
+        self.trims = True
         self._filler = getattr(network.config, "pad_token_id", None) or 0
 
     def pooled(self, x: Tensor) -> Tensor:
@@ -145,10 +150,12 @@ def of_transformers(folder: Path, prefix: str) -> tuple[Body, Tokenizer]:
 
 def _steps(folder: Path) -> tuple[list[str], nn.Sequential]:
     """How the tokens are pooled, and the layers after that."""
-    poolings, after = ["mean"], nn.Sequential()
+    poolings = ["mean"]
+    after = nn.Sequential()
     steps = settings(folder, "modules.json", list)
     for step in steps:
-        kind, path = str(step["type"]).rpartition(".")[2], step.get("path", "")
+        kind = str(step["type"]).rpartition(".")[2]
+        path = step.get("path", "")
         is_known = str(step["type"]).startswith("sentence_transformers.")
         if is_known and (kind, path) == ("Transformer", ""):
             continue

@@ -30,12 +30,15 @@ class Tuned(nn.Module):
 
     def __init__(self, body: Body, head: nn.Module, texts: Sequence[int]) -> None:
         super().__init__()
-        self.body, self.head, self._texts = body, head, texts
+        self.body = body
+        self.head = head
+        self._texts = texts
 
     def forward(self, x: Tensor) -> Any:
         if not self._texts:
             return self.head(self._run(x))
-        parts, done = [], 0
+        parts = []
+        done = 0
         for start in self._texts:
             parts += [x[:, done:start], self._features(x[:, start : start + TOKENS])]
             done = start + TOKENS
@@ -88,7 +91,9 @@ def maker(
 
 def _starts(columns: rules.Columns) -> list[int]:
     """Where each text begins in a row."""
-    wide, found, place = rules.with_features(columns, TOKENS), [], 0
+    wide = rules.with_features(columns, TOKENS)
+    found = []
+    place = 0
     for name in rules.read_columns(wide):
         if name in rules.text_columns(columns):
             found.append(place)

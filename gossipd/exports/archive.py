@@ -25,10 +25,13 @@ from gossipd.system.names import is_name
 if TYPE_CHECKING:
     import torch
 
-RECIPE, FILES, TENSORS = "recipe.json", "files/", "tensors/"
+RECIPE = "recipe.json"
+FILES = "files/"
+TENSORS = "tensors/"
 RESERVED = "result.json"  # the daemon sends it beside the files
 # The largest tokenizers have about 35 MB.
-MAX_FILES, MAX_BYTES = 64, 256 << 20
+MAX_FILES = 64
+MAX_BYTES = 256 << 20
 
 
 @dataclass(frozen=True)

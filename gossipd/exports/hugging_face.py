@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     import torch
 
 State = dict[str, "torch.Tensor"]
-MODEL, ADAPTER = "model.safetensors", "adapter_model.safetensors"
+MODEL = "model.safetensors"
+ADAPTER = "adapter_model.safetensors"
 IN_PEFT = "base_model.model."  # before the names of a model's own tensors
 
 

@@ -37,7 +37,8 @@ class ModelWithBase(Model):
         self, facts: Mapping[str, Any], tensors: dict[str, Tensor], search: Search
     ) -> None:
         super().__init__(facts, tensors)
-        self.base, self._search = search.base, search
+        self.base = search.base
+        self._search = search
         self._is_frozen = facts.get("model", {}).get("trained", "head") == "head"
 
     @functools.cached_property
@@ -87,7 +88,8 @@ class ModelWithBase(Model):
         return x
 
     def picture_inputs(self, files: Sequence[Any]) -> tuple[Tensor, dict[int, PictureDamaged]]:
-        damaged, look = {}, self.facts.get("images", {})
+        damaged = {}
+        look = self.facts.get("images", {})
         pictures = each_seen(
             files,
             threads=torch.get_num_threads(),
@@ -110,7 +112,8 @@ class ModelWithBase(Model):
         return is_list or (is_frame(given) and bool(self.facts.get("columns")))
 
     def _rows(self, columns: rules.Columns, given: Any) -> list[Mapping[str, Any]]:
-        read, rows = rules.read_columns(columns), list[Mapping[str, Any]]()
+        read = rules.read_columns(columns)
+        rows = list[Mapping[str, Any]]()
         for one in given if self._is_table(given) and not is_frame(given) else [given]:
             is_text = isinstance(one, str | Path) and len(read) == 1
             rows += [{read[0]: one}] if is_text else super()._rows(columns, one)

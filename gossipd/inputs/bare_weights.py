@@ -77,7 +77,8 @@ def _built_in(tensors: Mapping[str, Tensor]) -> dict[str, Any]:
     }:
         return {}
     shapes = [tuple(tensors[f"{place}.weight"].shape) for place in places]
-    ranks, gaps = [len(shape) for shape in shapes], {b - a for a, b in itertools.pairwise(places)}
+    ranks = [len(shape) for shape in shapes]
+    gaps = {b - a for a, b in itertools.pairwise(places)}
     if not all(math.prod(shape) for shape in shapes):
         return {}
     # Dropout does nothing in a trained model, but it shifts the numbers of the later layers.

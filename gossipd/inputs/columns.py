@@ -61,7 +61,8 @@ NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?")
 ISO_DATE = re.compile(r"(\d{4}-\d\d-\d\d)([ T].*)?")
 COMPACT_DATE = re.compile(r"((?:19|20)\d{6})(\.0*)?")  # 20240321
 # Days as spreadsheets count them, perhaps with a time of day; and their 1 January 2000.
-SERIAL, SERIAL_ORIGIN = re.compile(r"([1-7]\d{4})(\.\d*)?"), 36526
+SERIAL = re.compile(r"([1-7]\d{4})(\.\d*)?")
+SERIAL_ORIGIN = 36526
 SAS_DATE = re.compile(r"(\d\d?)([a-z]{3})(\d{4})([: ]\d.*)?")  # 12nov2023
 MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 EXACT_DIGITS = 15  # of a float
@@ -146,7 +147,8 @@ def matched(wanted: Iterable[str], found: Iterable[str]) -> dict[str, str]:
     """Which of the names `found` is which of those `wanted`: equal ones first, then those that are
     equal but for capitals and separators, then also without their brackets. A name that fits two is
     left out, and "Death (5 years)" is not "Death (30 days)"."""
-    wanted, found = list(wanted), dict.fromkeys(found)
+    wanted = list(wanted)
+    found = dict.fromkeys(found)
     pairs = {name: name for name in wanted if name in found}
     for simple in (one_line, _letters, plain):
         used = set(pairs.values())
@@ -239,7 +241,8 @@ def features_in(columns: Columns, inputs: int) -> int:
 
 def continuous(columns: Columns) -> list[int]:
     """The positions of the inputs that are numbers or dates with more than two values."""
-    found, position = [], 0
+    found = []
+    position = 0
     for name in read_columns(columns):
         column = columns[name]
         if column.get("kind", "number") in SCALED and len(column.get("levels", ())) not in (1, 2):
@@ -299,7 +302,8 @@ def doubts(columns: Columns, row: Mapping[str, Any], source: str = "the job") ->
     quote no cell, because they end up in logs. Raises ValueError as `row_inputs` does."""
     pairs = matched(columns, row)
     for name in read_columns(columns):
-        column, cell = columns[name], row.get(pairs.get(name, ""))
+        column = columns[name]
+        cell = row.get(pairs.get(name, ""))
         text = _cell_text(cell, columns[name])
         seen = _cell_inputs(name, column, text)
         if column.get("kind") == "category":
@@ -326,7 +330,8 @@ def usual_numbers(column: Mapping[str, Any]) -> str:
     """Describe a column's numbers in training: '60 ± 20 years', or 'usual 5 mg' if skewed."""
     if around := column.get("log_around"):
         return f"usual {around:g} {column.get('unit', '')}".rstrip()
-    typical, spread = column.get("typical", 0.0), column.get("spread", 1.0)
+    typical = column.get("typical", 0.0)
+    spread = column.get("spread", 1.0)
     return f"{typical:g} ± {spread:g} {column.get('unit', '')}".rstrip()
 
 
@@ -371,11 +376,14 @@ def _is_unknown(text: str, column: Mapping[str, Any]) -> bool:
 def _cell_inputs(
     name: str, column: Mapping[str, Any], text: str, features: Features | None = None
 ) -> list[float]:
-    kind, found = column.get("kind", "number"), [0.0] * inputs_of(column)
+    kind = column.get("kind", "number")
+    found = [0.0] * inputs_of(column)
     has_value = _has_value(text) and not _is_unknown(text, column)
     if kind == "category":
-        values, shares = column.get("values", ()), column.get("shares", {})
-        word, listed = folded(text, exact=column.get("exact", False)), _place(text, column)
+        values = column.get("values", ())
+        shares = column.get("shares", {})
+        word = folded(text, exact=column.get("exact", False))
+        listed = _place(text, column)
         for place, value in enumerate(values):
             found[place] = float(place == listed) - shares.get(value, 0.0)
         has_value = listed is not None or not _is_unknown(text, column)

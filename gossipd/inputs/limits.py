@@ -22,7 +22,8 @@ EXPANSION = 200
 # Of a model file's header, which has the meaning of all columns with every default written out.
 MAX_MODEL_HEADER_BYTES = 32 << 20
 # Of the data source two-moons, which a job can ask for in any size.
-MAX_MOON_PEERS, MAX_MOON_SAMPLES = 100_000, 20_000_000
+MAX_MOON_PEERS = 100_000
+MAX_MOON_SAMPLES = 20_000_000
 
 
 def unpacked_limit(size_bytes: int) -> int:

@@ -44,7 +44,8 @@ class Model:
     held-out records, which files of earlier versions lack."""
 
     def __init__(self, facts: Mapping[str, Any], tensors: dict[str, Tensor]) -> None:
-        self.facts, self.tensors = facts, tensors
+        self.facts = facts
+        self.tensors = tensors
         self._network: nn.Module | None = None
         self._site = ""
 
@@ -138,7 +139,8 @@ class Model:
     def picture_inputs(self, files: Sequence[Any]) -> tuple[Tensor, dict[int, PictureDamaged]]:
         """The inputs [n, …] of the pictures that can be read, and by their place what is wrong with
         the others."""
-        read, damaged = [], {}
+        read = []
+        damaged = {}
         for place, file in enumerate(files):
             try:
                 read.append(self.inputs(file))
@@ -162,7 +164,8 @@ class Model:
     def _table_inputs(self, columns: rules.Columns, given: Any) -> Tensor:
         rows = self._rows(columns, given)
         wide, features = self._encoded_texts(columns, rows)
-        x, doubts = torch.empty(len(rows), rules.width(wide)), dict[str, None]()
+        x = torch.empty(len(rows), rules.width(wide))
+        doubts = dict[str, None]()
         for place, row in enumerate(rows):
             try:
                 x[place] = torch.tensor(rules.row_inputs(wide, row, features))
@@ -286,7 +289,8 @@ class Model:
         found = outputs.detach().float().cpu()
         names: Sequence[str] = self.classes
         if "target" in self.facts:
-            task, columns = task_named(self.facts["target"]), self.facts.get("columns") or {}
+            task = task_named(self.facts["target"])
+            columns = self.facts.get("columns") or {}
             task = task.with_baseline(self.facts.get("baseline"))
             predicted = {name: c for name, c in sorted(columns.items()) if c.get("predict")}
             found = task.answers(found, [*predicted.values()])
@@ -328,7 +332,8 @@ class Model:
         Raises ValueError for a threshold or an event that the model cannot have."""
         if "target" not in self.facts:
             raise ValueError(f"{BY_SCRIPT}: only the script knows what its outputs mean")
-        task, width = task_named(self.facts["target"]), self.facts.get("outputs", 1)
+        task = task_named(self.facts["target"])
+        width = self.facts.get("outputs", 1)
         if event and not task.has_classes:
             raise ValueError("only one of two classes can be the event; the model has no classes")
         names = [*self.answers(torch.zeros(1, width))[0]]

@@ -23,8 +23,11 @@ from gossipd.inputs.table_network import Bends, Beside, bends_of
 Shape = tuple[int, ...]
 # A weight as float32, and its gradient or its copy in a file. Training needs more.
 WEIGHT_BYTES = 8
-HIDDEN, CHANNELS, TABLE_HIDDEN = 128, (32, 64), 64
-BLOCKS, GROUPS = (16, 32, 64, 64), 4
+HIDDEN = 128
+CHANNELS = (32, 64)
+TABLE_HIDDEN = 64
+BLOCKS = (16, 32, 64, 64)
+GROUPS = 4
 
 
 def linear(input_shape: Shape, classes: int) -> nn.Module:
@@ -151,7 +154,8 @@ def convnet(input_shape: Shape, classes: int, *, channels: Any = BLOCKS) -> nn.M
 def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[str, Any]) -> int:
     """The weights of a built-in network, without making it. 0 for other networks, and for options
     that the network refuses. Those of `table` are without the bends, which are limited."""
-    widths, filters = [math.prod(input_shape)], 0
+    widths = [math.prod(input_shape)]
+    filters = 0
     try:
         if name == "mlp":
             widths += _counts("hidden", options.get("hidden", [HIDDEN]))
@@ -187,7 +191,8 @@ def check_weights(count: int) -> None:
 def _counting_weights() -> Iterator[None]:
     """Checks the weights that this thread's modules register. They do so before they fill them,
     and memory that was never written costs nothing."""
-    thread, count = threading.get_ident(), 0
+    thread = threading.get_ident()
+    count = 0
 
     def add(_module: nn.Module, _name: str, weight: nn.Parameter | None) -> None:
         nonlocal count

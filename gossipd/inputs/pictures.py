@@ -227,7 +227,8 @@ def _resized(
     if is_plain and image.mode in (mode, "L"):
         return image.resize(*square).convert(mode)
     is_grey = mode == "L" or image.mode in GREY
-    channel, small = Image.new("L", image.size), []
+    channel = Image.new("L", image.size)
+    small = []
     for band in range(1 if is_grey else 3):
         for top, strip in strips(image):
             channel.paste(converted(strip).getchannel(band), (0, top))

@@ -7,7 +7,12 @@ with the release that brought it.
 
 from __future__ import annotations
 
-AS_STORED, AS_SEEN, BY_RECORD, WHOLE, REDUCED, SPACED = 1, 2, 3, 4, 5, 6
+AS_STORED = 1
+AS_SEEN = 2
+BY_RECORD = 3
+WHOLE = 4
+REDUCED = 5
+SPACED = 6
 VERSIONS = {
     AS_STORED: "only uint8 is divided by 255, and axes and pictures are taken as they are stored",
     AS_SEEN: "images of whole numbers are divided by 255, channels are moved to the front, and"

@@ -28,11 +28,14 @@ def rows_of(given: Any, wanted: Collection[str]) -> list[Mapping[str, Any]] | No
     if isinstance(given, Mapping):
         return [given]
     if is_frame(given):
-        names, rows = [*given.columns], given.itertuples(index=False, name=None)
+        names = [*given.columns]
+        rows = given.itertuples(index=False, name=None)
     elif hasattr(given, "_fields"):
-        names, rows = [*given._fields], [given]
+        names = [*given._fields]
+        rows = [given]
     elif hasattr(given, "items") and hasattr(given, "index"):
-        names, rows = [*given.index], [[cell for _, cell in given.items()]]
+        names = [*given.index]
+        rows = [[cell for _, cell in given.items()]]
     else:
         return None
     names = [str(name) for name in names]

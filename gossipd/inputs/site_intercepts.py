@@ -23,7 +23,8 @@ class SiteIntercepts(nn.Module):
 
     def __init__(self, names: Sequence[str], outputs: int) -> None:
         super().__init__()
-        self.names, self.site = tuple(names), ""
+        self.names = tuple(names)
+        self.site = ""
         self.intercepts = nn.Parameter(torch.zeros(len(names), outputs))
 
     def forward(self, x: Tensor) -> Tensor:

@@ -17,8 +17,11 @@ from torch import Tensor, nn
 
 LIMIT = 5.0  # spreads from the typical number
 SPAN = 3.75  # the spreads around the typical number that have bends
-RAMPS, HATS = 5, 24
-NUMBER_SCALE, RAMP_SCALE, HAT_SCALE = 1.3, 0.7, 0.5
+RAMPS = 5
+HATS = 24
+NUMBER_SCALE = 1.3
+RAMP_SCALE = 0.7
+HAT_SCALE = 0.5
 # Of all numbers together. A table with very many does without hats, and then without ramps.
 MAX_BENDS = 4096
 

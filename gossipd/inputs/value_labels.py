@@ -15,7 +15,8 @@ from gossipd.inputs.columns import Columns, folded, matched, number, yes_or_no
 
 def values_by_label(column: Mapping[str, Any]) -> dict[str, str]:
     """The values of a column of `data.columns`, by their `folded` labels."""
-    labels, kind = column.get("labels", {}), column.get("kind", "number")
+    labels = column.get("labels", {})
+    kind = column.get("kind", "number")
     counts = Counter(map(folded, [*labels.values(), *column.get("values", ())]))
     read = yes_or_no if kind == "yes/no" else number
     return {

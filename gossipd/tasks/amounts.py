@@ -45,7 +45,9 @@ class Amounts(Regression):
         return y
 
     def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
-        below, above, low = outputs.clamp(max=0), outputs.relu(), y.clamp(max=KNEE)
+        below = outputs.clamp(max=0)
+        above = outputs.relu()
+        low = y.clamp(max=KNEE)
         poisson = KNEE * (_amounts(below) - low + low.xlogy(low / KNEE)) - y * below
         squared = (above - (y - low)).square() + 2 * (KNEE - low) * above
         return (2 * poisson + squared).mean(-1)

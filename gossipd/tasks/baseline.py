@@ -81,7 +81,9 @@ def unit_of(name: str, column: Mapping[str, Any]) -> str:
 
 def _times(y: Tensor, groups: Tensor, unit: str, least: int) -> Iterator[float]:
     """The round times for which a risk may be given."""
-    time, is_event, last = y[:, 0], y[:, 1] > 0, -1.0
+    time = y[:, 0]
+    is_event = y[:, 1] > 0
+    last = -1.0
     for until in USUAL_TIMES.get(unit, ROUND_TIMES):
         if len(set(groups[time >= until].tolist())) < least:
             return

@@ -82,9 +82,11 @@ def _below(ranks: NDArray[Any], ends: NDArray[Any], values: NDArray[Any]) -> NDA
 
     A wavelet matrix (Claude, Navarro & Ordóñez, 2015): the ranks are sorted by one bit after the
     other, and each range follows those that agree with its value so far."""
-    starts, lower = numpy.zeros_like(ends), numpy.zeros(len(ends))
+    starts = numpy.zeros_like(ends)
+    lower = numpy.zeros(len(ends))
     for bit in reversed(range(int(max(ranks.max(), values.max())).bit_length())):
-        is_zero, has_one = (ranks >> bit) & 1 == 0, (values >> bit) & 1 == 1
+        is_zero = (ranks >> bit) & 1 == 0
+        has_one = (values >> bit) & 1 == 1
         zeros = numpy.concatenate([[0], is_zero.cumsum()])
         lower += (zeros[ends] - zeros[starts]) * has_one
         starts, ends = (

@@ -36,11 +36,13 @@ ANY: Bounds = (-math.inf, math.inf)
 
 Z = 1.959964  # the 97.5 % quantile of the normal distribution
 # Below these, the variance itself is too uncertain: intervals of losses cover less than 92 %.
-MIN_GROUPS, MIN_OF_CLASS = 10, 5
+MIN_GROUPS = 10
+MIN_OF_CLASS = 5
 # The loss of a model that is nearly always right comes from mistakes that few records do not show.
 MIN_MISTAKES = 2
 # With b blocks, an interval's width is uncertain by 1 / sqrt(2 b): 10 % and 13 %.
-BLOCKS, BLOCKS_OF_MANY = 50, 30
+BLOCKS = 50
+BLOCKS_OF_MANY = 30
 MANY_OUTPUTS = 1 << 16  # numbers
 MIN_IN_BLOCK = 10  # groups of each class, for a block to have a figure of its own
 # The mean of two shares, of which one has no variance, has 4 times the other's effective records.
@@ -105,7 +107,8 @@ class Blocks:
         each record is one; without classes, all have the same."""
         import torch
 
-        self._y, self._classes = y, classes
+        self._y = y
+        self._classes = classes
         group = (
             torch.arange(len(y)) if groups is None else torch.unique(groups, return_inverse=True)[1]
         )
@@ -147,7 +150,8 @@ class Blocks:
         if count < 2:
             return {name: [math.nan] for name in whole}
         each_alone = is_many and min(self._groups_of.values()) >= MIN_IN_BLOCK * count
-        block, seen = self._place % count, []
+        block = self._place % count
+        seen = []
         for number in range(count):
             chosen = (block == number if each_alone else block != number).nonzero().flatten()
             seen.append(measure(outputs[chosen], self._y[chosen]))
@@ -174,7 +178,8 @@ class Blocks:
 
 def estimate(spread: Spread, bounds: Bounds) -> Estimate:
     """A figure with its interval."""
-    value, moments = spread.value, Moments.of(spread.shifts)
+    value = spread.value
+    moments = Moments.of(spread.shifts)
     low = high = value
     if not spread.is_exact:
         low, high = interval(value, moments, bounds, groups=spread.groups, records=spread.records)
@@ -192,10 +197,13 @@ def interval(
         below, above = _reach(moments)
         # Near a bound, the error of a figure grows with its distance from the bound.
         if 0 < (room := value - lowest) < math.inf:
-            below, above = -room * math.expm1(-below / room), _grown(above, room, moments)
+            below = -room * math.expm1(-below / room)
+            above = _grown(above, room, moments)
         elif 0 < (room := highest - value) < math.inf:
-            below, above = _grown(below, room, moments), -room * math.expm1(-above / room)
-        low, high = value - below, value + above
+            below = _grown(below, room, moments)
+            above = -room * math.expm1(-above / room)
+        low = value - below
+        high = value + above
     return max(lowest, low), min(highest, high)
 
 
@@ -206,11 +214,14 @@ def difference(one: Spread, other: Spread, bounds: Bounds) -> Estimate:
     below, above = _reach(Moments.of(shifts))
     if bounds == SHARE:
         least_below, least_above = _reach_of_shares(one, other)
-        below, above = max(below, least_below), max(above, least_above)
+        below = max(below, least_below)
+        above = max(above, least_above)
         if math.hypot(*shifts) < 1e-9:  # no record tells them apart: the rule of three
             below = above = 3 / one.groups
-    span, holds = bounds[1] - bounds[0], _holds(one, bounds) and _holds(other, bounds)
-    low, high = max(-span, value - below), min(span, value + above)
+    span = bounds[1] - bounds[0]
+    holds = _holds(one, bounds) and _holds(other, bounds)
+    low = max(-span, value - below)
+    high = min(span, value + above)
     return Estimate(value, low, high, math.hypot(*shifts), holds)
 
 
@@ -219,7 +230,8 @@ def _holds(spread: Spread, bounds: Bounds) -> bool:
 
 
 def _of_share(share: float, moments: Moments, groups: int, rows: int) -> Bounds:
-    variance, records = moments.error**2, float(groups)
+    variance = moments.error**2
+    records = float(groups)
     if variance > 1e-18 and 0 < share < 1:
         freedom = min(groups, moments.count) - 1
         records = min(share * (1 - share) / variance, MAX_EFFECTIVE * rows)
@@ -232,7 +244,8 @@ def _of_share(share: float, moments: Moments, groups: int, rows: int) -> Bounds:
 def _reach_of_shares(one: Spread, other: Spread) -> Bounds:
     """How far a difference's interval reaches down and up, from those of the two shares (Newcombe,
     Statistics in Medicine 17, 1998, method 10)."""
-    first, second = estimate(one, SHARE), estimate(other, SHARE)
+    first = estimate(one, SHARE)
+    second = estimate(other, SHARE)
     errors = first.standard_error * second.standard_error
     together = sum(mine * theirs for mine, theirs in zip(one.shifts, other.shifts, strict=True))
     correlation = together / errors if errors else 0.0
@@ -251,7 +264,8 @@ def _reach(moments: Moments) -> Bounds:
     if not (error := moments.error):
         return 0.0, 0.0
     tail = abs(moments.third) * (2 * Z**2 + 1) / 6 * error
-    short, long = student(moments.count - 1) * error, _quantile(moments) * error + tail
+    short = student(moments.count - 1) * error
+    long = _quantile(moments) * error + tail
     return (short, long) if moments.third > 0 else (long, short)
 
 
@@ -264,7 +278,8 @@ def _grown(reach: float, room: float, moments: Moments) -> float:
 
 def _quantile(moments: Moments) -> float:
     """Student's quantile, with the degrees of freedom that the variance of the shifts has."""
-    count, uneven = moments.count, moments.fourth - 1 / moments.count
+    count = moments.count
+    uneven = moments.fourth - 1 / moments.count
     return student(min(count - 1, 2 / uneven) if uneven > 0 else count - 1)
 
 

@@ -59,7 +59,8 @@ class Risks:
 
     @classmethod
     def _computed(cls, outputs: Tensor, y: Tensor) -> Risks:
-        logits, targets = outputs.numpy().T.astype(float, order="C"), y.numpy()
+        logits = outputs.numpy().T.astype(float, order="C")
+        targets = y.numpy()
         if targets.ndim == 1 and len(logits) != 2:
             scores = logits - logits.max(0)
             scores -= numpy.log(numpy.exp(scores).sum(0))
@@ -106,7 +107,8 @@ class Risks:
 
     def f1(self, *, of_events: bool) -> float:
         """The harmonic mean of precision and recall."""
-        wanted, said = self.truth == of_events, self.said == of_events
+        wanted = self.truth == of_events
+        said = self.said == of_events
         return _mean_ratio(2 * (wanted & said).sum(1), wanted.sum(1) + said.sum(1))
 
     def brier(self) -> float:
@@ -118,7 +120,8 @@ class Risks:
         """For each bin with answers: their mean probability, how often they came true, and their
         number. Of more than two classes, only the class that the model names counts."""
         counts = self.said if self.are_classes else numpy.ones_like(self.said)
-        probabilities, truth = self.probabilities[counts], self.truth[counts]
+        probabilities = self.probabilities[counts]
+        truth = self.truth[counts]
         bins = numpy.linspace(0, 1, BINS + 1)[1:-1].searchsorted(probabilities)
         sums = (numpy.bincount(bins, weights) for weights in (probabilities, truth, None))
         return [

@@ -156,7 +156,9 @@ class Scoring:
 
         if not len(seen) or math.isnan(seen.outputs.sum()):
             return {}
-        task, y, known = self.task, seen.y, metrics_of(self.task, seen.width)
+        task = self.task
+        y = seen.y
+        known = metrics_of(self.task, seen.width)
         if task.has_events and not task.strata(y).any():
             return {}
         deciding = self._deciding(seen.outputs)

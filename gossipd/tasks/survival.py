@@ -19,7 +19,8 @@ if TYPE_CHECKING:
 
     from gossipd.tasks.scoring import Predictions
 
-RATIO, RELATIVE = "hazard ratio", "relative hazard"
+RATIO = "hazard ratio"
+RELATIVE = "relative hazard"
 MAX_SCORE = 80.0  # its exponential is a finite float32
 
 

@@ -128,7 +128,8 @@ class Task(ABC):
         def loss_of(answer: Tensor) -> Tensor:
             return self.loss(answer.expand(len(y), -1), y)
 
-        answer, rate = torch.zeros(width), 1.0
+        answer = torch.zeros(width)
+        rate = 1.0
         for _ in range(CONSTANT_STEPS):
             with torch.enable_grad():
                 loss = loss_of(answer.requires_grad_())

@@ -22,7 +22,8 @@ NOT_JOINT = (
     " beside its daemon, or use gossipctl model export when the run has ended"
 )
 # The manual of 0.1.0 advised more steps than any job has. Such a plan is not meant as a length.
-ENDLESS_STEPS, ENDLESS_EPOCHS = 1_000_000, 1_000
+ENDLESS_STEPS = 1_000_000
+ENDLESS_EPOCHS = 1_000
 
 
 def founding_steps(
@@ -52,7 +53,8 @@ def tell_plan(
             f"resumed at step {resumed_at}: the weights and the schedule are those of the run, at"
             f" step {peer.steps_done} of {peer.steps}. The checkpoint gives the optimizer's state"
         )
-    own, left = planned - resumed_at, peer.steps - peer.steps_done
+    own = planned - resumed_at
+    left = peer.steps - peer.steps_done
     if peer.round_s:
         say(f"the rounds go by the clock, {peer.round_s:g} s each, and the schedule follows them")
     elif planned and own < left:

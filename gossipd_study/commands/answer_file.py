@@ -51,7 +51,8 @@ def write_csv(found: dict[str, Any], path: Path, lines: Iterable[bytes] = ()) ->
     portions = map(Answered.of_line, lines) if "count" in found else [Answered.of_rows(rows)]
     is_class = task_named(found["target"]).has_classes
     truth = next((row["right"] for row in rows if row["right"]), found.get("first_right"))
-    is_ascii, count = True, 0
+    is_ascii = True
+    count = 0
     with unnamed_file(path) as whole:
         for portion in portions:
             head, columns = zip(*_columns(portion, truth, is_class=is_class), strict=True)
@@ -60,7 +61,8 @@ def write_csv(found: dict[str, Any], path: Path, lines: Iterable[bytes] = ()) ->
                 writer.writerow(map(as_text, head))
             writer.writerows(zip(*columns, strict=True))
             whole.write(encoded := text.getvalue().encode())
-            is_ascii, count = is_ascii and encoded.isascii(), count + len(portion.record)
+            is_ascii = is_ascii and encoded.isascii()
+            count = count + len(portion.record)
         if count != found.get("count", count):
             raise ValueError(f"{count} of {found['count']} have arrived; try again")
         whole.seek(0)

@@ -107,11 +107,14 @@ def _models(target: Target, limit_s: float, into: Path | None) -> ModelCompariso
 def _script(target: Target, script: list[str]) -> ModelComparison:
     """The comparison of a training script that runs alone with the job's model. Raises
     ControlError."""
-    began, history = time.monotonic(), history_of(target)
-    together, train = _last_figures(history), call(target, "train.status")
+    began = time.monotonic()
+    history = history_of(target)
+    together = _last_figures(history)
+    train = call(target, "train.status")
     command = [sys.executable, *script] if script[0].endswith(".py") else script
     with tempfile.TemporaryDirectory(prefix="gossipctl-") as name:
-        folder, file = Path(name), Path(name, "figures.json")
+        folder = Path(name)
+        file = Path(name, "figures.json")
         export_joint(target._replace(timeout_s=MAX_TIMEOUT_S), folder, ("last", "best"))
         alone = {**os.environ, "GOSSIPD_ALONE": "1", "GOSSIPD_FIGURES": str(file)}
         try:
@@ -131,10 +134,8 @@ def _script(target: Target, script: list[str]) -> ModelComparison:
             }
             (folder / "about.json").write_text(json.dumps(about), encoding="utf-8")
             return studied(folder, is_script=True) | {"seconds": time.monotonic() - began}
-        found, has_outputs = (
-            json.loads(file.read_text(encoding="utf-8")),
-            (folder / "alone.json").exists(),
-        )
+        found = json.loads(file.read_text(encoding="utf-8"))
+        has_outputs = (folder / "alone.json").exists()
     for figure in ("accuracy", "loss"):
         if figure in found and together[figure] is not None:
             values = {"alone": found[figure], "together": together[figure]}
@@ -171,7 +172,8 @@ def _run_with_low_priority(command: list[str], variables: dict[str, str]) -> int
 def _last_figures(history: list[StoredRound]) -> dict[str, Any]:
     """What the last evaluation of the joint model has found. Raises ControlError."""
     for row in reversed(history):
-        accuracy, loss = row["accuracy_after"], row["test_loss"]
+        accuracy = row["accuracy_after"]
+        loss = row["test_loss"]
         if accuracy is not None or loss is not None:
             return {"round": row["round"], "accuracy": accuracy, "loss": loss}
     raise ControlError(REFUSED, NO_FIGURES.format("in the network"))

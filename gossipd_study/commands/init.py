@@ -41,7 +41,8 @@ def add_commands(commands: Any) -> None:
 
 
 def _init(arguments: argparse.Namespace) -> int:
-    job, config = arguments.directory / "job.toml", arguments.directory / "gossipd.toml"
+    job = arguments.directory / "job.toml"
+    config = arguments.directory / "gossipd.toml"
     start = (
         f"to start with them: gossipd start --config {quote(str(config))} --job {quote(str(job))}"
     )
@@ -194,7 +195,8 @@ def _explained(arguments: argparse.Namespace) -> dict[str, str]:
         texts["job.toml"] = texts["job.toml"].replace("# min_peers = 1", least)
     if not arguments.secure_aggregation:
         return texts
-    off, on = "# secure_aggregation = false", "secure_aggregation = true"
+    off = "# secure_aggregation = false"
+    on = "secure_aggregation = true"
     return {name: text.replace(off, on) for name, text in texts.items()}
 
 

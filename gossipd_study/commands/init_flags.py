@@ -182,7 +182,8 @@ class _Owners(argparse.Action):
     """Tells --owners 2, which secure aggregation refuses, from the default."""
 
     def __call__(self, parser: Any, namespace: Any, values: Any, option_string: Any = None) -> None:
-        namespace.owners, namespace.has_owners = values, True
+        namespace.owners = values
+        namespace.has_owners = True
 
 
 def _count(text: str) -> int:
@@ -266,7 +267,8 @@ def _settle_sites(arguments: argparse.Namespace) -> None:
     from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 
     arguments.sites = [*map(site_name, arguments.sites)]
-    count, is_secure = len(arguments.sites), arguments.secure_aggregation
+    count = len(arguments.sites)
+    is_secure = arguments.secure_aggregation
     if wrong := why_no_sites(arguments.sites):
         sys.exit(f"gossipd: --sites: {wrong}")
     if count < 2:
@@ -277,7 +279,8 @@ def _settle_sites(arguments: argparse.Namespace) -> None:
             f" {count}; change --sites, or leave it out"
         )
     if not arguments.has_owners:
-        arguments.owners, arguments.has_owners = sites_needed(count, is_secure=is_secure), True
+        arguments.owners = sites_needed(count, is_secure=is_secure)
+        arguments.has_owners = True
     elif not 2 <= arguments.owners <= count:
         sys.exit(f"gossipd: with these --sites, --owners is 2 to {count}; or leave it out")
 

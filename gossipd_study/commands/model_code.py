@@ -87,7 +87,8 @@ def _code_inside(file: Path) -> tuple[str, str]:
     """The name of a file's model and the code that its job brought, '' for what it lacks."""
     facts = facts_in(file)
     try:
-        name, code = facts["model"]["name"], facts["job"]["model"]["code"]
+        name = facts["model"]["name"]
+        code = facts["job"]["model"]["code"]
     except (LookupError, TypeError):
         return "", ""
     is_code = isinstance(name, str) and isinstance(code, str) and is_brought(name)

@@ -103,7 +103,8 @@ def _is_current(found: ModelComparison, facts: Facts) -> bool:
     last = found.get("models", {}).get("last")
     if last is None or found["round"] < (rounds or facts.last_round):
         return False
-    then, now = last["figures"].get("loss"), facts.evaluation.get("test_loss")
+    then = last["figures"].get("loss")
+    now = facts.evaluation.get("test_loss")
     if then is None or now is None or found.get("chosen_on") or facts.is_script:
         return True
     return math.isclose(then["value"], now, rel_tol=1e-3)

@@ -30,7 +30,8 @@ def comparison(answer: ModelComparison) -> str:
     if "models" not in answer:
         return _of_numbers(answer)
     models = {name: answer["models"][name] for name in MODELS if name in answer["models"]}
-    main, unit = answer["main"], answer["unit"]
+    main = answer["main"]
+    unit = answer["unit"]
     rows = [
         (name, interval(main, model["figures"].get(main), unit), _meaning(name, answer))
         for name, model in models.items()
@@ -80,7 +81,8 @@ def verdict(answer: ModelComparison) -> str:
             "How sure this is, these numbers cannot say. For intervals and a verdict, let the"
             " script's `evaluate` return its outputs and targets (gossipd manual metrics)."
         )
-    word, main = answer["verdict"], answer["main"]
+    word = answer["verdict"]
+    main = answer["main"]
     if word == "no_partner":
         return NOBODY
     last = answer["models"]["last"]
@@ -141,7 +143,8 @@ def picked(name: str, answer: ModelComparison, *, records: str = "your training 
 
 def _remarks(answer: ModelComparison) -> Iterator[str]:
     """Sentences about the other models, which do not decide the verdict."""
-    models, main = answer["models"], answer["main"]
+    models = answer["models"]
+    main = answer["main"]
     for name in ("best", "at home") if answer["partners"] else ():
         gain = models.get(name, {}).get("over_alone", {}).get(main)
         choice = models.get(name, {}).get("picked")

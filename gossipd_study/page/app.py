@@ -109,7 +109,9 @@ class DashboardApp:
     """The ASGI application; `control` serves the websocket."""
 
     def __init__(self, control: ControlApp, sessions: Sessions, transfers: PageTransfers) -> None:
-        self._control, self._sessions, self._transfers = control, sessions, transfers
+        self._control = control
+        self._sessions = sessions
+        self._transfers = transfers
 
     async def __call__(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
         if scope["type"] != "http" or not scope["http_version"].startswith("1."):

@@ -23,7 +23,8 @@ LINK_S = 120.0
 ROOT = 0
 PAGE = "page of "  # in the audit log
 # Overflow rule: beyond these numbers, the oldest one ends.
-MAX_LINKS, MAX_TOKENS = 16, 64
+MAX_LINKS = 16
+MAX_TOKENS = 64
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,7 +38,8 @@ def complete(
     """Add to the model's facts what its job's file (`trained_by`, or ''), the function of its
     `network` (or '') and the records say, and `build` the network. Returns notes for the owner.
     Raises LearnerError, SchemaError, ValueError, OSError."""
-    facts, notes = model.facts, []
+    facts = model.facts
+    notes = []
     if network:
         facts["model"] = {"name": network, "options": {}}
         facts.setdefault("target", tasks.DEFAULT)
@@ -69,7 +70,8 @@ def complete(
 
 def _take_records(model: BareModel, records: str, own: OwnTable) -> list[str]:
     """Returns notes for the owner. Raises ValueError if the weights cannot take such records."""
-    facts, path = model.facts, Path(records).expanduser()
+    facts = model.facts
+    path = Path(records).expanduser()
     if are_pictures(path):
         if "images" not in facts:
             raise ValueError(f"{WEIGHTS_ONLY}, which do not tell the size of its pictures")

@@ -115,7 +115,8 @@ def _arrays(model: Model, path: Path) -> Generator[Portion]:
     found = archives.read(path)
     if "x" not in found:
         raise LearnerError("data", f"{path} has no array x")
-    x, task = found["x"], task_named(model.facts["target"])
+    x = found["x"]
+    task = task_named(model.facts["target"])
     if not hasattr(x, "read"):
         have_pixels = model.facts.get("have_pixels", False)
         x = arrays.inputs(x, str(path), have_pixels=have_pixels, preparation=model.preparation)

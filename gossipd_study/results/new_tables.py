@@ -49,7 +49,9 @@ MAX_PROBLEMS = 4
 READING_FIELDS = ("sheet", "decimal", "dates", "missing")  # of the page's form for predictions
 CHANGE_FILE = Remedy("", page="write this column as in the file that you chose for the study")
 # The rows of a portion: about so many inputs, but enough rows to pay for the work on each column.
-INPUTS_AT_ONCE, MIN_ROWS, MAX_ROWS = 1 << 20, 1024, 4096
+INPUTS_AT_ONCE = 1 << 20
+MIN_ROWS = 1024
+MAX_ROWS = 4096
 
 
 def table_portions(

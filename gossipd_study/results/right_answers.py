@@ -17,17 +17,22 @@ from gossipd.tasks.task import Answers
 
 # The metrics take about 50 bytes for each output. A sample has at least about half of MIN_LIMIT
 # records, however many outputs each has.
-MAX_OUTPUTS, MIN_LIMIT = 1 << 21, 100_000
+MAX_OUTPUTS = 1 << 21
+MIN_LIMIT = 100_000
 
 
 class RightAnswers:
     """Collects what the figures need of the records whose right answers are known."""
 
     def __init__(self, scoring: Scoring, *, is_exact: bool) -> None:
-        self._scoring, self._is_exact, self._count = scoring, is_exact, 0
+        self._scoring = scoring
+        self._is_exact = is_exact
+        self._count = 0
         self._sums: dict[tuple[str, str], float] = {}  # by an answer's name and the figure
         self._room: list[Tensor] = []  # for outputs and targets; many pieces would fragment memory
-        self._kept_count, self._share, self._has_metrics = 0, 1.0, True
+        self._kept_count = 0
+        self._share = 1.0
+        self._has_metrics = True
         self._random = torch.Generator().manual_seed(0)
 
     def add(self, outputs: Tensor, answers: Answers, right: Sequence[Any]) -> None:
@@ -35,7 +40,8 @@ class RightAnswers:
         if None in right:
             if not (known := [place for place, one in enumerate(right) if one is not None]):
                 return
-            outputs, right = outputs[known], [right[place] for place in known]
+            outputs = outputs[known]
+            right = [right[place] for place in known]
             answers = {name: values[known] for name, values in answers.items()}
         self._count += len(right)
         task = self._scoring.task
@@ -74,8 +80,10 @@ class RightAnswers:
         records."""
         if self._count < 2 or not self._has_metrics:
             return {}
-        scoring, seen = self._scoring, Predictions(*self._kept())
-        model, constant = scoring.figures(seen), scoring.figures(scoring.constant(seen, seen.y))
+        scoring = self._scoring
+        seen = Predictions(*self._kept())
+        model = scoring.figures(seen)
+        constant = scoring.figures(scoring.constant(seen, seen.y))
         names = sorted(model, key=lambda name: name != scoring.task.main_figure(seen.width))
         return {
             name: {"model": model[name], "constant": constant[name]}
@@ -88,6 +96,7 @@ class RightAnswers:
 
     def _keep(self, compared: Sequence[Tensor], share: float) -> None:
         chosen = torch.rand(len(compared[0]), generator=self._random) < share
-        begin, self._kept_count = self._kept_count, self._kept_count + int(chosen.sum())
+        begin = self._kept_count
+        self._kept_count = self._kept_count + int(chosen.sum())
         for room, values in zip(self._room, compared, strict=True):
             room[begin : self._kept_count] = values[chosen]

@@ -48,7 +48,8 @@ def total(parts: Sequence[Part]) -> Estimate:
     def margin(end: str) -> float:
         """Errors on different records add in squares. Those on the same records may all point in
         one direction, so they add fully."""
-        own, common = [], 0.0
+        own = []
+        common = 0.0
         for part in parts:
             distance = abs(getattr(part.estimate, end) - part.estimate.value)
             if part.is_common:

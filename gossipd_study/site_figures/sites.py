@@ -25,7 +25,9 @@ from gossipd_study.site_figures.site_mean import Estimate, Part, total
 
 def table(job: LocalJob) -> list[SiteFigures]:
     """The sites of the current run whose figures this peer's owner can see, by name."""
-    local, me, shown = job.local, job.local.overlay.my_id, _shown(job)
+    local = job.local
+    me = job.local.overlay.my_id
+    shown = _shown(job)
     found = dict(shown)
     if (own := comparisons.newest(job)) is not None and not own.is_outdated:
         found[me] = own.result

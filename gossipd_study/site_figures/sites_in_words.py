@@ -54,7 +54,8 @@ def in_words(
     meaning = "Joint: the joint model" if is_report else "Last: the last joint model"
     models = ("constant", "alone", joint, "at home", f"{joint} − alone")
     head = ("site", "records", "round", "figure", *models)
-    sites, total = answer["sites"], answer.get("total")
+    sites = answer["sites"]
+    total = answer.get("total")
     rows = [_row(site, own, is_narrow=is_narrow) for site in sites]
     notes = [MODELS.format(joint=meaning)] if sites else []
     if total:
@@ -120,7 +121,8 @@ def _row(site: SiteFigures, own: str, *, is_narrow: bool) -> list[Cell]:
 
 
 def _cells(main: ModelIntervals, *, is_narrow: bool) -> list[Cell]:
-    metric, cells = main["metric"], []
+    metric = main["metric"]
+    cells = []
     for model in ("constant", "alone", "last", "at_home"):
         found = main[model]
         if found is not None and is_narrow and model != "last":
@@ -133,7 +135,8 @@ def _mean(figure: str, found: MeanFigure | None) -> Cell:
     """A mean with half of its interval, as earlier releases and scripts give it."""
     if found is None:
         return None
-    mean, error = found["mean"], found.get("error")
+    mean = found["mean"]
+    error = found.get("error")
     if figure == "accuracy":
         return f"{100 * mean:.1f}" + ("" if error is None else f" ± {100 * error:.1f}") + " %"
     return f"{mean:.4g}" + ("" if error is None else f" ± {error:.2g}")
@@ -141,7 +144,8 @@ def _mean(figure: str, found: MeanFigure | None) -> Cell:
 
 def _gain(total: SitesTotal) -> str:
     """What the total says about joining."""
-    metric, gain = total["metric"], total["gain"]
+    metric = total["metric"]
+    gain = total["gain"]
     if (
         gain is None
         or gain["low"] is None
@@ -158,7 +162,9 @@ def _gain(total: SitesTotal) -> str:
 
 def _meaning(total: SitesTotal, answer: SiteTable) -> str:
     """What the total is, and whom it covers."""
-    title, counted, rounds = title_of(total["metric"]), len(total["peers"]), total["rounds"]
+    title = title_of(total["metric"])
+    counted = len(total["peers"])
+    rounds = total["rounds"]
     text = f"It is the mean of the sites' {title}, weighted by their held-out records"
     if total["metric"] not in ("accuracy", "loss"):
         text += f", and not the {title} of all records pooled"

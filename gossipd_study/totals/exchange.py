@@ -55,7 +55,9 @@ class Totals:
     """Those of one run. `awaited` are the sites whose blobs are missing now."""
 
     def __init__(self, local: LocalPeer, group: FixedGroup, journal: Journal) -> None:
-        self._local, self._group, self._journal = local, group, journal
+        self._local = local
+        self._group = group
+        self._journal = journal
         self._secret: X25519PrivateKey | None = None
         self._open: dict[tuple[str, int, str], Blob] = {}  # by stream, number and receiving site
         self._changed = trio.Event()
@@ -70,8 +72,11 @@ class Totals:
     async def add(self, number: int, terms: bytes, label: str = "") -> bytes:
         """The total with this `number`, from 0. All sites need the same length and `label`. Raises
         TotalFailed, OSError."""
-        group, journal, in_thread = self._group, self._journal, trio.to_thread.run_sync
-        secret, sites = await self.join(), len(group.sites)
+        group = self._group
+        journal = self._journal
+        in_thread = trio.to_thread.run_sync
+        secret = await self.join()
+        sites = len(group.sites)
         while self._local.pause:
             await self._local.news()
         name = hashlib.sha256(f"{group.digest} {number} {len(terms)} {label}".encode()).hexdigest()
@@ -114,11 +119,13 @@ class Totals:
 
     async def _swap(self, stream: str, number: int, name: str, given: list[bytes]) -> list[bytes]:
         """Give each site its part. Returns one from each site, or only the whole total."""
-        group, size = self._group, len(given[0])
+        group = self._group
+        size = len(given[0])
         for site, part in zip(group.sites, given, strict=True):
             self._open[stream, number, site] = Blob(number, name, 0, part)
         self._wake()
-        parts, unfit = {group.own: given[group.sites.index(group.own)]}, list[str]()
+        parts = {group.own: given[group.sites.index(group.own)]}
+        unfit = list[str]()
 
         async def take(site: str) -> None:
             def check(offer: Offer) -> None:
@@ -153,7 +160,8 @@ class Totals:
     async def _fetch(
         self, site: str, stream: str, number: int, check: Callable[[Offer], None]
     ) -> bytes:
-        local, group = self._local, self._group
+        local = self._local
+        group = self._group
         while True:
             while (peer := group.member(site)) not in local.overlay.links:
                 await local.news()
@@ -170,9 +178,12 @@ class Totals:
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """Wait for the blob that a site requests. It needs no learner. Raises FetchFailed."""
-        group, number = self._group, want.version
+        group = self._group
+        number = want.version
         while True:
-            changed, site, states = self._changed, group.site_of(peer), group.states()
+            changed = self._changed
+            site = group.site_of(peer)
+            states = group.states()
             is_site = site and group.own and not self._local.trust.blocks(peer)
             if not is_site or len({states[site].group, states[group.own].group} - {""}) > 1:
                 raise FetchFailed("you are not in this site's group for totals")

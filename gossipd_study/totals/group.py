@@ -73,9 +73,12 @@ class FixedGroup:
     def __init__(
         self, local: LocalPeer, notices: Notices, posted: PostedJob, journal: Journal
     ) -> None:
-        self._local, self._notices, self._journal = local, notices, journal
+        self._local = local
+        self._notices = notices
+        self._journal = journal
         self._needs_approval = posted.job.privacy.secure_aggregation
-        self.run, self.sites = posted.run, posted.job.study.expected
+        self.run = posted.run
+        self.sites = posted.job.study.expected
         self.keys: list[bytes] = []
         self.version = FIRST_TOTALS  # of the totals; fixed together with the keys
 
@@ -127,7 +130,8 @@ class FixedGroup:
     async def join(self) -> X25519PrivateKey:
         """Wait until the group is fixed, and return this site's secret. Raises TotalFailed,
         OSError."""
-        journal, in_thread = self._journal, trio.to_thread.run_sync
+        journal = self._journal
+        in_thread = trio.to_thread.run_sync
         if len(self.sites) < (least := 3 if self._needs_approval else 2):
             raise TotalFailed(
                 Message(

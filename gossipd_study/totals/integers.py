@@ -35,7 +35,8 @@ class TotalFailed(Exception):
 
 def check_range(terms: bytes, sites: int) -> None:
     """Raises TotalFailed if the total of such terms could overflow."""
-    values, largest = memoryview(terms).cast("q"), (2**63 - 1) // sites
+    values = memoryview(terms).cast("q")
+    largest = (2**63 - 1) // sites
     if max(values, default=0) > largest or min(values, default=0) < -largest:
         raise TotalFailed(
             Message(
@@ -67,7 +68,8 @@ def shares_of(
 
 def add(vectors: Sequence[Payload], subtracted: Sequence[Payload] = ()) -> bytes:
     """Of vectors of equal length."""
-    pieces, size = [], len(vectors[0])
+    pieces = []
+    size = len(vectors[0])
     for at in range(0, size, PIECE):
         total = 0
         for vector in vectors:

@@ -229,7 +229,8 @@ class StudyRun:
             own = group.sites.index(group.own)
             threshold = await threshold_for_totals(local, self.job, self.run)
             first = Compute(group.sites, own, threshold, group.version, self._earlier_tables())
-            (reply, terms), number = await learner.call(first, Computed), 0
+            (reply, terms) = await learner.call(first, Computed)
+            number = 0
             while not reply.answer:
                 total = await self.totals.add(number, bytes(terms))
                 reply, terms = await learner.call(TakeTotal(), Computed, [total])

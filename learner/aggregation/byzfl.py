@@ -84,7 +84,8 @@ def robust_aggregator(
 
 
 def _built(info: Mapping[str, Any], known: Mapping[str, Parameters], f: int | None) -> Aggregator:
-    name, parameters = info["name"], dict(info.get("parameters", {}))
+    name = info["name"]
+    parameters = dict(info.get("parameters", {}))
     if f is not None and "f" in known[name]:
         parameters.setdefault("f", f)
     if isinstance(parameters.get("m"), list):

@@ -75,7 +75,9 @@ class Meamed(Aggregator):
         f … n − f − 1 always belong to them, and of each pair (s, s + n − f), s < f, the row that is
         nearer to the median.
         """
-        f, count, nearest = self.f, len(rows), len(rows) - self.f
+        f = self.f
+        count = len(rows)
+        nearest = len(rows) - self.f
         median = torch.empty_like(rows[0])
         _mean_of_rows(rows[(count - 1) // 2 : count // 2 + 1], median)
         _mean_of_rows(rows[f:nearest], out)

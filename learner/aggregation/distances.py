@@ -45,7 +45,8 @@ class Gram:
 
 def gram(vectors: Tensor, *, point: Tensor | None = None) -> Gram:
     """The Gram matrix of finite rows [n, d]; a `point` [d] is added as the last row."""
-    rows, reference = len(vectors), 0
+    rows = len(vectors)
+    reference = 0
     for _ in range(rows):
         products = _products(vectors, point, reference)
         squares = _squares(products)
@@ -160,7 +161,8 @@ def _doubles(
 ) -> Iterator[tuple[slice, Tensor]]:
     """Chunks of columns as float64 [n, ≤ CHUNK_COLUMNS], minus the reference row. All chunks share
     one buffer."""
-    rows, values = len(vectors), vectors.shape[1]
+    rows = len(vectors)
+    values = vectors.shape[1]
     step = min(values, CHUNK_COLUMNS)
     buffer = torch.empty(rows + (point is not None), step, dtype=torch.float64)
     for start in range(0, values, max(1, step)):

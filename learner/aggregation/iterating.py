@@ -50,7 +50,8 @@ class GeometricMedian(Aggregator):
         if not self.T:
             return combine(weights, vectors)
         found = gram(vectors, point=torch.zeros(1).expand(vectors.shape[1]))
-        squares, products = found.squares[:-1, -1], found.products[:-1, :-1]
+        squares = found.squares[:-1, -1]
+        products = found.products[:-1, :-1]
         for _ in range(self.T):
             weights = 1 / squares.sqrt().clamp(min=max(self.nu, MIN_DISTANCE))
             weights /= weights.sum()
@@ -79,7 +80,8 @@ class CenteredClipping(Aggregator):
             )
 
     def of(self, vectors: Tensor, round: int) -> Tensor:
-        count, start = len(vectors), self._start(vectors.shape[1])
+        count = len(vectors)
+        start = self._start(vectors.shape[1])
         # The weights of the vectors, then that of m.
         weights = torch.zeros(count + 1, dtype=torch.float64)
         weights[-1] = 1
@@ -126,14 +128,17 @@ class CAF(Aggregator):
         trust = torch.ones(len(vectors), dtype=torch.float64)
         chosen = trust / len(vectors)
         if self.f:
-            found, smallest, steps = gram(vectors), math.inf, 0
+            found = gram(vectors)
+            smallest = math.inf
+            steps = 0
             generator = torch.Generator().manual_seed(self.seed)
             while float(trust.sum()) > len(vectors) - 2 * self.f:
                 direction = torch.randn(vectors.shape[1], generator=generator)
                 weights = trust / trust.sum()
                 eigenvalue, lengths = _power_step(vectors, found, weights, direction)
                 if eigenvalue < smallest:
-                    smallest, chosen = eigenvalue, weights
+                    smallest = eigenvalue
+                    chosen = weights
                 if not float(lengths[trust > 0].max()) > 0:  # all vectors with a weight are equal
                     break
                 trust = _less_trust(trust, lengths, over_all=steps < STEPS_OVER_ALL)

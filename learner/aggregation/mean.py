@@ -17,7 +17,8 @@ from torch import Tensor
 from learner.aggregation.pieces import PIECE_VALUES, Vector
 from learner.errors import LearnerError
 
-SAMPLED_VALUES, BLOCK_VALUES = 1 << 16, 1 << 10
+SAMPLED_VALUES = 1 << 16
+BLOCK_VALUES = 1 << 10
 # Pieces of float64 in numpy. They need no new pages, and BLAS starts no threads for them.
 COMPARED_VALUES = 1 << 13
 # Up to this size, all of a shortened message is decoded faster than its sampled blocks one by one.
@@ -52,10 +53,13 @@ def consensus_distance(vectors: Sequence[Vector], size: int) -> float | None:
         return None
     # Differences from the first vector are exact, and their mean is not much longer than their
     # spread: the subtraction below loses few digits, however close the models are.
-    count, spread, mean_square = len(vectors), 0.0, 0.0
+    count = len(vectors)
+    spread = 0.0
+    mean_square = 0.0
     with numpy.errstate(all="ignore"):
         for piece, *others in zip(*(_sample(vector, size) for vector in vectors), strict=True):
-            first, mean = piece.astype(numpy.float64), numpy.zeros(len(piece))
+            first = piece.astype(numpy.float64)
+            mean = numpy.zeros(len(piece))
             for other in others:
                 apart = other - first
                 spread += float(apart @ apart) / count

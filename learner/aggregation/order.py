@@ -46,7 +46,8 @@ def ordered(chunk: Tensor, first: int, last: int) -> list[Tensor]:
     rows = list(chunk.clone())
     spare = torch.empty_like(rows[0])
     for low, high, want_low, want_high in network(len(chunk), first, last):
-        one, other = rows[low], rows[high]
+        one = rows[low]
+        other = rows[high]
         if not want_high:
             torch.minimum(one, other, out=one)
         elif not want_low:
@@ -54,7 +55,8 @@ def ordered(chunk: Tensor, first: int, last: int) -> list[Tensor]:
         else:
             torch.minimum(one, other, out=spare)
             torch.maximum(one, other, out=other)
-            rows[low], spare = spare, one
+            rows[low] = spare
+            spare = one
     return rows[first:last]
 
 

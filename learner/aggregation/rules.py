@@ -60,7 +60,8 @@ REWEIGHINGS: dict[str, Reweighing] = {
 
 def rule_of(job: Job) -> Rule:
     """The job's mixing rule. Raises LearnerError (job) for invalid ByzFL dictionaries."""
-    settings, rounds = job.robust, job.training.rounds
+    settings = job.robust
+    rounds = job.training.rounds
     if not settings.active:
         return mean
     if settings.rule in REWEIGHINGS:
@@ -195,7 +196,8 @@ def _aggregating(settings: Robust) -> Rule:
         case "median":
             aggregate = Median()
         case _:
-            info, before = settings.aggregator_info, settings.pre_agg_list
+            info = settings.aggregator_info
+            before = settings.pre_agg_list
             aggregate = robust_aggregator(info, before, f=settings.liars)
 
     def rule(own: Tensor, received: Tensor, weights: Sequence[float], round: int) -> Mixture:

@@ -148,7 +148,8 @@ def least_diameter(squares: Tensor, f: int) -> list[int]:
     """The n − f rows with the smallest diameter; `squares` are squared distances [n, n]."""
     all_rows = (1 << len(squares)) - 1
     diameters = sorted(set(squares.flatten().tolist()))
-    low, high = 0, len(diameters) - 1
+    low = 0
+    high = len(diameters) - 1
     while low < high:
         middle = (low + high) // 2
         if coverable(_far(squares, diameters[middle]), all_rows, f):
@@ -183,7 +184,8 @@ def least_spread(products: Tensor, squares: Tensor, f: int) -> list[int]:
     size = len(squares) - f
     tries = squares.argsort(dim=1, stable=True)[:, :size].sort(1).values
     reached = float(_spreads(products, tries).min()) * (1 + EQUAL)
-    best, chosen = math.inf, list(range(size))
+    best = math.inf
+    chosen = list(range(size))
     candidates = _apart(_far(squares, 2 * reached), len(squares), f)
     while batch := list(islice(candidates, BATCH)):
         spreads = _spreads(products, torch.tensor(batch))
@@ -212,15 +214,18 @@ def _far(squares: Tensor, limit: float) -> list[int]:
 
 def _first_apart(far: list[int], rows: int, f: int) -> list[int]:
     """The lexicographically first n − f rows of which no two are far apart. They must exist."""
-    alive, budget = (1 << rows) - 1, f
+    alive = (1 << rows) - 1
+    budget = f
     for row in range(rows):
         if alive >> row & 1:
             apart = alive & ~far[row]
             cost = (alive & far[row]).bit_count()
             if cost <= budget and coverable(far, apart, budget - cost):
-                alive, budget = apart, budget - cost
+                alive = apart
+                budget = budget - cost
             else:
-                alive, budget = alive & ~(1 << row), budget - 1
+                alive = alive & ~(1 << row)
+                budget = budget - 1
     return list(islice(_members(alive), rows - f))
 
 

@@ -31,7 +31,8 @@ class Consensus(Algorithm):
             reason = "algorithm.contraction needs every round's whole message"
             raise LearnerError("job", Message(reason, 'leave it out, or set gossip.wire = "int8"'))
         if is_built_in(self):
-            self.only_averages, self._trains = not settings.algorithm.contraction, False
+            self.only_averages = not settings.algorithm.contraction
+            self._trains = False
 
     def restart(self) -> None:
         """W changed: restart the acceleration, or departed peers would still influence the mean."""
@@ -45,7 +46,8 @@ class Consensus(Algorithm):
         if not contraction:
             self.put_fragment(mixed)
             return
-        before, omega = self.memory.get("before"), self.memory.get("omega")
+        before = self.memory.get("before")
+        omega = self.memory.get("omega")
         self.memory = {"before": self.x.clone()}
         if before is None:
             self.memory["omega"] = mixed.new_full((len(mixed), 1), 2.0)  # 1 / (1 − λ²·2/4) follows
@@ -75,7 +77,8 @@ class DPSGD(Algorithm):
     def __init__(self, trainer: LocalTraining, settings: job.Job) -> None:
         super().__init__(trainer, settings)
         if settings.algorithm.weighting == "quality":
-            self.scalars, self.reweighs = ("quality",), True
+            self.scalars = ("quality",)
+            self.reweighs = True
 
     def local(self, round: int) -> Tensor:
         self._take_steps()

@@ -64,7 +64,8 @@ class Algorithm(abc.ABC):
     _trains = True  # else `local` does not change the models
 
     def __init__(self, trainer: LocalTraining, settings: job.Job) -> None:
-        self.trainer, self.settings = trainer, settings
+        self.trainer = trainer
+        self.settings = settings
         self.memory: Memory = {}
         self.traits = settings.traits
         self._round = 1  # the round of the last message
@@ -77,8 +78,11 @@ class Algorithm(abc.ABC):
     def message(self, round: int, *, copy: bool = True) -> Tensor:
         """What the round exchanges of `local`'s message, on the CPU; without `copy` this may be the
         models themselves. Raises LearnerError (job) for a message of another shape or type."""
-        message, part, self._round = self.local(round), self.part(round), round
-        who, dtype = f"{type(self).__name__}.local", str(self.x.dtype)
+        message = self.local(round)
+        part = self.part(round)
+        self._round = round
+        who = f"{type(self).__name__}.local"
+        dtype = str(self.x.dtype)
         check_tensor(message, (len(self.x), part.size), who, dtype)
         mixes_part = self.only_averages and part.values < part.size
         self.__message = None if part.is_whole or mixes_part else self.__apart(message)
@@ -120,9 +124,11 @@ class Algorithm(abc.ABC):
         ranges = self.fragments.ranges(1)
         current = take_to_cpu(self.x, ranges).to(device)
         weights = current.shape[1] - self.fragments.exact
-        mine, theirs = mine.to(device), theirs.to(device)
+        mine = mine.to(device)
+        theirs = theirs.to(device)
         differ = (mine != theirs).any(dim=1, keepdim=True)
-        mine, theirs = self.models(mine), self.models(theirs)
+        mine = self.models(mine)
+        theirs = self.models(theirs)
         stepped = current[:, :weights] + share * (theirs - mine)[:, :weights]
         buffers = (1 - share) * current[:, weights:] + share * theirs[:, weights:]
         changed = torch.where(differ, torch.cat([stepped, buffers], dim=1), current)

@@ -31,7 +31,9 @@ class RoundClock:
     def __init__(self, trainer: LocalTraining, job: Job, worked_s: Callable[[], float]) -> None:
         """`worked_s` gives the seconds of training since the round began or was resumed."""
         assert isinstance(trainer, Trainer)  # no training script
-        self._trainer, self._job, self._worked_s = trainer, job, worked_s
+        self._trainer = trainer
+        self._job = job
+        self._worked_s = worked_s
         self._start: Tensor | None = None  # the model before the steps, until they are scaled
         self._seconds, self._share = 0.0, 1.0  # of the round so far, and of its learning rate
         self._recent: deque[int] = deque(maxlen=pace.RECENT)  # the steps of the last rounds
@@ -41,19 +43,24 @@ class RoundClock:
     @property
     def expected_steps(self) -> int:
         """How many steps the round in progress will have at its pace so far, for display."""
-        done, round_s = self._trainer.steps_done, self._job.training.round_s
+        done = self._trainer.steps_done
+        round_s = self._job.training.round_s
         return max(done + 1, int(done * round_s / self._seconds) if self._seconds else 0)
 
     def steps(self) -> Iterator[None]:
         """Yields once for each step that the caller has to take."""
-        trainer, limit_s = self._trainer, self._job.training.round_s * (1 + 1e-9)
+        trainer = self._trainer
+        limit_s = self._job.training.round_s * (1 + 1e-9)
         if not trainer.steps_done:
-            self._start, self._seconds = trainer.x.to(CPU, copy=True), 0.0
+            self._start = trainer.x.to(CPU, copy=True)
+            self._seconds = 0.0
             self._share = pace.rate_share(self._expected_scale())
-        earlier_s, trainer.lr_share = self._seconds, self._share
+        earlier_s = self._seconds
+        trainer.lr_share = self._share
         while True:
             yield
-            self._seconds, done = earlier_s + self._worked_s(), trainer.steps_done
+            self._seconds = earlier_s + self._worked_s()
+            done = trainer.steps_done
             is_late = self._seconds * (done + 1) / done > limit_s
             # Without a start, the round was saved after its last step, and only needs a loss.
             if is_late or self._start is None or done >= pace.MAX_STEPS:
@@ -62,9 +69,14 @@ class RoundClock:
     def normalise(self, momentum: Tensor | None = None) -> None:
         """Scale the change by the steps. `momentum`, float32 [1, d]: that with which they began, if
         it begins anew in each round. Its part of the change is the same at all sites."""
-        trainer, beta, start = self._trainer, self._job.restarted_momentum, self._start
-        done, share = trainer.steps_done, self._share
-        self._start, self._share, trainer.lr_share = None, 1.0, 1.0
+        trainer = self._trainer
+        beta = self._job.restarted_momentum
+        start = self._start
+        done = trainer.steps_done
+        share = self._share
+        self._start = None
+        self._share = 1.0
+        trainer.lr_share = 1.0
         self._recent.append(done)
         self.counted = self.effective or done
         self.scale = pace.scale(done, self.counted, beta)

@@ -54,7 +54,8 @@ class QGDSGDm(Algorithm):
     def _step(self) -> float:
         """One local step. Returns its η."""
         beta = self.settings.optimizer.momentum
-        lr, gradients = self.trainer.lr, self.trainer.gradients(batches=1)
+        lr = self.trainer.lr
+        gradients = self.trainer.gradients(batches=1)
         local = self.memory.get("local", self.memory["momentum"]).to(gradients.device)
         local = (beta * local).add_(gradients)
         self.memory |= {"local": local, "moved": self.memory["moved"] + lr}  # frees the old m̂
@@ -64,7 +65,8 @@ class QGDSGDm(Algorithm):
 
     def steps_ahead(self, steps: int) -> None:
         """See `round.OwnStepsAhead`."""
-        beta, device = self.settings.optimizer.momentum, mixing_device(self)
+        beta = self.settings.optimizer.momentum
+        device = mixing_device(self)
         memory = {name: kept.to(device) for name, kept in self.memory.items()}
         sent = self.x.to(device, copy=True)
         start = memory["momentum" if self.fragments.count == 1 else "local"]
@@ -72,7 +74,8 @@ class QGDSGDm(Algorithm):
         lr_sum, in_local, in_x = 0.0, 1.0, 0.0  # the last two are the factors of `start`
         for _ in range(steps):
             lr = self._step()
-            lr_sum, in_local = lr_sum + lr, in_local * beta
+            lr_sum = lr_sum + lr
+            in_local = in_local * beta
             in_x -= lr * beta * in_local
         self.memory = memory | {
             "ahead.start": start.clone(),
@@ -102,12 +105,16 @@ class QGDSGDm(Algorithm):
         self.memory |= ahead
 
     def _mix(self, mixed: Tensor) -> None:
-        mu, memory, ranges = self.settings.algorithm.mu, self.memory, self.exchanged_ranges
+        mu = self.settings.algorithm.mu
+        memory = self.memory
+        ranges = self.exchanged_ranges
         self.put_fragment(mixed)
         if self.fragments.personal:  # layers that stay at home have a momentum as well
-            mixed, ranges = self.x.to(mixed.device), (slice(0, self.dimension),)
+            mixed = self.x.to(mixed.device)
+            ranges = (slice(0, self.dimension),)
         number = (self._round - 1) % self.fragments.count
-        momentum, lr_sum = take(memory["momentum"], ranges), float(memory["moved"][0, number])
+        momentum = take(memory["momentum"], ranges)
+        lr_sum = float(memory["moved"][0, number])
         if lr_sum:
             momentum = (1 - mu) * momentum + mu * (take(memory["before"], ranges) - mixed) / lr_sum
         if self.fragments.count == 1:
@@ -136,7 +143,8 @@ class DSquared(Algorithm):
     """
 
     def local(self, round: int) -> Tensor:
-        lr, x = self.trainer.lr, self.x.clone()
+        lr = self.trainer.lr
+        x = self.x.clone()
         step = lr * self.trainer.gradients()
         sent = x - step
         if "before" in self.memory:

@@ -21,7 +21,8 @@ class GossipNesterov(Algorithm):
     takes_over = True
 
     def local(self, round: int) -> Tensor:
-        options, before = self.settings.algorithm, self.x.clone()
+        options = self.settings.algorithm
+        before = self.x.clone()
         self._take_steps()
         outer_gradient = before - self.x
         momentum = self.memory.get("momentum", self.zeros())
@@ -63,11 +64,13 @@ class NoLoCo(Algorithm):
         return torch.cat([before, self.x - before], dim=1)
 
     def mix(self, mixed: Tensor) -> None:
-        options, before = self.settings.algorithm, self.memory["before"]
+        options = self.settings.algorithm
+        before = self.memory["before"]
         models, updates = self.split(mixed)
         outer = options.outer_momentum * self.memory.get("outer", self.zeros())
         outer = outer + options.outer_lr * updates - options.outer_pull * (before - models)
         self.memory = {"outer": outer}
         # Averaged buffers become the mean of the peers' buffers after the local steps: Wx + WΔ.
-        after, trained = before + outer, self.trainer.layout.trained
+        after = before + outer
+        trained = self.trainer.layout.trained
         self.trainer.put(torch.cat([after[:, :trained], (models + updates)[:, trained:]], dim=1))

@@ -27,7 +27,8 @@ class StochasticGradientPush(Algorithm):
     scalars = ("mass",)
 
     def local(self, round: int) -> Tensor:
-        before, mass = self.x.clone(), self._mass()
+        before = self.x.clone()
+        mass = self._mass()
         self._take_steps()
         pushed = mass * before + self._peer_weights() * (self.x - before)
         return torch.cat([pushed, mass], dim=1)

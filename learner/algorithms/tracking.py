@@ -46,8 +46,10 @@ class GTAdam(GradientTracking):
     (Carnevale, Farina, Notarnicola & Notarstefano, "GTAdam", IEEE TCNS 2023, Algorithm 1)."""
 
     def direction(self) -> Tensor:
-        options, tracker = self.settings.algorithm, self.memory["tracker"]
-        beta1, beta2 = options.beta1, options.beta2
+        options = self.settings.algorithm
+        tracker = self.memory["tracker"]
+        beta1 = options.beta1
+        beta2 = options.beta2
         mean = self.memory.get("mean", self.zeros())
         square = self.memory.get("square", self.zeros())
         mean = beta1 * mean + (1 - beta1) * tracker

@@ -153,10 +153,14 @@ class Optimal(Common):
         return self.attack(self._search(harm))(honest)
 
     def _search(self, harm: Callable[[float], float]) -> float:
-        best, most, step, growing = self.start, harm(self.start), self.delta, True
+        best = self.start
+        most = harm(self.start)
+        step = self.delta
+        growing = True
         for _ in range(self.evals - 1):
             if (tried := harm(best + step)) > most:
-                best, most = best + step, tried
+                best = best + step
+                most = tried
                 step *= 2 if growing else self.ratio
             else:
                 growing = False

@@ -53,7 +53,8 @@ class Attacker:
         victims = [peer for peer in peers if peer not in self._accomplices]
         rest = [m for peer, m in self._observed.items() if peer not in current]
         honest = torch.stack([*(current[peer] for peer in victims), *rest, message[0]])
-        count, attackers = len(honest), 1 + len(self._accomplices)
+        count = len(honest)
+        attackers = 1 + len(self._accomplices)
         # All peers mix with equal weights. The attacker's own honest message is never sent.
         weight = 1.0 / (count - 1 + attackers)
         weights = torch.full((len(victims), count), weight)

@@ -46,7 +46,8 @@ class Spectral:
     def forge(self, known: Knowledge) -> Tensor:
         """float32 [v, m]."""
         victims = list(known.victims)
-        own, fiedler = known.honest[victims], _fiedler(known)
+        own = known.honest[victims]
+        fiedler = _fiedler(known)
         mode = fiedler @ known.honest
         away = torch.where(fiedler[victims] < 0, -1.0, 1.0)[:, None]
         return own + self.scale * _typical_distances(known)[:, None] * away * _unit(mode)

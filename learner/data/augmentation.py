@@ -40,9 +40,11 @@ def _moved(
     image: Image, random: numpy.random.Generator, fill: Literal["constant", "edge"]
 ) -> Image:
     height, width = image.shape[1:]
-    high, wide = height // 8, width // 8
+    high = height // 8
+    wide = width // 8
     padded = numpy.pad(image, ((0, 0), (high, high), (wide, wide)), fill)
-    top, left = random.integers(0, 2 * high + 1), random.integers(0, 2 * wide + 1)
+    top = random.integers(0, 2 * high + 1)
+    left = random.integers(0, 2 * wide + 1)
     return padded[:, top : top + height, left : left + width]
 
 
@@ -64,7 +66,9 @@ class Augmented:
 
     def __init__(self, images: Inputs, augment: tuple[str, ...], seed: int) -> None:
         """Images float32 [n, channels, height, width]."""
-        self._images, self._augment, self._seed = images, augment, seed
+        self._images = images
+        self._augment = augment
+        self._seed = seed
         self.shape: tuple[int, ...] = tuple(images.shape)
         self.thread_safe = isinstance(images, Tensor) or images.thread_safe
 

@@ -24,7 +24,9 @@ class Batches:
         """`samples`: indices int64 [n] of the samples, or their number n for 0 … n−1."""
         self._indices = torch.arange(samples) if isinstance(samples, int) else samples
         self._samples = self._indices.shape[0]
-        self._size, self._generator, self._shuffle = batch_size, generator, shuffle
+        self._size = batch_size
+        self._generator = generator
+        self._shuffle = shuffle
         self._order = torch.empty(0, dtype=torch.long)
         self._length = self._position = 0
         self.epoch = 0  # of the newest batch, from 1
@@ -77,7 +79,9 @@ class Batches:
             self.epoch = int(state.get("epoch", torch.zeros(1)))  # older checkpoints have none
 
     def _begin(self, order: Tensor, position: int) -> None:
-        self._order, self._length, self._position = order, order.shape[0], position
+        self._order = order
+        self._length = order.shape[0]
+        self._position = position
 
     def _new_order(self) -> Tensor:
         if not self._shuffle:
@@ -98,7 +102,8 @@ class SecretBatches(Batches):
     ) -> None:
         """`uniform(n)` gives secret random numbers. `orders` is for `copy`."""
         super().__init__(samples, batch_size, torch.Generator())
-        self._uniform, self._is_copy = uniform, orders is not None
+        self._uniform = uniform
+        self._is_copy = orders is not None
         # By epoch; shared with copies, which read the next batches from the disk before this one.
         self._orders: dict[int, Tensor] = {} if orders is None else orders
 

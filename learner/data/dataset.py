@@ -129,7 +129,8 @@ class Dataset:
 
     def only(self, chosen: Tensor) -> Dataset:
         """The data set with only these training samples (indices int64) and all test samples."""
-        x, y = select(self.x_train, chosen), self.y_train[chosen]
+        x = select(self.x_train, chosen)
+        y = self.y_train[chosen]
         groups = None if self.train_groups is None else self.train_groups[chosen]
         return replace(self, x_train=x, y_train=y, train_groups=groups)
 
@@ -162,7 +163,8 @@ def load_job(
 ) -> Dataset:
     """As `load`, with the inputs that the job's base makes, if it has one. `bases_dir`: a peer's
     folder of bases, '' for this user's (`shelf` in 0.2.0). Raises LearnerError."""
-    past, setting = _past(run, source_override), Setting(bases_dir or shelf)
+    past = _past(run, source_override)
+    setting = Setting(bases_dir or shelf)
     return load_job_for_run(settings, source_override, data_dir, own, past, setting)[0]
 
 
@@ -216,7 +218,8 @@ def load_for_run(
     to remember: nothing of data that never change."""
     source = source_override or data.source
     if source == "none":
-        nothing, labels = torch.empty(0, 1), torch.empty(0, dtype=torch.long)
+        nothing = torch.empty(0, 1)
+        labels = torch.empty(0, dtype=torch.long)
         return Dataset(nothing, labels, nothing, labels, 2), None
     from learner.data.loading import read_and_split
 

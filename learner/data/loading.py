@@ -108,7 +108,8 @@ def _records(
     raw: sources.Raw, parts: Sequence[Part], source: str, preparation: int, *, identify: bool
 ) -> tuple[Records, list[str]]:
     """What tells all samples apart, those for tests last, and notes on their groups."""
-    found, notes = [], []
+    found = []
+    notes = []
     given = zip((raw.x, raw.x_test), parts, raw.groups, strict=False)
     for place, (x, (_, y), ids) in enumerate(given):
         one = raw.records[place] if raw.records else of_sources.of_inputs(x, may_read=identify)
@@ -146,13 +147,15 @@ def _sides(parts: Sequence[Part], sides: Sides) -> tuple[Inputs, Tensor, Inputs,
         places = torch.from_numpy(numpy.flatnonzero(chosen))
         return part if chosen.all() else (select(part[0], places), part[1][places])
 
-    training, tests = sides[: len(parts[0][1])], sides[-len(parts[-1][1]) :]
+    training = sides[: len(parts[0][1])]
+    tests = sides[-len(parts[-1][1]) :]
     return *only(parts[0], training == TRAINING), *only(parts[-1], tests == HELD_OUT)
 
 
 def _with_split(made: Dataset, found: Split, raw: sources.Raw, task: tasks.Task) -> Dataset:
     """The data set with what follows from the sides of its records."""
-    sides, units = found.history.sides, found.units
+    sides = found.history.sides
+    units = found.units
     both = sides == TRAINING, sides == HELD_OUT
     groups = [
         None if units.of_record is None else torch.from_numpy(units.of_record[one]) for one in both

@@ -33,7 +33,9 @@ class PoissonBatches:
         numbers in [0, 1). `drawn` is for `copy`. `has_secrets`: see `epoch`."""
         self._indices = torch.arange(samples) if isinstance(samples, int) else samples
         self.rate = min(1.0, batch_size / len(self._indices))
-        self._batch_size, self._uniform, self._has_secrets = batch_size, uniform, has_secrets
+        self._batch_size = batch_size
+        self._uniform = uniform
+        self._has_secrets = has_secrets
         self._position = 0
         # By number; shared with copies, which read the next batches from the disk before this one.
         self._drawn = {} if drawn is None else drawn

@@ -33,7 +33,8 @@ class UpcomingBatches:
     """The samples of one peer's batches, read before they are needed."""
 
     def __init__(self, reader: Reader, batches: Batches | PoissonBatches) -> None:
-        self._reader, self._batches = reader, batches
+        self._reader = reader
+        self._batches = batches
         self._read = read_ahead(reader, ())
 
     def __getitem__(self, batch: Tensor) -> Tensor:

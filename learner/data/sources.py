@@ -54,7 +54,8 @@ NEEDS_TABLE = Message(
     ),
     page="the study is for tables",
 )
-MNIST_MEAN, MNIST_STD = 0.1307, 0.3081
+MNIST_MEAN = 0.1307
+MNIST_STD = 0.3081
 
 
 @dataclass(frozen=True, slots=True)

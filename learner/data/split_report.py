@@ -62,7 +62,8 @@ class SplitReport:
         counts = torch.stack(rows).numpy()
         holders = torch.cat([torch.unique(part) for part in parts]).bincount(minlength=len(labels))
         unused = torch.bincount(labels[holders == 0], minlength=len(whole)).numpy()
-        shared, repeats = int((holders > 1).sum()), int(counts.sum()) - int(holders.sum())
+        shared = int((holders > 1).sum())
+        repeats = int(counts.sum()) - int(holders.sum())
         return cls(counts, unused, class_names, title, shared, repeats, whole.numpy())
 
     @property
@@ -143,7 +144,8 @@ class SplitReport:
             raise LearnerError("disk", f"cannot write {path}: {error}") from None
 
     def _summary(self) -> list[str]:
-        sizes, held = self.sizes, (self.counts > 0).sum(1)
+        sizes = self.sizes
+        held = (self.counts > 0).sum(1)
         samples = int(self.whole.sum())
         head = f"{samples} samples of {self.counts.shape[1]} classes in {len(sizes)} parts"
         facts = [
@@ -169,7 +171,8 @@ class SplitReport:
         yield ["part", "samples", "classes", "largest class", "its share"]
         unused = [("unused", self.unused_by_class)] if self.unused else []
         for name, row in [*((self._part(i), row) for i, row in enumerate(self.counts)), *unused]:
-            size, largest = int(row.sum()), int(row.argmax())
+            size = int(row.sum())
+            largest = int(row.argmax())
             share = row[largest] / max(size, 1)
             held = str(numpy.count_nonzero(row))
             yield [name, str(size), held, self._name(largest), f"{share:.0%}"]
@@ -230,7 +233,8 @@ class SplitReport:
         names = [str(tick) for tick in ticks]
         bars = self.counts.shape[1] <= LISTED_CLASSES
         if self.unused and bars:
-            ticks, names = [*ticks, parts + 1], [*names, "unused"]
+            ticks = [*ticks, parts + 1]
+            names = [*names, "unused"]
         axes.set_xticks(ticks, names)
         axes.set_xlabel(f"part (of {parts})")
         for side in ("top", "right"):
@@ -243,7 +247,8 @@ def _cells(row: Counts) -> list[str]:
 
 
 def _span(values: Counts) -> str:
-    low, high = int(values.min()), int(values.max())
+    low = int(values.min())
+    high = int(values.max())
     return str(low) if low == high else f"{low} … {high}"
 
 

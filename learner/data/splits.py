@@ -72,7 +72,8 @@ def _check_classes(
     present = [label for label, size in enumerate(sizes) if size]
     unknown = sorted(set(parts_of_class) - set(present))
     if unknown:
-        label, part = unknown[0], parts_of_class[unknown[0]][0]
+        label = unknown[0]
+        part = parts_of_class[unknown[0]][0]
         raise LearnerError(
             "data", f"partition.classes[{part}] lists the class {label}, which has no training"
             f" samples; the classes are {_listed(present)}",

@@ -42,7 +42,8 @@ class Pairs:
     """The form of `topk`."""
 
     def __init__(self, values: int, count: int) -> None:
-        self._values, self._count = values, count
+        self._values = values
+        self._count = count
         self._blocks = -(-values // BLOCK)
         self.words = self._blocks + count
 
@@ -55,7 +56,8 @@ class Pairs:
 
     def read(self, words: Tensor) -> tuple[Tensor, Tensor] | None:
         """As in Form."""
-        counts, pairs = words[: self._blocks].long(), words[self._blocks :]
+        counts = words[: self._blocks].long()
+        pairs = words[self._blocks :]
         pairs = pairs.contiguous().view(torch.int16).view(-1, 2)
         differences = pairs[:, 1].contiguous().view(torch.bfloat16).float()
         if bool((counts < 0).any()) or int(counts.sum()) != self._count:
@@ -69,9 +71,11 @@ class Signs:
     """The form of `sparse`."""
 
     def __init__(self, values: int, count: int) -> None:
-        self._values, self._count = values, count
+        self._values = values
+        self._count = count
         self._low_bits = max(0, (values // count).bit_length() - 1)
-        groups, blocks = -(-count // GROUP), 1 + (values - 1 >> self._low_bits)
+        groups = -(-count // GROUP)
+        blocks = 1 + (values - 1 >> self._low_bits)
         # The bits of all parts: the sizes, the ends of the blocks, the lower bits, the signs.
         self._parts = [16 * groups, count + blocks, self._low_bits * count, count]
         self.words = -(-sum(self._parts) // 32)
@@ -91,7 +95,8 @@ class Signs:
 
     def read(self, words: Tensor) -> tuple[Tensor, Tensor] | None:
         """As in Form."""
-        data, start = words.contiguous().view(torch.uint8), self._parts[0] // 8
+        data = words.contiguous().view(torch.uint8)
+        start = self._parts[0] // 8
         sizes = data[:start].view(torch.bfloat16).float().repeat_interleave(GROUP)[: self._count]
         bits = np.unpackbits(data[start:].numpy(), count=sum(self._parts[1:]), bitorder="little")
         ends, low, is_negative = torch.split(torch.from_numpy(bits), self._parts[1:])

@@ -56,7 +56,8 @@ def tail_of_test(number: int) -> float:
 def student(tail: float, freedom: int) -> float:
     """The value that Student's t exceeds with the probability `tail` < 0.5. (scipy would take the
     learner longer to import than all its tests take.)"""
-    low, high = 0.0, math.pi / 2
+    low = 0.0
+    high = math.pi / 2
     for _ in range(48):
         angle = (low + high) / 2
         low, high = (angle, high) if _within(angle, freedom) < 1 - 2 * tail else (low, angle)
@@ -65,8 +66,10 @@ def student(tail: float, freedom: int) -> float:
 
 def _within(angle: float, freedom: int) -> float:
     """P(|t| < √freedom · tan(angle)), by Abramowitz & Stegun 26.7.3 and 26.7.4."""
-    is_odd, cosine = freedom % 2, math.cos(angle)
-    term, total = cosine if is_odd else 1.0, 0.0
+    is_odd = freedom % 2
+    cosine = math.cos(angle)
+    term = cosine if is_odd else 1.0
+    total = 0.0
     for power in range(is_odd, freedom - 1, 2):
         total += term
         term *= cosine**2 * (power + 1) / (power + 2)

@@ -114,7 +114,9 @@ class Influence:
     """Compares the mixed model with and without the message of one neighbour at a time."""
 
     def __init__(self, job: Job, algorithm: Algorithm, data: Dataset) -> None:
-        self._job, self._algorithm, self._data = job, algorithm, data
+        self._job = job
+        self._algorithm = algorithm
+        self._data = data
         self._objective = Objective.of(job)
         self._rows = self._compared(len(data.y_test))
         self._verdicts = Verdicts()
@@ -122,7 +124,8 @@ class Influence:
 
     def keep(self, peer: str, share: Share | None) -> None:
         """A neighbour's share in the mixture that has just become the model."""
-        algorithm, is_known = self._algorithm, self._job.trains_script or len(self._rows) > 0
+        algorithm = self._algorithm
+        is_known = self._job.trains_script or len(self._rows) > 0
         is_one = len(algorithm.exchanged) == 1 or algorithm.part(1).is_whole
         has_model = algorithm.exchanged[0] == "model" and is_one and not self._job.traits.pushes
         is_mixed = share is not None and 0 < share.weight < 1
@@ -133,7 +136,8 @@ class Influence:
 
     def judge(self) -> Judged:
         """Compare the model with and without the share that was kept."""
-        kept, self._next = self._next, None
+        kept = self._next
+        self._next = None
         began = time.perf_counter()
         if kept is None or (pair := self._losses(*kept[1:])) is None:
             return Judged()
@@ -143,7 +147,8 @@ class Influence:
     def _losses(self, model: Tensor, weight: float) -> tuple[Losses, Losses] | None:
         """The losses without and with the share of a neighbour's `model`, float32 [1, …]. That is
         used up: it holds this peer's model meanwhile."""
-        trainer, ranges = self._algorithm.trainer, self._algorithm.exchanged_ranges
+        trainer = self._algorithm.trainer
+        ranges = self._algorithm.exchanged_ranges
         if (with_it := self._evaluate()) is None:
             return None
         for place, x in edit_pieces(trainer, ranges):
@@ -158,10 +163,13 @@ class Influence:
 
     def _evaluate(self) -> Losses | None:
         """The current model's losses; None if there are none to compare."""
-        trainer, data, rows = self._algorithm.trainer, self._data, self._rows
+        trainer = self._algorithm.trainer
+        data = self._data
+        rows = self._rows
         if self._job.trains_script:
             return next(map(self._of_script, trainer.evaluate(data)), None)
-        x, y = select(data.x_test, rows), data.y_test[rows]
+        x = select(data.x_test, rows)
+        y = data.y_test[rows]
         portion = portion_size(x, SAMPLES)
         found = losses(trainer.module(), x, y, objective=self._objective, portion=portion)
         groups = rows if data.test_groups is None else data.test_groups[rows]
@@ -171,7 +179,8 @@ class Influence:
         """By records if it gives its outputs, else its mean loss."""
         if seen.predictions is None:
             return None if seen.loss is None else Losses(torch.tensor([seen.loss]).double())
-        rows, task = self._compared(len(seen.predictions)), self._objective.task
+        rows = self._compared(len(seen.predictions))
+        task = self._objective.task
         found = seen.predictions.only(rows)
         groups = rows if found.groups is None else found.groups
         return _of_records(task.losses(found.outputs, found.y), task, found.y, groups)
@@ -209,7 +218,9 @@ def _verdict(gains: Tensor, mean: Mean, records: Losses, tail: float) -> str:
 
 def _improved(gains: Tensor, records: Losses) -> Iterator[bool]:
     """For each class whether the neighbour's model is good for it."""
-    task, y, groups = records.task, records.y, records.groups
+    task = records.task
+    y = records.y
+    groups = records.groups
     if task is None or y is None or groups is None or not task.has_classes:
         return
     for number in torch.unique(y):

@@ -82,7 +82,8 @@ class Merging:
     def offer(self, command: OfferMerge) -> tuple[MergeOffered, memoryview]:
         """What the model is compared by, and the message for the others."""
         message = dense(self._exchange.snapshot(command.step), self._algorithm.message_values)
-        payload, digest = self._exchange.send(message, command.step, command.lie_to), ""
+        payload = self._exchange.send(message, command.step, command.lie_to)
+        digest = ""
         if self._can_be_identical:
             digest = hashlib.sha256(payload[: self.message_bytes]).hexdigest()[:32]
         return MergeOffered(sketch(message[0]), digest), payload

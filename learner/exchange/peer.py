@@ -84,8 +84,11 @@ class GossipExchange:
         attacker: Attacker | None = None,
     ) -> None:
         """`pool` has the memory for the messages that are sent."""
-        self._pool, self.attacker = pool or Pool(), attacker
-        self._job, self._algorithm, self._part = job, algorithm, part
+        self._pool = pool or Pool()
+        self.attacker = attacker
+        self._job = job
+        self._algorithm = algorithm
+        self._part = part
         self.is_async = job.training.mode == "async"
         exchanged = algorithm.part(1)  # parts have the same size in all rounds
         self._size = exchanged.values
@@ -242,7 +245,8 @@ class GossipExchange:
         if self.attacker is not None:
             senders = zip(command.senders, received, strict=True)
             self.attacker.observe({peer: dense(message, self._size) for peer, message in senders})
-        weights, judged = mixture.weights or command.weights, None
+        weights = mixture.weights or command.weights
+        judged = None
         rows = [row for row in range(len(received)) if row not in mixture.rejected]
         if (
             command.judged in command.senders[:averaged]
@@ -281,7 +285,8 @@ class GossipExchange:
 
     def _distance(self, messages: Sequence[Vector]) -> float | None:
         """The consensus distance of the models in these messages."""
-        algorithm, part = self._algorithm, self._algorithm.part(1)
+        algorithm = self._algorithm
+        part = self._algorithm.part(1)
         if algorithm.only_averages or not part.is_whole:  # they begin with their models
             return consensus_distance(messages, part.lead)
         models = [algorithm.models(one[slice(0, part.size)][None])[0] for one in messages]

@@ -51,7 +51,8 @@ class TopK:
         """`values` is m. The last `exact` values are sent whole every time: averaged buffers,
         because a variance that is a little wrong can be negative. Of the others, `fraction` are
         sent. `wire` is "topk" or "sparse"."""
-        self._values, self.compared = values, values - exact
+        self._values = values
+        self.compared = values - exact
         self._count = min(self.compared, max(1, round(fraction * self.compared)))
         self._old_step = OLD_STEP[wire] * fraction
         form = Signs if wire == "sparse" else Pairs
@@ -82,7 +83,8 @@ class TopK:
         was, for changes that no honest peer sends: places out of order or range, or values that are
         not finite."""
         exact, words = torch.split(changes, self._sizes)
-        exact, found = exact.contiguous().view(torch.float32), self._form.read(words)
+        exact = exact.contiguous().view(torch.float32)
+        found = self._form.read(words)
         if found is None or not bool(exact.isfinite().all()):
             return False
         places, differences = found
@@ -97,7 +99,8 @@ class TopK:
 
     def decode(self, whole: Tensor) -> Copy | None:
         """The inverse of `encode`, None for what no honest peer sends."""
-        values, changes = whole[: self._values], whole[self._values :]
+        values = whole[: self._values]
+        changes = whole[self._values :]
         copy = Copy(torch.zeros(self._values), NO_PLACES)
         is_valid = self.add(changes, copy)
         copy.values = values.clone().view(torch.float32)

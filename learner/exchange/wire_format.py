@@ -88,7 +88,8 @@ def split(payload: Received, sizes: Sequence[int]) -> list[Buffer]:
     LearnerError (layout) if its length is wrong."""
     parts = payload if isinstance(payload, tuple) else (payload,)
     if len(parts) == 1 and len(parts[0]) == sum(sizes):
-        view, ends = memoryview(parts[0]), list(accumulate(sizes))
+        view = memoryview(parts[0])
+        ends = list(accumulate(sizes))
         return [view[end - size : end] for end, size in zip(ends, sizes, strict=True)]
     if [len(part) for part in parts] != list(sizes):
         raise LearnerError(

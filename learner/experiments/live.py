@@ -24,7 +24,8 @@ from learner.job.columns import OwnTable
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.questions import DrawLandscape
 
-SIZE, SAMPLES = 17, 300
+SIZE = 17
+SAMPLES = 300
 ME = "this peer"
 
 

@@ -168,7 +168,8 @@ def why_too_many_terms(job: Job) -> Message:
 
 
 def _of_job(job: Job) -> Iterator[Mistake]:
-    settings, evaluates = job.statistics, job.study.evaluation != "none"
+    settings = job.statistics
+    evaluates = job.study.evaluation != "none"
     asked = {"study.evaluation": evaluates, "statistics": job.has_statistics or settings.script}
     for key in filter(asked.get, asked):
         if job.privacy.active:

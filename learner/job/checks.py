@@ -57,7 +57,8 @@ def check_figures(job: Job, source: str) -> list[Problem]:
     classes, the learner checks the rest."""
     if (task := TASKS.get(job.data.target)) is None:
         return []
-    problems, classes = [], _classes(job) if task.has_classes else ()
+    problems = []
+    classes = _classes(job) if task.has_classes else ()
     if job.data.event and task.has_events:
         hint = 'in data.columns, give the column of the event events = ["…"]'
         problems.append(Problem(source, "data.event", "is for two classes", hint))
@@ -70,7 +71,8 @@ def check_figures(job: Job, source: str) -> list[Problem]:
             problems.append(Problem(source, "data.event", str(error)))
     if job.trains_script:  # its evaluate may return any figure
         return problems
-    by, name = job.training.best_by, job.training.best_by.removeprefix("-")
+    by = job.training.best_by
+    name = job.training.best_by.removeprefix("-")
     known = dict.fromkeys(["loss", task.main_metric, *metrics_of(task, len(classes))])
     if name not in known:
         message = f"this job has no figure {name!r:.80}"
@@ -154,7 +156,9 @@ def check_script(job: Job, source: str) -> list[Problem]:
     """What a job for training scripts cannot have."""
     if not job.trains_script:
         return []
-    training, name, problems = job.training, job.algorithm.name, []
+    training = job.training
+    name = job.algorithm.name
+    problems = []
     if name == QUASI_GLOBAL:
         if job.gossip.fragments > 1 or training.delay:
             key = "gossip.fragments" if job.gossip.fragments > 1 else "training.delay"
@@ -176,7 +180,8 @@ def check_script(job: Job, source: str) -> list[Problem]:
 
 def check_outside(job: Job, source: str) -> list[Problem]:
     """Options and traits are for code from outside; traits have names and are true or false."""
-    algorithm, problems = job.algorithm, []
+    algorithm = job.algorithm
+    problems = []
     for key, name, given in (
         ("algorithm.options", algorithm.name, algorithm.options),
         ("algorithm.traits", algorithm.name, algorithm.traits),

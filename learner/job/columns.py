@@ -26,7 +26,8 @@ from learner.schema import MAX_PROBLEMS, Problem, SchemaError, declared, parse, 
 KINDS = ("number", "date", "yes/no", "category", "text", "picture", "group", "left out")
 YES_OR_NO = ("no", "yes")
 ALL_COLUMNS = "*"  # in `data.missing`
-SPREADSHEET, DAY_S = "spreadsheet days", 86_400
+SPREADSHEET = "spreadsheet days"
+DAY_S = 86_400
 # How programs count dates: the day that is 0, and the count of one day. Stata's days are SAS's.
 DATE_NUMBERS = {
     SPREADSHEET: (datetime.date(1899, 12, 30), 1),

@@ -51,8 +51,11 @@ ONE_WAY = ("exponential", "one-peer-exponential")
 
 def check_weighting(job: Job, source: str) -> list[Problem]:
     """What a job cannot have unless all peers count the same."""
-    algorithm, gossip, robust = job.algorithm, job.gossip, job.robust
-    equal, found = 'set algorithm.weighting = "equal"', []
+    algorithm = job.algorithm
+    gossip = job.gossip
+    robust = job.robust
+    equal = 'set algorithm.weighting = "equal"'
+    found = []
     if algorithm.weighting == "quality":
         if algorithm.name != "dpsgd":
             found.append(("algorithm.weighting", "does not fit", "it is for algorithm dpsgd"))
@@ -79,7 +82,8 @@ def check_weighting(job: Job, source: str) -> list[Problem]:
 
 def check_wire(job: Job, source: str) -> list[Problem]:
     """What a job with shorter messages cannot have."""
-    wire, algorithm = job.gossip.wire, job.algorithm
+    wire = job.gossip.wire
+    algorithm = job.algorithm
     found: list[tuple[str, str]] = []
     if wire in ("fp32", "auto"):
         return []
@@ -114,7 +118,8 @@ def check_fragments(job: Job, source: str) -> list[Problem]:
     """What a job that exchanges a part of the model in each round cannot have."""
     if job.gossip.fragments == 1:
         return []
-    one, found = "or set gossip.fragments = 1", []
+    one = "or set gossip.fragments = 1"
+    found = []
     if job.model.freezes:
         reason = "a job that trains few weights sends only these"
         found.append((reason, f'set model.trained = "all", {one}'))
@@ -140,7 +145,8 @@ def check_personal(job: Job, source: str) -> list[Problem]:
     """What a job with layers that stay at home cannot have."""
     if not job.model.personal:
         return []
-    found, without = [], "or leave model.personal out"
+    found = []
+    without = "or leave model.personal out"
     if job.trains_script:
         found.append(("a training script says itself what it sends",
                       "leave it out, and write gossipd.attach(model[:-1])"))  # fmt: skip
@@ -160,7 +166,9 @@ def check_personal(job: Job, source: str) -> list[Problem]:
 
 def check_delay(job: Job, source: str) -> list[Problem]:
     """What a job cannot have that trains on during an exchange."""
-    training, name, found = job.training, job.algorithm.name, []
+    training = job.training
+    name = job.algorithm.name
+    found = []
     if not training.delay:
         return []
     has_other_length = not job.trains_script and (training.local_epochs or training.passes)
@@ -179,10 +187,13 @@ def check_delay(job: Job, source: str) -> list[Problem]:
 
 def check_clock(job: Job, source: str) -> list[Problem]:
     """What a job with rounds by the clock cannot have."""
-    training, name, found = job.training, job.algorithm.name, []
+    training = job.training
+    name = job.algorithm.name
+    found = []
     if not training.round_s:
         return []
-    without, other = "leave it out", f'take "dpsgd" or "{QUASI_GLOBAL}", or leave it out'
+    without = "leave it out"
+    other = f'take "dpsgd" or "{QUASI_GLOBAL}", or leave it out'
     if training.round_s < MIN_ROUND_S:
         found.append((f"must be at least {MIN_ROUND_S} seconds", "0 is off"))
     if job.privacy.active:
@@ -242,7 +253,8 @@ def _fitting() -> str:
 def check_privacy(job: Job, source: str) -> list[Problem]:
     """Every mistake in a job with differential privacy that shows without data and model (for these
     see `learner.training.private_gradients`)."""
-    privacy, problems = job.privacy, []
+    privacy = job.privacy
+    problems = []
     if not privacy.active:
         default = type(privacy)()
         for key in ("epsilon", "delta", "clip", "settle"):
@@ -317,8 +329,10 @@ def _lost_accuracy(job: Job) -> str:
 
 def added_in_13(job: Job) -> list[str]:
     """The settings of a job that peers of protocol version 12 refuse together."""
-    gossip, short = job.gossip, job.gossip.wire != "fp32"
-    name, is_own = job.algorithm.name, job.algorithm.name not in TRAITS
+    gossip = job.gossip
+    short = job.gossip.wire != "fp32"
+    name = job.algorithm.name
+    is_own = job.algorithm.name not in TRAITS
     is_known = averages_steps(job.message_fields) or (is_own and job.traits.over_rounds)
     is_plain = is_known and job.algorithm.weighting == "equal"
     if weighs_records(job):
@@ -333,7 +347,8 @@ def added_in_13(job: Job) -> list[str]:
 
 def refused_in_17(job: Job) -> list[str]:
     """The settings of a job that peers of protocol version 13 to 17 refuse together."""
-    gossip, algorithm = job.gossip, job.algorithm
+    gossip = job.gossip
+    algorithm = job.algorithm
     is_own = is_code_reference(algorithm.name)
     is_short = gossip.wire not in ("fp32", "auto")
     if weighs_records(job):

@@ -77,7 +77,8 @@ def peer_names(texts: Sequence[str], count: int) -> tuple[str, ...]:
 
 def check_edges(texts: tuple[str, ...]) -> list[str]:
     """Every mistake in the edges of a job."""
-    edges, problems = [], []
+    edges = []
+    problems = []
     for text in texts:
         try:
             edges.append(parse_edge(text))

@@ -16,7 +16,9 @@ from collections.abc import Sequence
 from pathlib import PurePath
 
 GROUP = "{group}"
-MAX_PATTERNS, MAX_STARS, MAX_CHARACTERS = 10, 2, 100
+MAX_PATTERNS = 10
+MAX_STARS = 2
+MAX_CHARACTERS = 100
 EXAMPLE = '"{group}/*" for a sub-folder of each patient, or "{group}_*" for P017_left.png'
 
 

@@ -29,15 +29,19 @@ from statistics import median_high, median_low
 
 # A step that would reach a minimum stays stable with up to twice the rate, and so does a change
 # stretched to twice its length: together 4. The plan leaves room for varying steps.
-PLANNED_SCALE, MAX_SCALE = 3.0, 4.0
+PLANNED_SCALE = 3.0
+MAX_SCALE = 4.0
 MIN_SHARE = 0.1  # of the learning rate, so that small steps are not lost to rounding
 MAX_STEPS = 10**8  # of a round; a larger claim is not believed
 # With a robust rule, no site counts as slower than the median site by more than this factor.
 MAX_SLOWDOWN = 4
 # A site tells the median of its RECENT rounds when that has changed by more than TOLERANCE, and
 # repeats it after both REPEAT_ROUNDS and REPEAT_S. It expires after EXPIRY times as long.
-RECENT, TOLERANCE = 3, 0.15
-REPEAT_ROUNDS, REPEAT_S, EXPIRY = 10, 10.0, 2
+RECENT = 3
+TOLERANCE = 0.15
+REPEAT_ROUNDS = 10
+REPEAT_S = 10.0
+EXPIRY = 2
 # A script's turn is cut short if it has less than this share of the steps of its best remembered
 # turn. Both are guesses: a busy machine varies by less, and a script that validates in five
 # successive turns probably does so in all.
@@ -84,7 +88,8 @@ class OwnPace:
     def after(self, round: int, steps: int) -> Pace | None:
         """The site has taken `steps` in a round. Returns its pace if it has to be told now."""
         self._recent.append(min(steps, MAX_STEPS))
-        usual, told = median_high(self._recent), self._told
+        usual = median_high(self._recent)
+        told = self._told
         if told is not None:
             is_current = 0 <= round + 1 - told.since < self._repeat
             if is_current and abs(usual - told.steps) <= TOLERANCE * told.steps:

@@ -83,7 +83,8 @@ def job_from_table(
     `is_posted` may name a figure that it does not have, which earlier releases allowed. The base
     of any other is pinned, see `base_for` for this and the `bases_dir` (`shelf` in 0.2.0)."""
     job = _parsed(table, source, is_posted)
-    written, pinned = job.model.base, job.model.pinned
+    written = job.model.base
+    pinned = job.model.pinned
     if not written or (pinned and not is_folder(written)):
         return job
     base = base_for(written, pinned, source, bases_dir or shelf)
@@ -201,7 +202,8 @@ def _check_gossip(gossip: Gossip, source: str) -> list[Problem]:
 
 
 def _check_robust(job: Job, source: str) -> list[Problem]:
-    robust, algorithm = job.robust, job.algorithm
+    robust = job.robust
+    algorithm = job.algorithm
     problems = []
     if robust.active and not job.traits.robust:
         hint = f'take one of {those(lambda traits: traits.robust)}, or robust.rule = "mean"'
@@ -315,7 +317,8 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
     problems += _check_gossip(job.gossip, source)
     problems += _check_robust(job, source)
     try:
-        data, model = replace(job.data, columns={}), replace(job.model, code="")
+        data = replace(job.data, columns={})
+        model = replace(job.model, code="")
         size = len(replace(job, data=data, model=model).to_json().encode())
     except (TypeError, ValueError, RecursionError):  # a TOML date, or too deep nesting
         hint = "use numbers, strings, true or false, lists and tables"

@@ -8,9 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable
 
-APPROVAL, STOPPED, PAUSED, CODE, PRIVACY = "approval", "stopped", "paused", "code", "privacy"
-FAILED, NO_SCRIPT, NO_PART, ENDED, TURN = "failed", "no-script", "no-part", "ended", "turn"
-NO_DATA, UNREADABLE, MODEL, PREPARATION = "no-data", "unreadable", "model", "preparation"
+APPROVAL = "approval"
+STOPPED = "stopped"
+PAUSED = "paused"
+CODE = "code"
+PRIVACY = "privacy"
+FAILED = "failed"
+NO_SCRIPT = "no-script"
+NO_PART = "no-part"
+ENDED = "ended"
+TURN = "turn"
+NO_DATA = "no-data"
+UNREADABLE = "unreadable"
+MODEL = "model"
+PREPARATION = "preparation"
 NO_COLUMN, EMPTY, UNIT, VALUES, KIND, UNCLEAR = (
     "no-column", "empty", "unit", "values", "kind", "unclear",
 )  # fmt: skip
@@ -36,12 +47,14 @@ TEXTS = {
     KIND: "its column {column} is of another kind",
     UNCLEAR: "its column {column} can be read in two ways",
 }
-SLOW_LINE, SLOW_WORK = "slow-line", "slow-work"
+SLOW_LINE = "slow-line"
+SLOW_WORK = "slow-work"
 TEXTS |= {
     SLOW_LINE: "its connection is too slow for a round (more training.local_steps would help)",
     SLOW_WORK: "it computes longer than its neighbours (fewer training.local_steps would help)",
 }
-NO_BASE, LARGE_BASE = "no-base", "large-base"
+NO_BASE = "no-base"
+LARGE_BASE = "large-base"
 TEXTS |= {
     NO_BASE: "it cannot get or run the job's pretrained model, and its owner sees why",
     LARGE_BASE: "the job's pretrained model is larger than its owner allows",

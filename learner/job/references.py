@@ -118,7 +118,8 @@ def calling(reference: str) -> Iterator[None]:
 
 def check_tensor(given: Any, shape: Iterable[int], who: str, wanted: str = "torch.float32") -> None:
     """Raises LearnerError (job) unless `who` gave a tensor of that shape and type."""
-    dtype, found = getattr(given, "dtype", type(given).__name__), list(getattr(given, "shape", ()))
+    dtype = getattr(given, "dtype", type(given).__name__)
+    found = list(getattr(given, "shape", ()))
     if str(dtype) != wanted or found != list(shape):
         raise LearnerError(
             "job", f"{who} must return a {wanted} tensor of shape {list(shape)}, not {dtype}"

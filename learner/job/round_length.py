@@ -12,10 +12,12 @@ from typing import Protocol
 
 # A batch is this share of an average site's records, up to USUAL_BATCH: beyond that, more steps
 # help more than larger batches.
-BATCH_SHARE, USUAL_BATCH = 1 / 50, 256
+BATCH_SHARE = 1 / 50
+USUAL_BATCH = 256
 # Between two exchanges a model drifts to its site's records, and neighbours wait for it. So with
 # millions of records first the batch grows, and then the passes get fewer.
-MAX_STEPS, MAX_BATCH = 200, 1024
+MAX_STEPS = 200
+MAX_BATCH = 1024
 
 
 class Training(Protocol):

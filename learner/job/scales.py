@@ -44,7 +44,8 @@ def read(text: str) -> Figures:
 
 def agreed(columns: Mapping[str, Column], owners: Iterable[Figures]) -> dict[str, Column]:
     """The columns with the scale of all owners together, each counted once."""
-    found, shown = dict(columns), list(owners)
+    found = dict(columns)
+    shown = list(owners)
     for name, column in columns.items():
         known = [figures[name] for figures in shown if name in figures]
         if not known or column.kind not in ("number", "date"):

@@ -32,7 +32,8 @@ KEY = "privacy.secure_aggregation"
 
 def with_defaults(table: dict[str, Any]) -> dict[str, Any]:
     """The table of a job, with the graph that a masked sum needs unless it names one."""
-    privacy, gossip = table.get("privacy"), table.get("gossip", {})
+    privacy = table.get("privacy")
+    gossip = table.get("gossip", {})
     is_secure = isinstance(privacy, dict) and privacy.get("secure_aggregation") is True
     if not is_secure or not isinstance(gossip, dict):
         return table
@@ -43,7 +44,9 @@ def check_secure_sums(job: Job, source: str) -> list[Problem]:
     """What a job with secure aggregation cannot have, as far as it shows without the members."""
     if not job.privacy.secure_aggregation:
         return []
-    algorithm, gossip, training = job.algorithm, job.gossip, job.training
+    algorithm = job.algorithm
+    gossip = job.gossip
+    training = job.training
     found: list[tuple[str, str, str]] = []
     if not averages_updates(job.message_fields):
         reason = f"{algorithm.name} needs more than the mean of all models"

@@ -90,7 +90,8 @@ def weights_by_records(
 ) -> dict[Peer, float]:
     """A peer's weights for the partners in `around`, which has their v. The other arguments as in
     `records_around`. The sum is at most 1, whatever the partners claim."""
-    mine, given = records_around(own, sizes, row), _given(sizes, row)
+    mine = records_around(own, sizes, row)
+    given = _given(sizes, row)
     return {
         peer: (1.0 if given is None else given[peer]) * sizes[peer] / max(mine, theirs)
         for peer, theirs in around.items()

@@ -29,7 +29,8 @@ TYPOGRAPHIC = "“”„‟«»‘’"
 
 # The largest job, with 4 MiB of columns, has about 60,000 tables and 300,000 values.
 MAX_FILE_BYTES = 8 << 20
-MAX_TABLES, MAX_VALUES = 200_000, 1_000_000
+MAX_TABLES = 200_000
+MAX_VALUES = 1_000_000
 MAX_LEVELS = 32  # a job has five
 MAX_WORD = 500  # characters of a number, or of a key without quotes
 # A comment or a string. An open one ends with its line or with the text, so no text is read twice.
@@ -56,7 +57,8 @@ def read_toml(path: Path) -> dict[str, Any]:
 def read_text(path: Path) -> str:
     """The text of a file. Raises SchemaError, OSError."""
     with path.open("rb") as file:
-        raw, source = file.read(MAX_FILE_BYTES + 1), str(path)
+        raw = file.read(MAX_FILE_BYTES + 1)
+        source = str(path)
     if len(raw) > MAX_FILE_BYTES:
         message = f"is larger than {amount(MAX_FILE_BYTES)}, which is the limit"
         raise SchemaError([Problem(source, "", message, CHECK_FILE)])
@@ -115,7 +117,8 @@ def _problem(text: str, error: str, source: str) -> Problem:
     if entry := ENTRY.fullmatch(line):
         sections = filter(None, map(SECTION.match, filter(None, reversed(lines[:number]))))
         section = [header[1].strip() for header in itertools.islice(sections, 1)]
-        key, where = ".".join([*section, entry[1].strip()]), f"{source}:{number}"
+        key = ".".join([*section, entry[1].strip()])
+        where = f"{source}:{number}"
         if comma := DECIMAL_COMMA.fullmatch(entry[2]):
             return Problem(where, key, f"write {comma[1]}.{comma[2]} with a point")
         if any(mark in entry[2] for mark in TYPOGRAPHIC):

@@ -21,7 +21,8 @@ from learner.job.combinations import check_fragments, check_wire
 from learner.job.data_sources import OWN, is_local
 from learner.job.settings import Job
 
-FAST_S, SLOW_S = 0.1, 1.0
+FAST_S = 0.1
+SLOW_S = 1.0
 SPARSE_STEPS = 20
 
 
@@ -71,7 +72,8 @@ def _allows(job: Job, wire: str) -> bool:
 
 def _has_similar_data(job: Job) -> bool:
     """Whether the job says so. It does not if each owner has own data."""
-    partition, source = job.partition, job.data.source
+    partition = job.partition
+    source = job.data.source
     if source == OWN or is_local(source) or job.trains_script:
         return False
     if partition.kind == "dirichlet":

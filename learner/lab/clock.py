@@ -62,7 +62,8 @@ class Asynchronous:
     ) -> None:
         """`parts`: each peer's training samples, indices int64. `work`: the duration of each peer's
         local work; default 1."""
-        self.dataset, self._weights = dataset, weights
+        self.dataset = dataset
+        self._weights = weights
         trainers = many_peers(job, dataset, parts, singly=True, device=device)
         self.peers = [algorithms.build(trainer, job) for trainer in trainers]
         self._sites = Sites(job, parts)
@@ -135,7 +136,8 @@ class Asynchronous:
 
     def _complete_round(self, peer: int) -> None:
         """One peer does its local work, mixes, and exchanges its new message."""
-        algorithm, number = self.peers[peer], self.completed[peer] + 1
+        algorithm = self.peers[peer]
+        number = self.completed[peer] + 1
         self._sites.tell(algorithm.trainer)
         algorithm.trainer.begin(number, rests=algorithm.settings.rests(number))
         own = dense(round_of(algorithm).snapshot(number), algorithm.message_values)
@@ -165,12 +167,14 @@ class Asynchronous:
                 self._give_step(other, peer, min(weight / ratio, back))
 
     def _give_step(self, peer: int, other: int, weight: float) -> None:
-        mine, theirs = self._offered[peer], self._offered[other]
+        mine = self._offered[peer]
+        theirs = self._offered[other]
         self._steps[peer][other] = Step(mine, theirs, weight, self.completed[peer])
 
     def _mixed(self, peer: int, number: int, own: Tensor) -> Tensor:
         """A peer's message, float32 [1, m], after the steps that have arrived."""
-        steps, self._steps[peer] = list(self._steps[peer].values()), {}
+        steps = list(self._steps[peer].values())
+        self._steps[peer] = {}
         if not steps:
             return own
         self.staleness[peer] = sum(number - 1 - step.sent for step in steps) / len(steps)
@@ -178,7 +182,8 @@ class Asynchronous:
             as_if_current(step.theirs, mine=step.mine, own=own[0], not_additive=self._not_additive)
             for step in steps
         ]
-        mixer, weights = self._mixers[peer], [step.weight for step in steps]
+        mixer = self._mixers[peer]
+        weights = [step.weight for step in steps]
         mixture = mixer.mix(
             own[0], received, own_weight=1 - sum(weights), weights=weights, round=number
         )

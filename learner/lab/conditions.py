@@ -129,7 +129,8 @@ class Faults:
     """Apply the conditions round by round; random faults follow from the seed."""
 
     def __init__(self, conditions: Conditions, count: int, seed: int) -> None:
-        self._conditions, self._count = conditions, count
+        self._conditions = conditions
+        self._count = count
         self._random = seeds.generator(seed, seeds.SHARED, "laboratory conditions")
         self.present = sorted(set(range(count)) - set(conditions.absent))
 

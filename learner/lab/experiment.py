@@ -107,7 +107,8 @@ class Spec:
 def load(path: Path) -> Experiment:
     """An experiment from its file. Raises SchemaError with every problem, OSError."""
     table = read_table(path)
-    name, over = table.get("job_file"), table.get("job", {})
+    name = table.get("job_file")
+    over = table.get("job", {})
     if isinstance(over, dict) and written_base(over):
         table = {**table, "job": (over := located(over, path.parent))}
     if isinstance(name, str) and name and isinstance(over, dict):

@@ -71,7 +71,9 @@ class Federated:
             raise LearnerError(
                 "job", "federated averaging has no neighbours that lie; leave [liars] out"
             )
-        self._job, self.dataset, self._federation = job, dataset, federation
+        self._job = job
+        self.dataset = dataset
+        self._federation = federation
         self._selected = max(1, round(federation.share * len(parts)))
         if not (trainers or len(dataset.y_train)):
             raise LearnerError("job", "federated averaging trains; there is nothing to train on")

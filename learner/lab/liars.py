@@ -76,7 +76,8 @@ class Inboxes:
     """The messages that each peer receives in a round with attackers."""
 
     def __init__(self, liars: Liars, count: int) -> None:
-        self._liars, self._attackers = liars, set(liars.peers) if liars.active else set()
+        self._liars = liars
+        self._attackers = set(liars.peers) if liars.active else set()
         self._each = liars.each if liars.active else 0
         self._attack = liars.build_attack() if liars.active and not liars.flip_labels else None
         self.honest = [peer for peer in range(count) if peer not in self._attackers]
@@ -164,7 +165,9 @@ def with_flipped_labels(
 ) -> tuple[Dataset, list[Tensor]]:
     """The data set with additional copies of the attackers' samples, whose labels are flipped
     (y → classes − 1 − y), and the peers' parts in it."""
-    chosen, y, found = [torch.arange(len(dataset.y_train))], [dataset.y_train], list(parts)
+    chosen = [torch.arange(len(dataset.y_train))]
+    y = [dataset.y_train]
+    found = list(parts)
     end = len(dataset.y_train)
     for peer in sorted(set(attackers)):
         mine = parts[peer]

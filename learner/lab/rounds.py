@@ -68,7 +68,8 @@ class Lockstep:
         `trainers`: one for each peer, in place of those that the job describes."""
         if liars.flip_labels:
             dataset, parts = with_flipped_labels(dataset, parts, liars.peers)
-        self._job, self.dataset = job, dataset
+        self._job = job
+        self.dataset = dataset
         by_clock = bool(job.training.round_s and conditions.work)
         singly = singly or conditions.churns or (alone and are_told(job)) or by_clock
         trainers = trainers or many_peers(job, dataset, parts, singly=singly, device=device)
@@ -178,7 +179,8 @@ class Lockstep:
         job = self._job = merging_job(self._job)
         self.groups = [Consensus(group.trainer, job) for group in self.groups]
         self._top_k, self._slow_lines = None, SlowLines((), 1)  # peers wait for slow lines
-        steps, sent_models = robust_exchanges(len(self.present)), 0
+        steps = robust_exchanges(len(self.present))
+        sent_models = 0
         if not self._by_rows:
             self._weights.average_exactly()
             steps = MAX_PASSES * self._weights.period
@@ -221,7 +223,8 @@ class Lockstep:
         if not done:
             return
         mine = torch.zeros(self.count, self.groups[0].message_values)
-        theirs, shares = mine.clone(), torch.zeros(self.count, 1)
+        theirs = mine.clone()
+        shares = torch.zeros(self.count, 1)
         for exchange in done:
             mine[list(exchange.pair)] = exchange.messages
             theirs[list(exchange.pair)] = exchange.messages.flip(0)
@@ -294,7 +297,8 @@ class Lockstep:
 
     def _as_copied(self, messages: Tensor, buffers: int) -> Tensor:
         """The public copies of all peers after this round's changes. Absent peers have none."""
-        gossip, values = self._job.gossip, messages.shape[1]
+        gossip = self._job.gossip
+        values = messages.shape[1]
         top_k = TopK(values, exact=buffers, fraction=gossip.sent_fraction, wire=gossip.wire)
         self._top_k = top_k
         sent = messages.clone()

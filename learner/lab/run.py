@@ -166,7 +166,8 @@ def run(
     that cannot run.
     """
     job = with_wire(job, chosen(job).wire)
-    began, outcome = time.perf_counter(), Outcome(job, kind, threads=threads)
+    began = time.perf_counter()
+    outcome = Outcome(job, kind, threads=threads)
     with torch_threads(threads), explaining_gpu_memory(LESS_MEMORY):
         peers = build(
             job,
@@ -227,7 +228,8 @@ def _train(
     on_round: Callable[[int], None],
     is_over: Callable[[], bool],
 ) -> None:
-    every, rounds = outcome.job.training.evaluate_every or 1, outcome.job.training.rounds
+    every = outcome.job.training.evaluate_every or 1
+    rounds = outcome.job.training.rounds
     kept = {math.ceil(rounds * part / snapshots) for part in range(1, snapshots + 1)}
     for number in range(1, rounds + 1):
         start = peers.x.clone() if number in kept else None
@@ -285,7 +287,8 @@ def _score(peers: Peers, outcome: Outcome, scoring: Scoring) -> None:
     median = measured[len(measured) // 2]
     scores = scored(seen[median], scoring, peers.dataset).scores
     assert scores is not None
-    outcome.constant, outcome.main = scores.constant, scores.main
+    outcome.constant = scores.constant
+    outcome.main = scores.main
     if not is_ahead(scores):
         outcome.warning = str(shortfall(scores, peers.losses[median], outcome.job))
 
@@ -308,7 +311,8 @@ def build(
     dataset, _ = data.load_job_for_run(job, "", data_dir, None, None, Setting(device=lambda: used))
     parts = peer_samples(job, dataset)
     if kind == "centralized":
-        job, conditions = _centralized(job, len(parts)), Conditions()
+        job = _centralized(job, len(parts))
+        conditions = Conditions()
         parts = [torch.unique(torch.cat(parts))]
     if kind == "federated":
         return Federated(job, dataset, parts, federation=federation, liars=liars, device=used)

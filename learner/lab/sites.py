@@ -75,7 +75,10 @@ class Paces:
     ) -> None:
         """`groups`: with `work` and `training.round_s`, one for each peer. Without `work`, no time
         passes, and all peers take `training.local_steps`. `alone`: they tell each other nothing."""
-        self._job, self._groups, self._work, self._alone = job, groups, work, alone
+        self._job = job
+        self._groups = groups
+        self._work = work
+        self._alone = alone
         self._own: dict[int, OwnPace] = {}
         self._told: dict[int, Pace] = {}
         self.seconds = 0.0

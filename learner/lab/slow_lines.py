@@ -36,7 +36,8 @@ class SlowLines:
 
     def __init__(self, slow: Collection[int], rounds: float) -> None:
         """`slow`: the peers on slow lines; `rounds`: the duration of a transfer."""
-        self._slow, self._rounds = frozenset(slow), rounds
+        self._slow = frozenset(slow)
+        self._rounds = rounds
         self._last_opened: dict[Pair, int] = {}  # the round in which a pair's last exchange started
         self.open: list[Exchange] = []
 

@@ -173,7 +173,8 @@ class MaskedSums(Lockstep):
                 self._rounds_done[peer] = round
 
     def _why_stuck(self) -> str:
-        needed, present = self._job.peers_needed, self.present
+        needed = self._job.peers_needed
+        present = self.present
         stuck = f"the peers would wait for ever in round {self.round}"
         if len(present) < needed:
             hint = "let more peers stay or join"

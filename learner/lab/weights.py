@@ -50,7 +50,8 @@ class Round:
         receiver's own weight; with `push` to the sender's."""
         if not missing:
             return self
-        rows, own = [dict(row) for row in self.rows], list(self.own)
+        rows = [dict(row) for row in self.rows]
+        own = list(self.own)
         for receiver, sender in sorted(missing):
             own[sender if push else receiver] += rows[receiver].pop(sender, 0.0)
         return Round(rows, own, self.extra)
@@ -200,7 +201,8 @@ class Weights:
     def average_exactly(self) -> None:
         """From now on, each period gives all peers their exact average."""
         self._topology = exact(self._choice, self._topology, self._rings, self._is_present)
-        self._rule, self._sizes = "metropolis", {}
+        self._rule = "metropolis"
+        self._sizes = {}
         self._made.clear()
 
     @property

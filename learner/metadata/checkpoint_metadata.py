@@ -54,7 +54,8 @@ def parse_checkpoint_metadata(metadata: object) -> CheckpointMetadata:
         parsed = CheckpointMetadata(**{"trained": table["round"], **table})
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         raise NoCheckpoint(f"its metadata are no checkpoint's ({error!r:.100})") from None
-    numbers, texts = (parsed.round, parsed.trained), (parsed.job, parsed.layout)
+    numbers = (parsed.round, parsed.trained)
+    texts = (parsed.job, parsed.layout)
     if not all(type(n) is int and 0 <= n < MAX_ROUNDS for n in numbers) or not all(
         isinstance(text, str) for text in texts
     ):

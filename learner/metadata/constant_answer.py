@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 LEAD = 3.09
 LIKELY = 1.96  # from here on, the 95 % interval of one comparison may show that it is better
 # A loss counts as lower or higher than the constant answer's from this share on.
-LOWER, FAR = 0.01, 0.1
+LOWER = 0.01
+FAR = 0.1
 DEAD = 0.9  # of a layer's units; in healthy networks up to half are never active
 # With fewer held-out records, even an AUROC of 0.8 mostly stays below LEAD.
 FEW = 35

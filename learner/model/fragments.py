@@ -58,7 +58,8 @@ class Fragments:
         if self.personal:
             buffers = self._but_personal(self.trained + self.fixed, self.buffers)
             return *self._but_personal(0, self.trained), *buffers
-        number, exact = (round - 1) % self.count, self.exact
+        number = (round - 1) % self.count
+        exact = self.exact
         start = _start(self.trained, self.values - exact, number)
         first = slice(start, start + self.values - exact)
         if not exact:
@@ -68,7 +69,8 @@ class Fragments:
 
     def _but_personal(self, start: int, count: int) -> Ranges:
         """The other ones of `count` values from `start` on."""
-        found, end = [], start + count
+        found = []
+        end = start + count
         for piece in self.personal:
             if start <= piece.start < end:
                 found.append(slice(start, piece.start))

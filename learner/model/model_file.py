@@ -56,7 +56,8 @@ _TYPES = {code: kind for kind, code in _CODES.items()}
 _FLOATS = ("F64", "F32", "F16", "BF16")
 
 # Where a checkpoint holds the model's vector, float32 [1, d], and the buffers that are not in it.
-VECTOR, KEPT = "x", "gradients.kept."
+VECTOR = "x"
+KEPT = "gradients.kept."
 
 # What a tensor is, of a file or of the model: its type's code and its shape.
 Form = tuple[object, object]
@@ -89,7 +90,8 @@ def read(path: Path, model: nn.Module, layout: Layout) -> Found:
 
 def _own_state(path: Path, model: nn.Module, layout: Layout) -> dict[str, Tensor]:
     """The model's `own_state` in a file, which may have its `effective_state` instead."""
-    own, effective = own_state(model), effective_state(model)
+    own = own_state(model)
+    effective = effective_state(model)
     if layout.own_names:  # of a script, only what is exchanged is needed
         return load(path, {name: own[name] for name in layout.names}, may_have_more=True)
     if own.keys() != effective.keys() and not has_base_with_adapters(model):

@@ -181,7 +181,8 @@ def _refuse_random(
 ) -> None:
     """Raises LearnerError (model) if most weights outside the head are others in the module that
     was made `again`, with other random numbers. Code that sets its own seed passes."""
-    others, weights = dict(again.named_parameters()), dict(module.named_parameters())
+    others = dict(again.named_parameters())
+    weights = dict(module.named_parameters())
     body = {name: one for name, one in weights.items() if name not in head and head}
     drawn = [n for n, one in body.items() if n in others and not torch.equal(one, others[n])]
     if 2 * sum(body[name].numel() for name in drawn) > sum(one.numel() for one in body.values()):

@@ -30,7 +30,8 @@ HEAD = "head"
 EXTENDED = (nn.Linear, nn.Conv1d, nn.Conv2d, nn.Conv3d, nn.Embedding)
 OVER_BATCH = (nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d, nn.SyncBatchNorm)
 # How often a layer computes its weight until it is the one that was put into it, and how near.
-SETTLING_STEPS, TOLERANCE = 100, 0.01
+SETTLING_STEPS = 100
+TOLERANCE = 0.01
 
 
 def freeze(

@@ -83,7 +83,8 @@ class Layout:
         Raises LearnerError (layout) if the model has no weights, or some that are not
         floating-point.
         """
-        weights, fixed = {n: w for n, w in model.named_parameters() if n not in constant}, 0
+        weights = {n: w for n, w in model.named_parameters() if n not in constant}
+        fixed = 0
         if frozen_last:
             weights = dict(sorted(weights.items(), key=lambda item: not item[1].requires_grad))
             fixed = sum(weight.numel() for weight in weights.values() if not weight.requires_grad)

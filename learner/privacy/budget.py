@@ -25,11 +25,13 @@ from learner.job.settings import Job, Privacy
 
 # Standard deviations of the noise, relative to the clipping norm. More than the largest one leaves
 # nothing to learn.
-MIN_NOISE, MAX_NOISE = 0.3, 100.0
+MIN_NOISE = 0.3
+MAX_NOISE = 100.0
 PRECISION = 1.005
 # Beyond these, the numerical composition would take gigabytes. Then ε is the bound by Rényi
 # divergences (Mironov, Talwar & Zhang, 2019), which is up to a fifth larger.
-MAX_STEPS, MAX_EPSILON = 20_000, 20.0
+MAX_STEPS = 20_000
+MAX_EPSILON = 20.0
 
 
 def not_installed() -> Message:
@@ -81,7 +83,8 @@ def _epsilon(history: tuple[tuple[float, float, int], ...], delta: float) -> flo
         from opacus.accountants import PRVAccountant, RDPAccountant
     except ImportError:
         raise LearnerError("job", not_installed()) from None
-    loose, exact = RDPAccountant(), PRVAccountant()
+    loose = RDPAccountant()
+    exact = PRVAccountant()
     loose.history = exact.history = list(history)
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # it advises to change its own parameters
@@ -146,10 +149,12 @@ def noise_of_one_step(epsilon: float, delta: float) -> float:
     def tail(z: float) -> float:
         return math.erfc(z / math.sqrt(2)) / 2
 
-    low, high = 1e-3, 1e6
+    low = 1e-3
+    high = 1e6
     while high / low > PRECISION:
         noise = math.sqrt(low * high)
-        centre, half = epsilon * noise, 0.5 / noise
+        centre = epsilon * noise
+        half = 0.5 / noise
         fits = tail(centre - half) - math.exp(epsilon) * tail(centre + half) <= delta
         low, high = (low, noise) if fits else (noise, high)
     return high
@@ -157,7 +162,8 @@ def noise_of_one_step(epsilon: float, delta: float) -> float:
 
 def most(fits: Callable[[int], bool], limit: int) -> int:
     """The largest number up to `limit` that fits, if all smaller ones do."""
-    low, high = 0, limit + 1
+    low = 0
+    high = limit + 1
     while high - low > 1:
         middle = (low + high) // 2
         low, high = (middle, high) if fits(middle) else (low, middle)

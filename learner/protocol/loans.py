@@ -71,7 +71,8 @@ class Loans:
         descriptors: list[int] = []
         try:
             for part in parts:
-                place, segment = self._place(part), segment_of(part)
+                place = self._place(part)
+                segment = segment_of(part)
                 if place in (GIVEN, FIRST_LENT) and len(descriptors) == MAX_DESCRIPTORS:
                     place = IN_FRAME
                 if place == IN_FRAME:
@@ -105,7 +106,8 @@ class Loans:
     ) -> list[memoryview]:
         """The parts of a frame, which stay when its descriptors are closed. Raises ValueError if
         the notes do not fit, OSError if memory cannot be mapped."""
-        parts, unused = [], iter(descriptors)
+        parts = []
+        unused = iter(descriptors)
         try:
             for place, number in notes.parts:
                 if place == IN_FRAME:
@@ -127,7 +129,9 @@ class Loans:
 
     def close(self) -> None:
         """The other process has ended: all loans are over. Views of its segments stay valid."""
-        self._known, self._lent, self._mapped = {}, {}, {}
+        self._known = {}
+        self._lent = {}
+        self._mapped = {}
 
     def _place(self, part: memoryview) -> int:
         if part.nbytes < SHARED_BYTES:

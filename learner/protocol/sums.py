@@ -22,7 +22,8 @@ from typing import Any, cast
 KEY_BYTES = 32  # X25519, RFC 7748
 MAX_WEIGHT = 2**40  # the least is 1
 # An update of zeros has the least. With the largest, no sum can make a float32 infinite.
-MIN_EXPONENT, MAX_EXPONENT = -64, 64
+MIN_EXPONENT = -64
+MAX_EXPONENT = 64
 CHECK_BYTES = 32  # eight zeros of 32 bits end each slice: masks that do not cancel show there
 
 

@@ -18,11 +18,13 @@ from gossipd.script import frozen
 
 # 100,000 tensors take about 5 MB.
 MAX_BYTES = 16 << 20
-MAX_LISTED, MAX_NAME = 5, 80
+MAX_LISTED = 5
+MAX_NAME = 80
 # Begins the names of the facts that a script's model may or may not tell, such as its labels.
 OPTIONAL = "the model's "
 # A fact takes 18 characters of a `meaning`.
-MAX_OPTIONAL, MAX_MEANING = 24, 512
+MAX_OPTIONAL = 24
+MAX_MEANING = 512
 
 # Shapes by the names of tensors, and words by the names of facts.
 Tensors = Mapping[str, Sequence[int] | Sequence[str]]
@@ -95,7 +97,8 @@ def differences(here: Tensors, there: Tensors, where: str) -> str:
     told |= set(filter(_is_optional, here.keys() ^ there.keys()))
     wrong = []
     for name in dict.fromkeys([*there, *here]):
-        mine, theirs = _shape(here, name), _shape(there, name)
+        mine = _shape(here, name)
+        theirs = _shape(there, name)
         if mine != theirs and name not in told:
             mine, theirs = _different_part(mine, theirs)
             wrong.append(f"{name[:MAX_NAME]} is {mine} here and {theirs} {where}")

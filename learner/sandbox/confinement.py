@@ -41,14 +41,17 @@ THREADS = "/proc/self/task"
 NEEDED = ("PATH", "PYTHONHOME", "PYTHONNOUSERSITE", "VIRTUAL_ENV", "LD_LIBRARY_PATH", "LANG", "TZ")
 NEEDED_BY = ("LC_", "OMP_", "MKL_", "KMP_", "CUDA_", "NVIDIA_", "HIP_", "ROCR_", "PYTORCH_", "THP_")
 # Each continues the sentence "This machine cannot keep it from".
-FILES, NETWORK, PROCESSES = "your files", "the network", "your other programs"
+FILES = "your files"
+NETWORK = "the network"
+PROCESSES = "your other programs"
 MODES = "changing the permissions and dates of your files"
 EMPTYING = "emptying your files"
 
 NO_NEW_RIGHTS = 38  # linux/prctl.h
 # linux/capability.h. Root keeps CAP_DAC_OVERRIDE and CAP_DAC_READ_SEARCH, with which it reads data
 # of other users. Landlock still decides which.
-CAPABILITIES_VERSION, KEPT_CAPABILITIES = 0x20080522, 1 << 1 | 1 << 2
+CAPABILITIES_VERSION = 0x20080522
+KEPT_CAPABILITIES = 1 << 1 | 1 << 2
 
 
 class NotConfined(Exception):

@@ -15,9 +15,17 @@ import sys
 from collections.abc import Iterable
 
 # linux/landlock.h: system calls, the rights of files and folders, and what came later.
-CREATE_RULESET, ADD_RULE, RESTRICT_SELF, PATH_BENEATH = 444, 445, 446, 1
-EXECUTE, WRITE_FILE, READ_FILE, READ_DIR = 1, 1 << 1, 1 << 2, 1 << 3
-REFER, TRUNCATE, IOCTL = 1 << 13, 1 << 14, 1 << 15
+CREATE_RULESET = 444
+ADD_RULE = 445
+RESTRICT_SELF = 446
+PATH_BENEATH = 1
+EXECUTE = 1
+WRITE_FILE = 1 << 1
+READ_FILE = 1 << 2
+READ_DIR = 1 << 3
+REFER = 1 << 13
+TRUNCATE = 1 << 14
+IOCTL = 1 << 15
 TRUNCATE_SINCE = 3  # Linux 6.2
 TCP_SINCE, TCP = 4, 3  # Linux 6.7
 SCOPES_SINCE, SCOPES = 6, 3  # Linux 6.12: signals and abstract sockets

@@ -133,20 +133,33 @@ SINGLE: dict[str, Numbers] = {
 
 # linux/seccomp.h and linux/filter.h. A step is (operation, skip if true, skip if false, value).
 Step = tuple[int, int, int, int]
-SET_SECCOMP, FILTER = 22, 2
-LOAD, AND, EQUAL, AT_LEAST, RETURN = 0x20, 0x54, 0x15, 0x35, 0x06
+SET_SECCOMP = 22
+FILTER = 2
+LOAD = 0x20
+AND = 0x54
+EQUAL = 0x15
+AT_LEAST = 0x35
+RETURN = 0x06
 ALLOW: Step = (RETURN, 0, 0, 0x7FFF0000)
 KILL: Step = (RETURN, 0, 0, 0x80000000)
-NUMBER_AT, MACHINE_AT, ARGUMENTS_AT = 0, 4, 16
+NUMBER_AT = 0
+MACHINE_AT = 4
+ARGUMENTS_AT = 16
 
-AF_UNIX, SOCK_STREAM, SOCK_SEQPACKET, SOCKET_TYPE = 1, 1, 5, 0xF
-PRIO_PROCESS, IOPRIO_WHO_PROCESS = 0, 1
-F_SETOWN, F_SETOWN_EX = 8, 15
+AF_UNIX = 1
+SOCK_STREAM = 1
+SOCK_SEQPACKET = 5
+SOCKET_TYPE = 0xF
+PRIO_PROCESS = 0
+IOPRIO_WHO_PROCESS = 1
+F_SETOWN = 8
+F_SETOWN_EX = 15
 TIOCSTI, TIOCLINUX = 0x5412, 0x541C  # they type into a terminal
 ACCESS_MODE = 3
 # The second byte of an ioctl names its family: file systems in general (flags as of chattr), XFS,
 # versions of inodes, Btrfs, F2FS, FAT, and sockets. Graphics drivers have other ones.
-IOCTL_FAMILY, CLOSED_FAMILIES = 0xFF00, (0x6600, 0x5800, 0x7600, 0x9400, 0xF500, 0x7200, 0x8900)
+IOCTL_FAMILY = 0xFF00
+CLOSED_FAMILIES = (0x6600, 0x5800, 0x7600, 0x9400, 0xF500, 0x7200, 0x8900)
 
 
 def is_available() -> bool:
@@ -181,7 +194,8 @@ def restrict(landlock_level: int) -> None:
 
 def _rules(level: int) -> Iterator[tuple[Numbers, list[Step]]]:
     """For each restricted call the steps that decide on it."""
-    me, refuse = os.getpid(), _fail(errno.EPERM)
+    me = os.getpid()
+    refuse = _fail(errno.EPERM)
     yield from _each(MODES_AND_DATES | OTHER_PROCESSES | KERNEL_SERVICES, [refuse])
     yield from _each(EXTENDED_ATTRIBUTES, [_fail(errno.ENOTSUP)])
     yield from _each(RESOURCES, [*_unless(0, (0, me), refuse), ALLOW])
@@ -193,7 +207,8 @@ def _rules(level: int) -> Iterator[tuple[Numbers, list[Step]]]:
 
     # CUDA does not start unless it can listen on a local socket, and looks for its MPS server. Such
     # sockets carry nothing without `connect` and `accept`. Datagrams would need neither.
-    closed, connected = _fail(errno.EACCES), (SOCK_STREAM, SOCK_SEQPACKET)
+    closed = _fail(errno.EACCES)
+    connected = (SOCK_STREAM, SOCK_SEQPACKET)
     local = [*_unless(0, (AF_UNIX,), closed), *_unless(1, connected, closed, SOCKET_TYPE), ALLOW]
     yield SINGLE["socket"], local
     yield SINGLE["socketpair"], local

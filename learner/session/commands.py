@@ -106,7 +106,8 @@ class Session:
         if self._job.training.round_s and self._script is None:
             clock = RoundClock(self._trainer, self._job, lambda: self._pauses.worked_s)
             self._algorithm.clock = clock
-        folder, attacker = Path(command.checkpoint_dir), _attacker(self._job, command)
+        folder = Path(command.checkpoint_dir)
+        attacker = _attacker(self._job, command)
         self._exchange = self._new_exchange(command, attacker)
         self._merging = Merging(
             self._job, self._trainer, part=command.part, attacker=attacker, pool=self._pool
@@ -133,7 +134,9 @@ class Session:
             self._marks = self._marks if frozen.are_near(self._marks, restored) else restored
 
     def _new_exchange(self, command: messages.Configure, attacker: Attacker | None) -> Exchange:
-        job, algorithm, pool = self._job, self._algorithm, self._pool
+        job = self._job
+        algorithm = self._algorithm
+        pool = self._pool
         if job.privacy.secure_aggregation:
             return SumExchange(job, algorithm, folder=Path(command.checkpoint_dir), pool=pool)
         exchange = PlannedExchange if may_have_plan(job) else GossipExchange
@@ -230,7 +233,8 @@ class Session:
             self._trainer.check()
         progress, loss = self._take_progress()
         sent = self._exchange.hand_over(message, command, progress.steps)
-        seconds, self._ahead_s = self._pauses.worked_s + self._ahead_s, 0.0
+        seconds = self._pauses.worked_s + self._ahead_s
+        self._ahead_s = 0.0
         reply = messages.LocalDone(
             command.round,
             loss,
@@ -340,12 +344,14 @@ class Session:
         return self._joining.snapshot(command, weights)
 
     def evaluate(self, command: messages.Evaluate, payload: Received) -> Answer:
-        started, model = time.perf_counter(), self._model
+        started = time.perf_counter()
+        model = self._model
         if command.is_brief and self._script is None:  # a script's accuracy may need its scores
             seen = next(iter(self._trainer.evaluate(self._data)), None)
         else:
             seen = model.evaluate_if_changed() if command.if_changed else model.evaluate()
-        seconds, samples = time.perf_counter() - started, len(self._data.y_test)
+        seconds = time.perf_counter() - started
+        samples = len(self._data.y_test)
         if seen is None:
             return messages.Evaluated(self.round, None, None, samples, seconds), NO_PAYLOAD
         reply = messages.Evaluated(
@@ -448,7 +454,8 @@ class Session:
         return progress, None if progress.losses is None else float(progress.losses[0])
 
     def _between_steps(self) -> None:
-        trainer, clock = self._trainer, self._algorithm.clock
+        trainer = self._trainer
+        clock = self._algorithm.clock
         steps = trainer.round_steps if clock is None else clock.expected_steps
         self._pauses.pause_if_due(self.round + 1, trainer.steps_done, steps)
 

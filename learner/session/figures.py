@@ -25,7 +25,8 @@ def last_chosen_on(seen: Evaluation, wanted: Training) -> str:
 
 def why_not_chosen(seen: Evaluation, by: str) -> str:
     """Why no best model can be chosen by `training.best_by`, '' if one can."""
-    scores, name = seen.scores, by.removeprefix("-")
+    scores = seen.scores
+    name = by.removeprefix("-")
     if scores is None:
         return ""
     if not scores.choosing:
@@ -37,7 +38,8 @@ def why_not_chosen(seen: Evaluation, by: str) -> str:
 
 def figures_of(seen: Evaluation, round: int, chosen_on: str, *, is_script: bool) -> Figures:
     """What is shown of a model after `round` rounds; {} if a script has given no figure."""
-    scores, own = seen.scores, {"accuracy": seen.accuracy, "loss": seen.loss, **seen.figures}
+    scores = seen.scores
+    own = {"accuracy": seen.accuracy, "loss": seen.loss, **seen.figures}
     if scores is None:
         found = model_figures(round, own, chosen_on=chosen_on)
         return found if found["figures"] else {}

@@ -45,7 +45,9 @@ class ModelFiles:
         """`folder` has the run's checkpoints and is named after the run. `posted_job` is the JSON
         text that each checkpoint carries; `least_records` the limit for figures in files."""
         self._least_records = least_records
-        self._model, self._folder, self._posted_job = model, folder, posted_job
+        self._model = model
+        self._folder = folder
+        self._posted_job = posted_job
         # The figures in a script's checkpoint, by that model's round and checksum.
         self._restored_figures: dict[tuple[int, float], Any] = {}
 
@@ -60,7 +62,8 @@ class ModelFiles:
 
     def import_model(self, path: str) -> messages.Imported:
         """Replace the model by that of an exported file or a checkpoint."""
-        model, layout = self._model, self._model.layout
+        model = self._model
+        layout = self._model.layout
         if model.job.privacy.active and model_file.is_without_privacy(Path(path)):
             raise LearnerError("job", NOT_PRIVATE)
         other = model_file.base_in(Path(path))
@@ -93,7 +96,8 @@ class ModelFiles:
     def save(self, *, evaluates: bool = False) -> messages.CheckpointSaved:
         """Write a checkpoint, with the model's figures if they are known or it `evaluates`. This
         works in the middle of a round too; the exchange decides what is kept of that."""
-        started, model = time.perf_counter(), self._model
+        started = time.perf_counter()
+        model = self._model
         seen = model.evaluate_if_changed() if evaluates else model.evaluation
         meaning = {key: value for key, value in self._metadata(seen).items() if key != "columns"}
         if model.job.depends_on_freezing:
@@ -156,7 +160,8 @@ class ModelFiles:
     def _is_outdated(self, found: checkpoint.Checkpoint) -> bool:
         """Whether it has no trained model, and another body than the job's code makes now. Its
         owner has mended the body after the neighbours refused it."""
-        model, layout = self._model, self._model.layout
+        model = self._model
+        layout = self._model.layout
         if found.metadata.trained or not layout.fixed:
             return False
         if found.metadata.layout != layout.digest:
@@ -187,7 +192,8 @@ class ModelFiles:
 
     def _take_weights(self, found: checkpoint.Checkpoint) -> None:
         """Take only the checkpoint's model, without the frozen weights that no peer sends."""
-        trainer, layout = self._model.trainer, self._model.layout
+        trainer = self._model.trainer
+        layout = self._model.layout
         module = trainer.module()
         layout.put_kept(module, model_file.kept_in(found.tensors, module, layout))
         unfrozen = slice(0, layout.trained - layout.fixed), slice(layout.trained, layout.dimension)

@@ -40,7 +40,8 @@ class RunData:
         """`report` is told the progress of a base's features. Raises LearnerError."""
         if command.source and (wrong := check_source(command.source)):
             raise LearnerError("data", f"the configured data source: {wrong}")
-        self._job, self._command = job, command
+        self._job = job
+        self._command = command
         self._folder = Path(command.checkpoint_dir)
         self._past = self._past_with(continues)
         self._continues = continues
@@ -56,7 +57,8 @@ class RunData:
         elif job.model.site_intercepts and is_rate_of_few(job, self.dataset, command.least_records):
             self.dataset = replace(self.dataset, site="", site_without_intercept=command.site)
             self.notes += (FEW_FOR_INTERCEPT.format(limit=command.least_records),)
-        self.changed, self.since = "", 0
+        self.changed = ""
+        self.since = 0
         self._has_failed = False
 
     def fits(self, continues: str) -> bool:
@@ -76,7 +78,8 @@ class RunData:
             now = replace(now, changed="", since=0)
         if self.dataset.changed and trained:
             now = replace(now, changed=self.dataset.changed, since=round)
-        self.changed, self.since = now.changed, now.since
+        self.changed = now.changed
+        self.since = now.since
         before = None if self._past.is_inherited else self._past.history
         is_known = before is not None and before.reading == now.reading
         self._history = None if is_known and history.has_summary(self._folder) else now
@@ -96,7 +99,8 @@ class RunData:
             logger.warning("the list of this run's training records is not written: %s", error)
 
     def _past_with(self, continues: str) -> Past:
-        command, is_shared = self._command, self._job.partition.kind != "none"
+        command = self._command
+        is_shared = self._job.partition.kind != "none"
         past = past_of(self._folder, command.source) if command.resume else Past(is_shared)
         for folder, _, _ in command.earlier if past.is_new and command.resume else ():
             if Path(folder).name == continues:

@@ -31,7 +31,9 @@ class Joining:
 
     def __init__(self, model: LocalModel, exchange: Exchange, folder: Path) -> None:
         """`folder` takes a temporary copy of the model."""
-        self._model, self._exchange, self._folder = model, exchange, folder
+        self._model = model
+        self._exchange = exchange
+        self._folder = folder
         # A model in fragments is fetched while training goes on. The copy keeps the fragments
         # consistent: all are of the same round.
         self._copy: DiskCopy | None = None
@@ -39,7 +41,8 @@ class Joining:
     def bootstrap(self, command: messages.Bootstrap, payload: Received) -> messages.Bootstrapped:
         """Replace the model, or one fragment, by the average of the donors' in `payload`."""
         model = self._model
-        count, ranges = len(command.weights), model.ranges(command.fragment)
+        count = len(command.weights)
+        ranges = model.ranges(command.fragment)
         values = sum(part.stop - part.start for part in ranges)
         rows = [inbox_view(part, 1, values) for part in split(payload, [4 * values] * count)]
         weighted = zip(_normalised(command.weights), rows, strict=True)
@@ -51,7 +54,8 @@ class Joining:
         average = _average(good, model.job.robust, caught=rejected)
         seen = model.replace(average, ranges, is_complete=command.is_last)
         if command.is_last:
-            model.round, model.earlier_rounds = command.round, command.earlier
+            model.round = command.round
+            model.earlier_rounds = command.earlier
         return messages.Bootstrapped(command.round, *accuracy_and_loss(seen))
 
     def snapshot(

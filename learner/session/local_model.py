@@ -33,7 +33,10 @@ class LocalModel:
         algorithm: Algorithm,
         exchange: Exchange,
     ) -> None:
-        self.job, self.data, self.trainer, self.algorithm = job, data, trainer, algorithm
+        self.job = job
+        self.data = data
+        self.trainer = trainer
+        self.algorithm = algorithm
         self.layout = trainer.layout  # changes if a training script unfreezes layers
         self.round = 0
         self.earlier_rounds = 0  # of training in earlier runs
@@ -98,7 +101,8 @@ class LocalModel:
         `is_complete`. Momentum, trackers and the local work of the current round belong to the old
         model and are dropped."""
         ranges = ranges or self.ranges(0)
-        before, self._evaluation = fragments.take_to_cpu(self.trainer.x, ranges), None
+        before = fragments.take_to_cpu(self.trainer.x, ranges)
+        self._evaluation = None
         try:
             self.trainer.put(vector[None], ranges)
             seen = self.evaluate() if is_complete else None
@@ -118,7 +122,8 @@ class LocalModel:
             return None
         # With fragments, a sample of the values, so that no round copies the whole model.
         sample = self.trainer.x[0, :: self.job.gossip.fragments]
-        previous, self._previous = self._previous, sample.to("cpu", copy=True)
+        previous = self._previous
+        self._previous = sample.to("cpu", copy=True)
         if previous is None or not (norm := float(previous.norm())):
             return None
         return float((self._previous - previous).norm()) / norm

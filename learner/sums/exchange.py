@@ -99,7 +99,9 @@ class SumExchange:
         self, job: Job, algorithm: Algorithm, *, folder: Path, pool: Pool | None = None
     ) -> None:
         """`folder` has the run's checkpoints; `pool` the memory for shares and slices."""
-        self._job, self._algorithm, self._trainer = job, algorithm, algorithm.trainer
+        self._job = job
+        self._algorithm = algorithm
+        self._trainer = algorithm.trainer
         self._pool = pool or Pool()
         self._values = JointValues(algorithm)
         self._words = self._values.words
@@ -117,7 +119,8 @@ class SumExchange:
 
     def forget(self) -> None:
         """Discard the round in progress, if there is one."""
-        round, self._round = self._round, None
+        round = self._round
+        self._round = None
         if round is None:
             return
         if not torch.equal(self._trainer.x.cpu(), round.start):  # a script may have no weights yet
@@ -142,7 +145,9 @@ class SumExchange:
         round = self._round
         assert round is not None
         assert isinstance(message, Tensor)
-        round.number, round.message, round.steps = command.round, message, steps
+        round.number = command.round
+        round.message = message
+        round.steps = steps
         round.joint = self._values.as_message(self._values.take(round.start))
         try:
             round.update = Update(message[0].numpy(), round.joint[0].numpy(), self._words)
@@ -177,7 +182,9 @@ class SumExchange:
                 case _:
                     assert_never(command)
         except SumFailed as error:
-            round.share, round.slice, round.slices = None, None, ()
+            round.share = None
+            round.slice = None
+            round.slices = ()
             return failed(str(error)), NO_PAYLOAD
 
     def apply(self, command: messages.Mix, payload: Received) -> Completed:
@@ -198,7 +205,8 @@ class SumExchange:
             round_of(self._algorithm).apply(mixed)
             if isinstance(self._algorithm, HasOwnMomentum):
                 self._algorithm.share_momentum(round.start, round.memory)
-        self._round, self._digest = None, ""
+        self._round = None
+        self._digest = ""
         return Completed(distance=0.0)  # all members have the same bits
 
     def apply_late(self, command: messages.Meet, payload: Received) -> bool:
@@ -222,21 +230,25 @@ class SumExchange:
         )
 
     def _mask(self, round: _Round, update: Update, command: sums.Mask) -> memoryview:
-        group, digest = command.group, self._joint_digest()
+        group = command.group
+        digest = self._joint_digest()
         context = masked_sum.context_of(command.run, command.round, digest)
         members = min(max(1, len(group)), MAX_MEMBERS)  # `mask` refuses other groups
         payload = self._pool.allocate(members * self._words.slice_bytes(members))
         shares = update.mask(group, context, np.frombuffer(payload, np.uint8).reshape(members, -1))
         if round.steps and (distance := least_distance(self._job, **self._length)):
             self._masked.add(digest, [term.member for term in group], update.sketch(), distance)
-        round.group, round.share = group, shares[update.place_in(group)]
+        round.group = group
+        round.share = shares[update.place_in(group)]
         return payload
 
     def _add_shares(self, round: _Round, update: Update, payload: Received) -> memoryview:
         shares = self._with_own(round.share, round, update, payload)
         total = self._pool.allocate(self._words.slice_bytes(len(shares)))
-        place, out = update.place_in(round.group), np.frombuffer(total, np.uint8)
-        round.share, round.slice = None, masked_sum.add_shares(shares, place, self._words, out)
+        place = update.place_in(round.group)
+        out = np.frombuffer(total, np.uint8)
+        round.share = None
+        round.slice = masked_sum.add_shares(shares, place, self._words, out)
         return total
 
     def _with_own(
@@ -272,7 +284,9 @@ class SumExchange:
         """Put the joint model into the trainer, unless the command belongs to the round."""
         if isinstance(command, REFUSED):
             raise LearnerError("job", NOT_HERE.format(type(command).__name__))
-        round, trainer, algorithm = self._round, self._trainer, self._algorithm
+        round = self._round
+        trainer = self._trainer
+        algorithm = self._algorithm
         if isinstance(command, messages.TellScript) and command.word == "finish":
             if round is not None and round.update is not None:  # the script keeps what it gets
                 self.forget()
@@ -282,7 +296,8 @@ class SumExchange:
             return
         # During its turn, a script has its own weights elsewhere and must not be given others.
         is_own = round.update is not None or not trainer.fails_unchanged
-        own, memory = trainer.x.to("cpu", copy=True) if is_own else None, algorithm.memory
+        own = trainer.x.to("cpu", copy=True) if is_own else None
+        memory = algorithm.memory
         algorithm.memory = round.memory
         if own is not None:
             trainer.put(round.start)
@@ -298,7 +313,8 @@ class SumExchange:
         """The trainer has another joint model."""
         if self._round is not None:
             self._trainer.discard_steps()
-        self._round, self._digest = None, ""
+        self._round = None
+        self._digest = ""
 
     def state(self) -> State:
         """Within `serving`: the joint model, the personal layers, and the algorithm's memory."""
@@ -320,7 +336,8 @@ class SumExchange:
             )
         self._algorithm.restore(state)
         self._trainer.discard_steps()
-        self._round, self._digest = None, ""
+        self._round = None
+        self._digest = ""
 
     def may_start_from(self, state: State) -> bool:
         """Only from a joint model, and only if its personal layers stay at home in this job too."""

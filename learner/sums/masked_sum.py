@@ -147,7 +147,9 @@ class Update:
     ) -> None:
         """A given `secret` must mask nothing else. Raises SumFailed if a value is not finite, or
         beyond 2**MAX_EXPONENT."""
-        self._message, self._joint, self._words = message, joint, words
+        self._message = message
+        self._joint = joint
+        self._words = words
         self.exponents = tuple(self._exponent(section.values) for section in words.sections)
         self._secret: X25519PrivateKey | None = secret or X25519PrivateKey.generate()
         self.key = self._secret.public_key().public_bytes_raw()
@@ -159,17 +161,20 @@ class Update:
     def mask(self, group: Sequence[Term], context: bytes, out: Bytes | None = None) -> Bytes:
         """The shares for all members, uint8 [n, slice_bytes], in `out` if it is given. All members
         need the same `group` and `context`. Raises SumFailed, also for a second call."""
-        secret, self._secret = self._secret, None
+        secret = self._secret
+        self._secret = None
         if secret is None:
             raise SumFailed("this update has been masked before")
         check_group(group, kinds=len(self.exponents))
-        own, members = self.place_in(group), len(group)
+        own = self.place_in(group)
+        members = len(group)
         streams = _streams(secret, group, own, context)
         del secret
         factors = self._factors(group)
         if out is None:
             out = np.empty((members, self._words.slice_bytes(members)), np.uint8)
-        scaled, zeros = np.empty(PIECE, np.float32), memoryview(bytes(4 * PIECE))
+        scaled = np.empty(PIECE, np.float32)
+        zeros = memoryview(bytes(4 * PIECE))
         mask = np.empty(4 * PIECE + BLOCK_BYTES, np.uint8)
         for number, row in enumerate(out):
             for stretch in self._words.stretches(number, members):
@@ -214,7 +219,8 @@ class Update:
         updates, relative to their length."""
         weights = self._words.sections[WEIGHTS].values.stop
         length = PIECE // SKETCH * SKETCH
-        total, scratch = np.zeros(length, np.float32), np.empty(PIECE, np.float32)
+        total = np.zeros(length, np.float32)
+        scratch = np.empty(PIECE, np.float32)
         for at in range(0, weights, length):
             values = self._difference(slice(at, min(weights, at + length)), scratch)
             total[: len(values)] += values
@@ -232,7 +238,8 @@ class Update:
         return np.subtract(self._message[values], self._joint[values], out=out)
 
     def _exponent(self, part: slice) -> int:
-        largest, scratch = 0.0, np.empty(PIECE, np.float32)
+        largest = 0.0
+        scratch = np.empty(PIECE, np.float32)
         for at in range(part.start, part.stop, PIECE):
             with np.errstate(over="ignore", invalid="ignore"):
                 values = self._difference(slice(at, min(part.stop, at + PIECE)), scratch)
@@ -322,7 +329,8 @@ def add_mean(
     """Write the joint model plus the group's mean update to `out`, which may be `joint`. Raises
     SumFailed, before it changes anything."""
     check_slices(slices, words)
-    units, scratch = [np.float32(unit) for unit in words.units(group)], np.empty(PIECE, np.float32)
+    units = [np.float32(unit) for unit in words.units(group)]
+    scratch = np.empty(PIECE, np.float32)
     for number, one in enumerate(slices):
         for stretch in words.stretches(number, len(slices)):
             mean = scratch[: stretch.values.stop - stretch.values.start]

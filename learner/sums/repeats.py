@@ -28,7 +28,8 @@ logger = logging.getLogger("learner")
 # Relative distances below which two updates count as one. With 8 members whose updates all differ
 # by 0.1, the difference of two sums has a cosine of 0.97 with the missing update. Rounds that are
 # known to draw a part of the records can only repeat with the same batches, up to rounding errors.
-NEAR, SAME_BATCHES = 0.1, 0.01
+NEAR = 0.1
+SAME_BATCHES = 0.01
 FILE = "masked-updates.json"
 KEPT = 32  # the first and the last ones of a run
 REPEATED = (
@@ -71,7 +72,8 @@ class MaskedUpdates:
 
     def __init__(self, folder: Path) -> None:
         """`folder` has this run's checkpoints."""
-        self._file, self._has_failed = folder / FILE, False
+        self._file = folder / FILE
+        self._has_failed = False
         self._own = list(_read(self._file))
         self._earlier: list[_Masked] = []
         with contextlib.suppress(OSError):  # a job's code may read its own run only

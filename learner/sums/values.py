@@ -20,7 +20,8 @@ class JointValues:
     """All that the algorithm exchanges: neither personal layers nor fixed weights."""
 
     def __init__(self, algorithm: Algorithm) -> None:
-        fragments, layout = algorithm.fragments, algorithm.trainer.layout
+        fragments = algorithm.fragments
+        layout = algorithm.trainer.layout
         bits = 16 if algorithm.settings.gossip.wire == "bf16" else 32
         message = algorithm.part(1)
         self._further = message.values - fragments.values  # scalars and gradients, after the model
@@ -51,7 +52,8 @@ class JointValues:
 
     def digest(self, x: Tensor) -> str:
         """The SHA-256 of those of the model x, float32 [d], on any device."""
-        digest, scratch = hashlib.sha256(), np.empty(PIECE, np.float32)
+        digest = hashlib.sha256()
+        scratch = np.empty(PIECE, np.float32)
         for part in self._ranges:
             values = x[part].cpu().numpy()
             for at in range(0, len(values), PIECE):

@@ -123,7 +123,8 @@ def one_peer_on(
 
 def model_for(job: Job, data: Dataset, part: int = 0) -> nn.Module:
     """The job's initial model for these data. Raises LearnerError."""
-    shape, columns = data.input_shape, job.data.columns
+    shape = data.input_shape
+    columns = job.data.columns
     model = models.build(
         job.model, shape, data.classes, job.seed, part, columns=columns, bases_dir=data.bases_dir
     )
@@ -212,7 +213,8 @@ def compatibility_digest(layout: Layout, dataset: Dataset, x: Tensor) -> str:
 
 def describe(layout: Layout, dataset: Dataset, x: Tensor) -> str:
     """The same as a text: '6 tensors, 9,098 values, classes cat, dog'."""
-    mark, names = frozen_mark(layout, x), ", ".join(dataset.class_names)
+    mark = frozen_mark(layout, x)
+    names = ", ".join(dataset.class_names)
     parts = [layout.text, f"frozen weights {mark}" if mark else "", names and f"classes {names}"]
     return ", ".join(part for part in parts if part)[:120]
 
@@ -234,7 +236,8 @@ def frozen_marks(job: Job, trainer: LocalTraining) -> tuple[str, ...]:
     statistics of their layers that are not sent. For a base, the job's pin does this."""
     if not job.model.freezes:
         return ()
-    module, sent = trainer.module(), set(trainer.layout.names)
+    module = trainer.module()
+    sent = set(trainer.layout.names)
     tensors: dict[str, Tensor] = {n: w for n, w in module.named_parameters() if not w.requires_grad}
     if not job.model.freezes_as_released:
         # Buffers that are not saved are computed by the model's code, and may have rounding errors.
@@ -254,7 +257,8 @@ def _shares(job: Job, model: nn.Module, layout: Layout, device: torch.device) ->
         raise LearnerError(
             "job", Message(reason, "take dpsgd, or a low lr and optimizer.base_share = 1")
         )
-    shares, names = torch.ones(layout.dimension, device=device), of_base(model)
+    shares = torch.ones(layout.dimension, device=device)
+    names = of_base(model)
     for entry, part in zip(layout.entries, layout.parts(shares), strict=True):
         if entry.name in names:
             part.fill_(share)

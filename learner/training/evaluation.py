@@ -36,7 +36,8 @@ PORTION = 64  # samples whose losses are computed at a time
 # 32 MiB: the outputs of 4 million samples with 2 classes, or of 8,000 with 1,000 classes.
 KEPT_OUTPUTS = 1 << 23
 # A baseline is part of each checkpoint, so it is computed from so many input values, or samples.
-VALUES_FOR_BASELINE, FEW_FOR_BASELINE = 1 << 23, 2000
+VALUES_FOR_BASELINE = 1 << 23
+FEW_FOR_BASELINE = 2000
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +96,8 @@ class KeptOutputs:
         """Take the outputs [b, k] of the next b samples."""
         if not self._seen:
             self._is_kept = kept_samples(len(self._y), outputs.shape[1])
-        first, self._seen = self._seen, self._seen + len(outputs)
+        first = self._seen
+        self._seen = self._seen + len(outputs)
         outputs = outputs.float().cpu()
         if self._is_kept is not None:
             outputs = outputs[self._is_kept[first : self._seen]]
@@ -125,7 +127,9 @@ def evaluate(
         whole = whole if chosen is None else whole.only(chosen)
         return Evaluation(None, mean, len(y), predictions=whole if keeps else None)
     batch_size = portion_size(x, batch_size)
-    right, loss, predicts = 0.0, 0.0, True
+    right = 0.0
+    loss = 0.0
+    predicts = True
     kept = KeptOutputs(y) if keeps else None
     device = next(model.parameters()).device
     with _evaluation_mode(model), torch.no_grad():
@@ -168,11 +172,14 @@ def scored(
     if (found := seen.predictions) is None:
         return seen
     if len(data.y_test):
-        y_train, chooses, found = data.y_train, data.choosing, _with_groups(found, data)
+        y_train = data.y_train
+        chooses = data.choosing
+        found = _with_groups(found, data)
         if (kept := kept_samples(len(chooses), found.width)) is not None:
             chooses = chooses[kept]
     else:
-        y_train, chooses = found.y, choosing(found.y, found.groups, scoring.task)
+        y_train = found.y
+        chooses = choosing(found.y, found.groups, scoring.task)
     constant = scoring.constant(found, y_train)
 
     def on(chosen: Tensor, of: Predictions) -> dict[str, float]:
@@ -180,7 +187,8 @@ def scored(
             return {}
         return scoring.figures(of.only(chosen)) | {"records": int(chosen.sum())}
 
-    figures, main = scoring.figures(found), scoring.task.main_figure(found.width)
+    figures = scoring.figures(found)
+    main = scoring.task.main_figure(found.width)
     scores = Scores(
         main=main if main in figures else "loss",
         event=scoring.event_name,
@@ -200,7 +208,8 @@ def scored(
         # Without a look at the layers (`with_dead_units`), only the last stage shows.
         dead=float(len(found) >= FEW and bool((found.outputs == found.outputs[0]).all())),
     )
-    accuracy, loss = figures.pop("accuracy", None), figures.pop("loss", None)
+    accuracy = figures.pop("accuracy", None)
+    loss = figures.pop("loss", None)
     return Evaluation(
         accuracy if seen.accuracy is None else seen.accuracy,
         loss if seen.loss is None else seen.loss,
@@ -254,7 +263,8 @@ def _with_groups(found: Predictions, data: Dataset) -> Predictions:
 
 def scoring_of(job: Job, data: Dataset) -> Scoring:
     """How the models of a job are scored on this data set. Raises LearnerError (job)."""
-    task, classes = job.data.task, data.class_names or job.data.classes
+    task = job.data.task
+    classes = data.class_names or job.data.classes
     if not classes and len(data.y_train):
         classes = tuple(map(str, range(data.classes)))
     try:
@@ -292,7 +302,8 @@ def predictions(
 def baseline_of(model: nn.Module, job: Job, data: Dataset, least: int) -> dict[str, Any]:
     """For a model's file: the `baseline` from these training records, if the task has one. `least`
     is the owner's share.least_records."""
-    task, count = job.data.task, len(data.y_train)
+    task = job.data.task
+    count = len(data.y_train)
     if not task.has_events or not count:
         return {}
     most = max(FEW_FOR_BASELINE, VALUES_FOR_BASELINE // math.prod(data.input_shape))
@@ -316,7 +327,8 @@ def losses(
     """The loss of each sample, float32 [n], on the CPU, computed for a `portion` at a time."""
     if not objective.task.has_own_losses:
         return objective.losses(predictions(model, x, y, objective=objective).outputs, y.cpu())
-    device, found = next(model.parameters()).device, []
+    device = next(model.parameters()).device
+    found = []
     with _evaluation_mode(model), torch.no_grad(), objective.computing(device):
         for inputs, targets in zip(in_order(x, portion), torch.split(y, portion), strict=True):
             found.append(objective.losses(model(inputs.to(device)), targets.to(device)).cpu())

@@ -96,8 +96,10 @@ class OneModule:
         computes. `random` is a random state of the CPU. With `secret`, each private step has a new
         one: dropout goes by a record's place in the batch, so no mask may be known or repeated."""
         self._secret = secret
-        self._model, self._layout = model, layout
-        self._x, self._y = x, y
+        self._model = model
+        self._layout = layout
+        self._x = x
+        self._y = y
         self._objective = objective
         self._device = next(model.parameters()).device
         self._random = RandomStates(random, self._device)
@@ -166,7 +168,8 @@ class OneModule:
         )
 
     def _loss(self, batch: Tensor) -> Tensor:
-        x, y = self._x[batch].to(self._device), self._y[batch].to(self._device)
+        x = self._x[batch].to(self._device)
+        y = self._y[batch].to(self._device)
         try:
             with self._objective.computing(self._device):
                 return self._objective.loss(self._model(x), y)
@@ -198,8 +201,10 @@ class ManyPeers:
         objective: Objective = Objective(),  # noqa: B008 (frozen)
     ) -> None:
         """All peers' samples x float32 [m, …] with targets y; batches are indices into these."""
-        self._model, self._layout = model, layout
-        self._x, self._y = x, y
+        self._model = model
+        self._layout = layout
+        self._x = x
+        self._y = y
         self._objective = objective
         self._device = next(model.parameters()).device
 
@@ -259,7 +264,8 @@ class ManyPeers:
                 outputs = flat.view(*inputs.shape[:-1], -1)
                 if layers is not None:
                     layers[name] = inputs, outputs.requires_grad_()
-                inputs, beside = outputs if beside is None else beside.joined(inputs, outputs), None
+                inputs = outputs if beside is None else beside.joined(inputs, outputs)
+                beside = None
             elif isinstance(layer, SiteIntercepts):
                 inputs = inputs + layer.chosen(parts[f"{name}.intercepts"])[:, None]
             elif isinstance(layer, nn.Flatten):
@@ -321,7 +327,8 @@ class ValuesOnly:
     """Peers with the model `values`, which has no loss (algorithm consensus)."""
 
     def __init__(self, model: nn.Module, layout: Layout) -> None:
-        self._model, self._layout = model, layout
+        self._model = model
+        self._layout = layout
 
     def gradients_and_losses(self, x: Tensor, batches: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
         raise LearnerError("job", Message("values have no gradient", "take algorithm consensus"))

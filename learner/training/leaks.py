@@ -36,7 +36,8 @@ class Leaks:
     def measure(self, model: nn.Module, *, is_mixed: bool) -> Guesses | None:
         """First with the model as it is sent, then with the mixed one, which gives the result."""
         found = self._losses(model)
-        sent, self._sent = self._sent, None if is_mixed else found
+        sent = self._sent
+        self._sent = None if is_mixed else found
         return self._meter.add(sent, found) if is_mixed and sent is not None else None
 
     def _losses(self, model: nn.Module) -> tuple[Tensor, Tensor]:

@@ -27,7 +27,8 @@ SGD = plain(torch.optim.SGD)
 Adam = plain(torch.optim.Adam)
 AdamW = plain(torch.optim.AdamW)
 
-MIN_SHARE, MAX_SHARE = 0.02, 2.0
+MIN_SHARE = 0.02
+MAX_SHARE = 2.0
 # At a site with hardly any events the constant answer is nearly perfect. That is no sign of noise.
 MIN_CONSTANT_LOSS = 0.1
 # Penalty times learning rate. With momentum, steps would diverge from about 1.4 on.
@@ -46,7 +47,8 @@ def rate(settings: Optimizer, step: int, total: int) -> float:
     warmup = settings.warmup_steps
     if step < warmup:
         return settings.lr * (step + 1) / warmup
-    at, length = step - warmup, max(1, total - warmup)
+    at = step - warmup
+    length = max(1, total - warmup)
     return settings.lr * _share(settings, at, min(1.0, at / length))
 
 
@@ -72,7 +74,9 @@ class Penalty:
         device: torch.device,
     ) -> None:
         """`targets`: the y of each peer's training records. The model has so many `outputs`."""
-        self._job, self._targets, self._outputs = job, targets, outputs
+        self._job = job
+        self._targets = targets
+        self._outputs = outputs
         self._constant_losses: dict[int, Tensor] = {}  # float32 [n], by the size of a batch
         trained = layout.trained - layout.fixed
         self._applies = (torch.arange(layout.dimension, device=device) < trained).float()

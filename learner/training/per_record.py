@@ -107,7 +107,8 @@ def of_sequence(
     factors = _factors(squares, clip)
     sums = {}
     for name, (a, z) in parts.items():
-        weight, bias = layers[name].weight, layers[name].bias
+        weight = layers[name].weight
+        bias = layers[name].bias
         assert isinstance(weight, Tensor)
         if name in single:
             total = torch.tensordot(factors, single[name], dims=1)
@@ -148,7 +149,8 @@ def of_module(
 
     each = vmap(grad_and_value(loss), in_dims=(None, 0, 0), randomness="different")
     portion = max(1, MAX_VALUES // sum(weight.numel() for weight in trained.values()))
-    sums, losses = {name: torch.zeros_like(weight) for name, weight in trained.items()}, []
+    sums = {name: torch.zeros_like(weight) for name, weight in trained.items()}
+    losses = []
     for records, targets in zip(torch.split(x, portion), torch.split(y, portion), strict=True):
         try:
             gradients, found = each(trained, records, targets)
@@ -174,7 +176,8 @@ def one_by_one(
     """As `of_module`, with a pass for each record. Each pass has its own copy of the buffers, in
     which a layer could keep statistics for the next record."""
     trained = {name: p for name, p in model.named_parameters() if p.requires_grad}
-    sums, losses = {name: torch.zeros_like(weight) for name, weight in trained.items()}, []
+    sums = {name: torch.zeros_like(weight) for name, weight in trained.items()}
+    losses = []
     for record, target in zip(x, y, strict=True):
         buffers = {name: buffer.clone() for name, buffer in model.named_buffers()}
         with objective.computing(x.device):

@@ -38,7 +38,9 @@ class PrivateGradients:
         frozen: Tensor | None = None,
     ) -> None:
         """`frozen`: bool [d] as in Trainer."""
-        self._compute, self._random, self._job = compute, random, job
+        self._compute = compute
+        self._random = random
+        self._job = job
         self.trained = layout.trained - layout.fixed  # the number of values that get noise
         self._where: slice | Tensor = slice(0, self.trained)
         if frozen is not None and not layout.fixed:
@@ -58,9 +60,11 @@ class PrivateGradients:
         self._noise = torch.tensor(noise, dtype=torch.float64)[:, None]
         if not self._job.robust.active:
             return
-        private, batch_size = self._job.privacy, self._job.training.batch_size
+        private = self._job.privacy
+        batch_size = self._job.training.batch_size
         one = self._job.optimizer.lr * max(noise) * private.clip / batch_size
-        distance, norm = one * math.sqrt(2 * self.trained), float(x[0].norm())
+        distance = one * math.sqrt(2 * self.trained)
+        norm = float(x[0].norm())
         if distance > 2 * norm:
             raise LearnerError(
                 "job", f"the noise of private training hides liars: a step moves models by"
@@ -73,7 +77,8 @@ class PrivateGradients:
         assert self._noise is not None, "no noise was chosen"
         clip = self._job.privacy.clip
         sums, losses = self._compute.clipped_sums(x, batches, clip)
-        share, trained = 1 / self._job.training.batch_size, sums[:, self._where]
+        share = 1 / self._job.training.batch_size
+        trained = sums[:, self._where]
         add_noise(trained, self._random.normal, clip * share * self._noise, share=share)
         if isinstance(self._where, Tensor):  # then `trained` is a copy
             sums[:, self._where] = trained

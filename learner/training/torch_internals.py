@@ -16,7 +16,8 @@ Kind = TypeVar("Kind", bound=torch.optim.Optimizer)
 
 WRAPPED = ("zero_grad", "add_param_group", "state_dict", "load_state_dict")
 # The CPU's generator is a Mersenne Twister. Its state has 8 bytes for each word, after a header.
-WORDS_OF_STATE, HEADER_BYTES = 624, 24
+WORDS_OF_STATE = 624
+HEADER_BYTES = 24
 
 
 def has_hooks(layer: nn.Module) -> bool:

@@ -105,11 +105,15 @@ class Trainer:
     ) -> None:
         """`batches` and `samples`: one per peer. `frozen`: bool [d], values that never change.
         `shares`: of the learning rate, float32, for each value of the parameters."""
-        self.x, self.layout = x, layout
+        self.x = x
+        self.layout = layout
         self.samples = tuple(samples)
-        self.compute, self._batches = compute, list(batches)
-        self._settings, self._training = optimizer, training
-        self._frozen, self._penalty = frozen, penalty
+        self.compute = compute
+        self._batches = list(batches)
+        self._settings = optimizer
+        self._training = training
+        self._frozen = frozen
+        self._penalty = penalty
         self._shares = shares
         self._trained = torch.nn.Parameter(x[:, : layout.trained], requires_grad=False)
         self._optimizer = self._new_optimizer()
@@ -157,7 +161,8 @@ class Trainer:
     def lr(self) -> float:
         """The learning rate of the next step, by the job's schedule. By the clock, sites take
         different steps, so all of a round have the rate of its middle."""
-        step, steps = self._steps, self.round_steps
+        step = self._steps
+        steps = self.round_steps
         if self._training.round_s:
             step = max(0, self._round - 1) * steps + (steps - 1) // 2
         scheduled = rate(self._settings, step, self._training.rounds * steps)
@@ -199,7 +204,8 @@ class Trainer:
     def begin(self, round: int, *, rests: bool = False) -> None:
         """Start round `round` (from 1), or continue it if it was restored. If it `rests`, it has no
         steps, and all gradients are 0."""
-        self._rests, self.drawn = rests, 0
+        self._rests = rests
+        self.drawn = 0
         if round != self._round:
             if self._told not in (None, self._sites):
                 self._take_sites(self._told)
@@ -216,14 +222,18 @@ class Trainer:
     @contextmanager
     def ahead(self) -> Iterator[int]:
         """See RunsAhead. At least one step is left for the round itself."""
-        steps, trained = min(self._training.delay, self.round_steps - 1), self.layout.trained
-        sent, done, earlier = self.x.to(CPU, copy=True), self._steps, len(self._losses)
+        steps = min(self._training.delay, self.round_steps - 1)
+        trained = self.layout.trained
+        sent = self.x.to(CPU, copy=True)
+        done = self._steps
+        earlier = len(self._losses)
         self._steps = self._round * self.round_steps
         self._correction.delay = steps
         yield steps
         self.check()
         x = self.x.cpu()
-        change, buffers = x[:, :trained] - sent[:, :trained], x[:, trained:].clone()
+        change = x[:, :trained] - sent[:, :trained]
+        buffers = x[:, trained:].clone()
         self._ahead = Ahead(self._round + 1, steps, change, buffers, tuple(self._losses[earlier:]))
         self.put(sent)
         self._steps, self._losses = done, self._losses[:earlier]
@@ -303,7 +313,8 @@ class Trainer:
 
     def reset_optimizer(self) -> None:
         """Reset the optimizer's state and the round, because the models were replaced."""
-        self._optimizer, self._ahead = self._new_optimizer(), None
+        self._optimizer = self._new_optimizer()
+        self._ahead = None
         self._correction = GradientCorrection()
         self.repeat()
 
@@ -314,7 +325,8 @@ class Trainer:
 
     def take_progress(self) -> Progress:
         """The training losses since the last call."""
-        losses, self._losses = self._losses, []
+        losses = self._losses
+        self._losses = []
         mean = torch.stack(losses).cpu().double().mean(0).float() if losses else None
         return Progress(mean, len(losses))
 
@@ -438,7 +450,8 @@ class Trainer:
             self.x.copy_(x)
 
     def _decayed(self, gradients: Tensor) -> Tensor:
-        decay, trained = self._settings.weight_decay, self.layout.trained
+        decay = self._settings.weight_decay
+        trained = self.layout.trained
         if decay:
             gradients[:, :trained] += decay * self.x[:, :trained]
             if self._frozen is not None:
@@ -446,7 +459,8 @@ class Trainer:
         return gradients
 
     def _new_optimizer(self) -> torch.optim.Optimizer:
-        chosen, models = self._settings, [self._trained]
+        chosen = self._settings
+        models = [self._trained]
         if chosen.name == "sgd":
             return optimizers.SGD(
                 models, lr=chosen.lr, momentum=chosen.momentum, nesterov=chosen.nesterov,

@@ -127,7 +127,8 @@ class Detector:
     def hear(self, accusations: Iterable[Accusation], source: str, now: float) -> list[str]:
         """Process fresh accusations. Returns the members to probe: the newly accused ones that this
         peer observes, and this peer itself if it is accused."""
-        me, said = self._table.my_id, list(accusations)
+        me = self._table.my_id
+        said = list(accusations)
         # Respond even to a known accusation: the others may have forgotten it and see it as new.
         asked = [me] if any(accusation.subject == me for accusation in said) else []
         news = self._keep(said, now, old=False)
@@ -145,7 +146,9 @@ class Detector:
         me = self._table.my_id
         accused = []
         for fate in fates:
-            peer, state, votes = fate.peer_id, fate.state, fate.votes
+            peer = fate.peer_id
+            state = fate.state
+            votes = fate.votes
             if state is State.LEFT:
                 self._known.judge([fate], source, now)
             elif peer == me:
@@ -185,7 +188,8 @@ class Detector:
         """Store the accusations that are new, and return them."""
         news = []
         for accusation in said:
-            subject, observer = accusation.subject, accusation.observer
+            subject = accusation.subject
+            observer = accusation.observer
             if self.is_news(accusation, old=old) and self._is_near(observer, subject):
                 self._against.setdefault(subject, {})[observer] = accusation
                 if old:
@@ -232,7 +236,8 @@ class Detector:
     def run(self, now: float) -> None:
         """Compute the state of the members whose timeout has passed or whose observers changed."""
         while self._changed:
-            changed, self._changed = sorted(self._changed), set()
+            changed = sorted(self._changed)
+            self._changed = set()
             for subject in changed:
                 self._judge(subject, now)
         if self._due and now >= self.wake_at():
@@ -294,7 +299,9 @@ class Detector:
 
     def _judge(self, subject: str, now: float) -> None:
         """Derive a member's state from the accusations that count now and the clock."""
-        table, me, against = self._table, self._table.my_id, self._against
+        table = self._table
+        me = self._table.my_id
+        against = self._against
         observers = self._known.graph.observers(subject)
         accusers = against.get(subject, {})
         # Against this peer itself, every accusation counts: other peers may have a different table,
@@ -362,7 +369,8 @@ class Detector:
             self._due[subject] = now + self._profile.suspicion_longest_s
             self._unheard.append(subject)
             return
-        fate, record = self._table.fate(subject), self._table.live_record(subject)
+        fate = self._table.fate(subject)
+        record = self._table.live_record(subject)
         held = [fate.incarnation] if fate else []
         incarnation = max([*held, record.incarnation if record else 0])
         votes = tuple(accusation.vote for accusation in counted.values())[:MAX_VOTES]

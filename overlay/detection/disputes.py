@@ -71,7 +71,8 @@ class Disputes:
 
     def take_looks(self) -> list[str]:
         """The members that this peer shall dial now."""
-        looks, self._looks = self._looks, []
+        looks = self._looks
+        self._looks = []
         return looks
 
     def not_found(self, peer: str, now: float) -> None:

@@ -72,7 +72,8 @@ class LocalHealth:
         for `memory_s`. This pause happens only once: if the silence lasts, they have really
         failed."""
         self._silences = [at for at in self._silences if now - at < self.memory_s]
-        silent, known = len(self._silences) + 1, links + len(self._silences)
+        silent = len(self._silences) + 1
+        known = links + len(self._silences)
         if silent == 1:
             self._has_held = False
         if silent >= 2 and 2 * silent > known and not self._has_held:

@@ -121,7 +121,8 @@ async def _ask(socket: WebSocket, asked: Ask, limit: trio.CancelScope) -> None:
 
 async def receive_preview(socket: WebSocket) -> Preview:
     """What follows `Accepted`. Raises Denied, ConnectionLost or WireError."""
-    shown, job = await _next(socket, Shown), bytearray()
+    shown = await _next(socket, Shown)
+    job = bytearray()
     while len(job) < shown.size_bytes:
         job += (await _next(socket, Part)).data
     if len(job) > shown.size_bytes:

@@ -99,7 +99,8 @@ def _joined(text: str) -> str:
 def _decoded(encoded: str, codec: Codec) -> Any:
     try:
         data = base64.b64decode(encoded + "=" * (-len(encoded) % 4), altchars=b"-_", validate=True)
-        body, check = data[:-_CHECK_BYTES], data[-_CHECK_BYTES:]
+        body = data[:-_CHECK_BYTES]
+        check = data[-_CHECK_BYTES:]
         if check != _check(body):
             return None
         return codec.decode(body)

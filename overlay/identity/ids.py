@@ -57,7 +57,8 @@ def read_id(text: str) -> str:
     plain = re.sub(r"[\s-]", "", text).lower()
     if is_id(plain):
         return plain
-    identity, digits = plain[:-2], plain[-2:]
+    identity = plain[:-2]
+    digits = plain[-2:]
     if not is_id(identity):
         raise ValueError(f"{text[:80]!r} is no peer id: 52 letters and digits, or 54 in groups")
     if digits != _check_digits(identity):

@@ -109,7 +109,8 @@ class Acceptor:
                 return
             first = await socket.receive()
             if socket.path == RELAY_PATH:
-                relay, message = self._links.relay, RELAY.decode(first)
+                relay = self._links.relay
+                message = RELAY.decode(first)
                 await relay.serve(socket, message, connected.peer_id, handshake_done)
             elif socket.path == CONTROL_PATH:
                 hello = CONTROL.decode(first)
@@ -136,7 +137,9 @@ class Acceptor:
     ) -> None:
         if not isinstance(hello, Hello):
             raise HandshakeFailed("the first message is not a hello")
-        links, machine, peer = self._links, self._links.machine, hello.record.peer_id
+        links = self._links
+        machine = self._links.machine
+        peer = hello.record.peer_id
         if refuse := version_refusal(hello, machine.table.me):
             links.speaks_otherwise(
                 verified_id or peer, hello.record.name, hello.oldest or hello.version, hello.version
@@ -145,7 +148,8 @@ class Acceptor:
         if refuse is None and (wait_s := links.penalty_s(peer)):
             reason = f"you exceeded a limit of this peer; it refuses you for {wait_s} s"
             refuse = Refuse("busy", reason)
-        now, is_adopting = trio.current_time(), links.adopting > 0
+        now = trio.current_time()
+        is_adopting = links.adopting > 0
         refuse = refuse or refusal(hello, machine, is_adopting=is_adopting, now=now)
         if refuse is not None:
             if refuse.kind == "homeless" and hello.candidacy is not None:

@@ -59,7 +59,8 @@ class Admission:
 
     def is_too_fast(self, host: str, now: float) -> bool:
         """Whether a connection from `host` must be closed before its handshake."""
-        address, settings = address_group(host), self._settings
+        address = address_group(host)
+        settings = self._settings
         if not address:
             return False
         until = max(now, self._rates.get(address, now))

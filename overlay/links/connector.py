@@ -100,7 +100,8 @@ class Connector:
     async def dial(self, dial: Dial) -> None:
         """Try the addresses in order, and run the first link that opens until it ends."""
         outcomes: set[DialOutcome] = set()
-        reason, crossed = "has no address", False
+        reason = "has no address"
+        crossed = False
         errors: list[Exception] = []
         for address in self._links.machine.reach.routes(dial):
             try:
@@ -113,7 +114,8 @@ class Connector:
                 reason = str(error)
             except Declined as error:
                 errors = [error]
-                outcomes, reason = {"declined"}, str(error)
+                outcomes = {"declined"}
+                reason = str(error)
                 crossed = error.answer.kind == "duplicate"
                 self._handle_refusal(error.answer, dial.target)
                 break
@@ -197,8 +199,10 @@ class Connector:
         self, target: str, socket: WebSocket, verified_id: str
     ) -> tuple[Welcome, bytes]:
         """Exchange hello and welcome; returns the welcome and the new link's id."""
-        links, machine = self._links, self._links.machine
-        link_id, adopting = secrets.token_bytes(16), links.may_adopt()
+        links = self._links
+        machine = self._links.machine
+        link_id = secrets.token_bytes(16)
+        adopting = links.may_adopt()
         now = trio.current_time()
         hello = make_hello(
             machine, instance=links.instance, link_id=link_id, adopting=adopting, now=now

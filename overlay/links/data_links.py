@@ -54,8 +54,10 @@ class DataLinks:
         resources: Resources,
     ) -> None:
         """`links` are the control links; `provide(peer, want)` returns the requested blob."""
-        self._links, self._provide = links, provide
-        self._dial_timeout_s, self._resources = dial_timeout_s, resources
+        self._links = links
+        self._provide = provide
+        self._dial_timeout_s = dial_timeout_s
+        self._resources = resources
 
     async def keep_open(self, link: Link, address: str) -> None:
         """Dial the data link of a control link that this peer dialled, again after each loss. The
@@ -80,7 +82,8 @@ class DataLinks:
                         answer = await socket.receive()
                         if answer is None or not isinstance(DATA.decode(answer), DataWelcome):
                             raise HandshakeFailed("the answer to the data hello is not a welcome")
-                        scope.deadline, left = float("inf"), PUNCHES
+                        scope.deadline = float("inf")
+                        left = PUNCHES
                         await self.run(link, socket)
             except (
                 OSError, DialRefused, HandshakeFailed, ConnectionLost, WireError, trio.TooSlowError,

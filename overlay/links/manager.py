@@ -116,7 +116,8 @@ class LiveLinks:
 
     def _addresses(self, peer: str, only_reached: bool) -> tuple[str, ...]:
         """Where to dial a member: if possible, where this peer has reached it."""
-        link, record = self.by_peer.get(peer), self.machine.table.live_record(peer)
+        link = self.by_peer.get(peer)
+        record = self.machine.table.live_record(peer)
         if link is not None and link.address and link.way == "direct":
             return (link.address,)
         if record is None or (only_reached and not self.machine.reach.is_reached(peer)):
@@ -205,7 +206,8 @@ class LiveLinks:
         """Run the link after a successful handshake until it ends; never raises for a fault of the
         peer. `greeting` is the other peer's; `target` and `address` are those of this peer's dial,
         empty if the other peer dialled."""
-        record, peer = greeting.record, greeting.record.peer_id
+        record = greeting.record
+        peer = greeting.record.peer_id
         version = common_version(greeting.version)
         link = Link(
             peer,

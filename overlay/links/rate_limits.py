@@ -33,7 +33,9 @@ from overlay.wire.messages import (
 # A message class, STRAY or CONTROL_BYTES.
 Kind = type[Any] | str
 
-CONTROL_BYTES, PUNCH, CALL = "bytes", "punches", "calls"
+CONTROL_BYTES = "bytes"
+PUNCH = "punches"
+CALL = "calls"
 
 MIB = 1024 * 1024
 

@@ -242,7 +242,9 @@ class Relay:
     ) -> None:
         """`links` are the live links by peer; members can call."""
         self._is_member = is_member
-        self._network, self._links, self._resources = network, links, resources
+        self._network = network
+        self._links = links
+        self._resources = resources
         self._waiting: dict[bytes, _Waiting] = {}
         self._callers: Counter[str] = Counter()
         self._rates = RateTable(Limits())  # of the rings to each target
@@ -377,7 +379,8 @@ class Relay:
 
     async def _introduce(self, one: WebSocket, other: WebSocket) -> None:
         """Tell two peers from where the other one dials, until both have hung up."""
-        its, others = remote_end(one.stream), remote_end(other.stream)
+        its = remote_end(one.stream)
+        others = remote_end(other.stream)
         if its is None or others is None or its[0] == others[0]:
             its = others = ("", 0)
 

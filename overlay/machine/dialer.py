@@ -109,7 +109,8 @@ class Dialler:
         """Dial all seeds again, because this peer has joined a network: a seed may have none yet,
         and perhaps no other member knows its address."""
         for attempt in self._seeds.values():
-            attempt.again, attempt.at = True, -math.inf
+            attempt.again = True
+            attempt.at = -math.inf
 
     def lost(self, peer: str, now: float) -> None:
         """A link was lost: dial at once, because the result is evidence for the detector."""
@@ -156,7 +157,8 @@ class Dialler:
         if attempt is None:
             return False
         if attempt.quick:
-            attempt.quick, attempt.at = False, now + self._profile.flush_s
+            attempt.quick = False
+            attempt.at = now + self._profile.flush_s
             return True
         if crossed:
             attempt.at = now + self._jitter(self._profile.redial_first_s)
@@ -200,7 +202,8 @@ class Dialler:
     def _dials_before(self, peer: str) -> bool:
         """Whether this peer dials first. A peer that others cannot reach opens the link itself; if
         that does not decide, the lower id does."""
-        me, record = self._table.me, self._table.get(peer)
+        me = self._table.me
+        record = self._table.get(peer)
         is_hidden = record is not None and bool(record.relays)
         return (not me.relays, me.peer_id) < (not is_hidden, peer)
 

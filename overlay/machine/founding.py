@@ -62,7 +62,9 @@ class Founding:
         if now - sent_at > GONE_AFTER * self._wait_s:
             return
         if candidacy.lowest < self._lowest:
-            self._lowest, self._lowest_sent_at, self._since = candidacy.lowest, sent_at, now
+            self._lowest = candidacy.lowest
+            self._lowest_sent_at = sent_at
+            self._since = now
         elif candidacy.lowest == self._lowest:
             self._lowest_sent_at = max(self._lowest_sent_at, sent_at)
 
@@ -97,4 +99,6 @@ class Founding:
     def _forget_gone(self, now: float) -> None:
         """Forget a lower id whose owner has sent nothing for too long."""
         if self._lowest != self._my_id and now >= self.due_at():
-            self._lowest, self._lowest_sent_at, self._since = self._my_id, math.inf, now
+            self._lowest = self._my_id
+            self._lowest_sent_at = math.inf
+            self._since = now

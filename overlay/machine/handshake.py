@@ -39,7 +39,8 @@ def make_hello(
 
 def make_welcome(machine: OverlayMachine, instance: bytes) -> Welcome:
     """The accepting peer's answer."""
-    table, relays = machine.table, machine.reach.passes_on
+    table = machine.table
+    relays = machine.reach.passes_on
     return Welcome(machine.network_id, table.me, instance, table.digest, relays)
 
 
@@ -67,7 +68,8 @@ def refusal(
     `is_adopting`: this peer has dialled a peer whose network it would join. After a result of None,
     a peer without a network joins the author's network, as `OverlayMachine.follows` allowed.
     """
-    table, author = machine.table, hello.record.peer_id
+    table = machine.table
+    author = hello.record.peer_id
     if author == table.my_id:
         return Refuse("self", "this is your own address")
     if (out := revocation_of(hello.record, table)) is not None:

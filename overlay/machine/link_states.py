@@ -165,9 +165,11 @@ class Links:
         if now - link.compared_at < period / 2:  # an extra heartbeat that refutes a suspicion
             return False
         unchanged = link.compared == (mine, theirs)
-        link.compared, link.compared_at = (mine, theirs), now
+        link.compared = (mine, theirs)
+        link.compared_at = now
         if unchanged or now - link.differs_since > DIFFERENT_BEATS * period:
-            link.compared, link.differs_since = (0, 0), math.inf
+            link.compared = (0, 0)
+            link.differs_since = math.inf
             return True
         return False
 

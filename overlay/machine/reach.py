@@ -34,7 +34,8 @@ from overlay.timing import Profile
 # How many relays a peer announces if others cannot dial it. One may crash; more would cost links.
 RELAYS = 2
 MAX_CALLS = 3  # how many relays one dial tries at most
-LONGEST_UPGRADE_S, LONGEST_LOOK_S = 3600.0, 600.0
+LONGEST_UPGRADE_S = 3600.0
+LONGEST_LOOK_S = 600.0
 
 
 @dataclass(slots=True)
@@ -67,14 +68,20 @@ class Reach:
         self.passes_on = is_active
         # Whether at least half of the observers cannot dial this peer; None until one has tried.
         self.is_hidden: bool | None = None
-        self._known, self._table, self._graph = known, known.table, known.graph
-        self._links, self._dialler, self._profile, self._rng = links, dialler, profile, rng
+        self._known = known
+        self._table = known.table
+        self._graph = known.graph
+        self._links = links
+        self._dialler = dialler
+        self._profile = profile
+        self._rng = rng
         self._is_active = is_active
         self._arrived: set[str] = set()  # members that have dialled this peer
         self._observed_since: dict[str, float] = {}  # by observer
         self._upgrades: dict[str, _Upgrade] = {}
         # The search for relays.
-        self._look_at, self._look_wait_s = 0.0, profile.heartbeat_s
+        self._look_at = 0.0
+        self._look_wait_s = profile.heartbeat_s
         self._looked_at: set[str] = set()
 
     # Reaching other members.
@@ -128,7 +135,8 @@ class Reach:
 
     def linked(self, event: LinkUp, now: float) -> None:
         """A link is up."""
-        record, peer = event.record, event.record.peer_id
+        record = event.record
+        peer = event.record.peer_id
         is_dialled = bool(event.target) and event.way == "direct"
         self.others.linked(peer, event.instance, record.own_addresses, dialled=is_dialled)
         if event.way == "direct" and not event.target:
@@ -199,7 +207,8 @@ class Reach:
         return relays
 
     def _can_relay(self, peer: str) -> bool:
-        link, record = self._links.get(peer), self._table.live_record(peer)
+        link = self._links.get(peer)
+        record = self._table.live_record(peer)
         if link is None or record is None or record.relays:
             return False
         return link.relays and self.is_reached(peer)
@@ -233,7 +242,8 @@ class Reach:
         watched = self._graph.watched
         places = {}
         for peer in watched:
-            link, record = self._links.get(peer), self._table.get(peer)
+            link = self._links.get(peer)
+            record = self._table.get(peer)
             if link is not None and record is not None:
                 places[peer] = (link.instance, record.own_addresses)
         timeout_s = self._profile.dial_timeout_s
@@ -247,10 +257,12 @@ class Reach:
         for peer in [peer for peer in self._upgrades if not self._table.is_live(peer)]:
             del self._upgrades[peer]
         for peer in self._links:
-            link, record = self._links.get(peer), self._table.live_record(peer)
+            link = self._links.get(peer)
+            record = self._table.live_record(peer)
             if link is None or record is None:
                 continue
-            upgrade, own = self._upgrades.get(peer), record.own_addresses
+            upgrade = self._upgrades.get(peer)
+            own = record.own_addresses
             if link.way != "relayed":
                 if upgrade is not None and now - link.up_since > upgrade.wait_s:
                     del self._upgrades[peer]  # the direct link has proved stable

@@ -24,7 +24,8 @@ from dataclasses import dataclass
 
 # The longest pause between two accusations of a member, in multiples of `absent_s`: about one
 # minute with the profile `lan`, and ten minutes if the member has refuted the last one.
-MAX_PAUSE, MAX_REFUTED_PAUSE = 16, 160
+MAX_PAUSE = 16
+MAX_REFUTED_PAUSE = 160
 
 Place = tuple[bytes, tuple[str, ...]]
 """The `instance` that identifies the run of a member's process, and the member's own addresses."""
@@ -47,7 +48,8 @@ class Reachability:
     def __init__(self, *, absent_s: float, refused_s: float) -> None:
         """A member is accused after `absent_s` without a link, after `refused_s` if its port
         refuses."""
-        self._absent_s, self._refused_s = absent_s, refused_s
+        self._absent_s = absent_s
+        self._refused_s = refused_s
         self._reached: dict[str, Place] = {}
         self._probed: dict[str, Place] = {}
         self._missed: dict[str, int] = {}  # incarnation at the first failed dial after a link

@@ -115,7 +115,9 @@ def _revocations(table: Membership, parts: Iterable[int]) -> list[Revoked]:
 
 
 def _rows(table: Membership, parts: Iterable[int], *, with_gone: bool) -> list[SyncPage]:
-    records, fates, entries = [], [], []
+    records = []
+    fates = []
+    entries = []
     for member in table.parts(parts):
         fate = table.testimony(member.record.peer_id)
         if member.is_live:

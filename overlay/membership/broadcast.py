@@ -35,9 +35,11 @@ KIND_BYTES = MAX_CONTROL_BYTES // 4
 MAX_DELAY = 4
 # Rate limit for the changes of one member's record: RECORD_BURST are forwarded at once, then one
 # per RECORD_INTERVAL_S. A newer record replaces one that waits, so nothing is lost.
-RECORD_BURST, RECORD_INTERVAL_S = 10, 1.0
+RECORD_BURST = 10
+RECORD_INTERVAL_S = 1.0
 # Estimated sizes. An accusation also contains the id of its subject.
-VOTE_BYTES, ACCUSATION_BYTES = 136, 190
+VOTE_BYTES = 136
+ACCUSATION_BYTES = 190
 
 
 class Outbox:
@@ -75,7 +77,8 @@ class Outbox:
 
     def add_fates(self, fates: Sequence[Fate], source: str) -> None:
         """Members became suspect or dead, or left."""
-        sources, records = self._sources, self._records
+        sources = self._sources
+        records = self._records
         for fate in fates:
             peer = fate.peer_id
             self._fates[peer] = fate
@@ -115,7 +118,9 @@ class Outbox:
             messages += [(link, page) for page in self._pages_for(link, accusations)]
         size = len(self._sources) + sum(len(batch) for batch, _ in batches)
         self._flush_at = now + self._interval_s * min(MAX_DELAY, 1 + size / ITEMS_PER_PAGE)
-        self._records, self._fates, self._sources = delayed, {}, delayed_sources
+        self._records = delayed
+        self._fates = {}
+        self._sources = delayed_sources
         self._accusations = []
         self._revocations = []
         return messages
@@ -174,7 +179,8 @@ def _split(
         item_bytes = size_of(item)
         if page and (len(page) == max_items or size + item_bytes > max_bytes):
             result.append(tuple(page))
-            page, size = [], 0
+            page = []
+            size = 0
         page.append(item)
         size += item_bytes
     return [*result, tuple(page)] if page else result

@@ -39,7 +39,8 @@ class Duplicate:
         Returns whether to refute it now."""
         is_known = self._record is not None
         if self._answered_at > -math.inf:
-            self._record, self._heard_at = record, now
+            self._record = record
+            self._heard_at = now
         if is_known and now - self._answered_at < ANSWER_S:
             return False
         self._answered_at = now

@@ -15,7 +15,9 @@ class JobGraph:
     ) -> None:
         """`rings` contain all known peers, and `takes_part` selects those of this job. `seed` is
         the network id."""
-        self._table, self._rings, self._takes_part = table, rings, takes_part
+        self._table = table
+        self._rings = rings
+        self._takes_part = takes_part
         self.choice = choice
         self.topology: Topology = make(choice, rings, takes_part, table.get, seed=seed)
         # A second graph that computes the exact average, with one partner per round. None while

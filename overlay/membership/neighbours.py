@@ -49,7 +49,8 @@ class Neighbourhood:
 
     def rebuild(self, network_id: str, choice: Choice) -> None:
         """Compute everything again for a new network id or topology."""
-        self._network_id, self._choice = network_id, choice
+        self._network_id = network_id
+        self._choice = choice
         self._rings = self._order(network_id)
         self.main.average_exactly(None)
         self._make_graphs()

@@ -82,7 +82,8 @@ class Revocations:
         """Store a revocation if it is new. Returns the ids that it excludes."""
         if not self.is_news(revocation):
             return []
-        held, peer = self.held(revocation), revocation.peer_id
+        held = self.held(revocation)
+        peer = revocation.peer_id
         if held is not None and held.key != revocation.key:
             self._forget(held)
         self._held[revocation.key] = revocation

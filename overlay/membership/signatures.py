@@ -33,7 +33,9 @@ from overlay.wire import revocation as revoking
 from overlay.wire.records import Fate, Record, State, Vote
 from overlay.wire.revocation import Revocation, consent
 
-RECORD, ACCUSATION, GOODBYE = "record", "accusation", "goodbye"
+RECORD = "record"
+ACCUSATION = "accusation"
+GOODBYE = "goodbye"
 
 
 class Forged(Exception):

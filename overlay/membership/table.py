@@ -93,8 +93,10 @@ class Membership:
         """A copy of this table for the member `my_id`; simulations start with such copies. Both
         tables share the records until one changes them."""
         twin = Membership(self._records[my_id])
-        twin._records, twin._fates = self._records, dict(self._fates)
-        twin._since, twin._digests = dict(self._since), self._digests.fork()
+        twin._records = self._records
+        twin._fates = dict(self._fates)
+        twin._since = dict(self._since)
+        twin._digests = self._digests.fork()
         twin._revocations = Revocations(self._revocations.all())
         twin.relays = set(self.relays)
         twin._shared = self._shared = True
@@ -327,7 +329,10 @@ class Membership:
     def judge_many(self, fates: Iterable[Fate], now: float) -> list[Change]:
         """`judge` for a page of fates. A fast path handles the death of a member that was alive
         until now, because thousands of these arrive when half of a network fails."""
-        records, held, since, changes = self._records, self._fates, self._since, []
+        records = self._records
+        held = self._fates
+        since = self._since
+        changes = []
         for fate in fates:
             peer = fate.peer_id
             record = records.get(peer)
@@ -339,7 +344,8 @@ class Membership:
                 and peer != self.my_id
                 and peer not in self._revocations
             ):
-                held[peer], since[peer] = fate, now
+                held[peer] = fate
+                since[peer] = now
                 self.version += 1
                 self._toggle(record)
                 changes.append(Change(record, State.DEAD, State.ALIVE))
@@ -478,7 +484,8 @@ class Membership:
         """The records for writing; they are copied first if a fork shares them."""
         self.version += 1
         if self._shared:
-            self._records, self._shared = dict(self._records), False
+            self._records = dict(self._records)
+            self._shared = False
         return self._records
 
     def _toggle(self, record: Record) -> None:

@@ -135,7 +135,8 @@ def _accusations(
 
 
 def _counts(subject: str, vote: Vote, signer: Signer, known: _Known) -> bool:
-    record, observer = known.get(subject), known.get(vote.observer)
+    record = known.get(subject)
+    observer = known.get(vote.observer)
     if record is None or observer is None or vote.incarnation != record.incarnation:
         return False
     if not signer.vouches(subject, vote, observer):

@@ -57,7 +57,8 @@ class Knowledge:
         for member in members:
             if member.state is State.REVOKED:
                 continue
-            record, state = member.record, member.state
+            record = member.record
+            state = member.state
             self.table.former.pop(record.peer_id)
             gone = Fate(record.peer_id, record.incarnation, state) if not member.is_live else None
             self.recall(record, gone, now)
@@ -102,7 +103,8 @@ class Knowledge:
 
     def take_doubted(self) -> bool:
         """Whether this peer had to refute a claim about itself since the last call."""
-        doubted, self._doubted = self._doubted, False
+        doubted = self._doubted
+        self._doubted = False
         return doubted
 
     def describe_me(self, now: float, **changes: Any) -> None:

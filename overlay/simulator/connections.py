@@ -27,7 +27,9 @@ class Transport:
     """Delivers the messages of all links of a network."""
 
     def __init__(self, network: SimulatedNetwork, conditions: Conditions, rng: Random) -> None:
-        self._network, self._conditions, self._rng = network, conditions, rng
+        self._network = network
+        self._conditions = conditions
+        self._rng = rng
         self._sent = 0
 
     def send(
@@ -58,7 +60,8 @@ class Transport:
         for peer in peers:
             for other_id, connection in peer.connections.items():
                 if connection.held and not self._network.is_stuck(connection, peer.id, other_id):
-                    held, connection.held = connection.held, []
+                    held = connection.held
+                    connection.held = []
                     wait_s = next_retransmission_s(self._network.now - connection.held_since)
                     for sending in sorted(held, key=lambda sending: sending.order):
                         delay_s = wait_s + self._conditions.delay_s(self._rng)

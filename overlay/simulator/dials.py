@@ -39,8 +39,10 @@ if TYPE_CHECKING:
 NO_LINK_ID = bytes(16)  # data links are not simulated
 # The cost of opening a link: packets that open and close the TCP connection, the websocket upgrade
 # (about 500 bytes), hello and welcome (about 250 bytes each), with headers and acknowledgements.
-DIAL_MESSAGES, DIAL_BYTES = 4, 1800
-DIAL_BACK_MESSAGES, DIAL_BACK_BYTES = 2, 800
+DIAL_MESSAGES = 4
+DIAL_BYTES = 1800
+DIAL_BACK_MESSAGES = 2
+DIAL_BACK_BYTES = 800
 # TCP and websocket handshakes before the first message: messages one after the other.
 HANDSHAKE = 4
 
@@ -49,7 +51,9 @@ class Dials:
     """Opens the links of a network."""
 
     def __init__(self, network: SimulatedNetwork, conditions: Conditions, rng: Random) -> None:
-        self._network, self._conditions, self._rng = network, conditions, rng
+        self._network = network
+        self._conditions = conditions
+        self._rng = rng
 
     def start(self, peer: SimulatedPeer, dial: Dial) -> None:
         """Try the addresses in order."""
@@ -90,8 +94,10 @@ class Dials:
         routes: Iterator[str],
         outcome: DialOutcome,
     ) -> None:
-        network, other = self._network, self._network.listener(address)
-        there, back = self._delay_s(1), self._delay_s(1)
+        network = self._network
+        other = self._network.listener(address)
+        there = self._delay_s(1)
+        back = self._delay_s(1)
         handshakes = self._delay_s(HANDSHAKE)
         if other is not None and (other.stopped or not self._can_dial(peer, other)):
             network.later(dial.timeout_s, self._next, peer, dial, routes, "unreachable")
@@ -129,7 +135,8 @@ class Dials:
             network.later(self._delay_s(2), self._next, peer, dial, routes, outcome)
         else:  # dial the relay, ring, dial it from the other side, and greet
             network.count(4 * DIAL_MESSAGES, 3 * DIAL_BYTES)
-            took_s, back_s = self._delay_s(3 * HANDSHAKE + 3), self._delay_s(2)
+            took_s = self._delay_s(3 * HANDSHAKE + 3)
+            back_s = self._delay_s(2)
             network.later(took_s, self._on_hello, peer, other, dial, back_s, relay.id)
 
     def _on_hello(
@@ -145,7 +152,8 @@ class Dials:
         if other.stopped or network.is_cut(peer.id, other.id):
             self._fail(peer, dial, dial.timeout_s, "unreachable")
             return
-        mine, theirs = peer.machine, other.machine
+        mine = peer.machine
+        theirs = other.machine
         hello = make_hello(
             mine,
             instance=peer.instance,

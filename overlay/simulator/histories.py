@@ -72,13 +72,15 @@ def live_through(seed: int, *, limit_s: float, max_members: int = MAX_MEMBERS) -
     """Simulate the history of a seed, and then at most `limit_s` for the network to heal."""
     history = History(seed, max_members)
     history.happen()
-    network, groups = history.network, history.groups()
+    network = history.network
+    groups = history.groups()
     ended = right_since = network.now
     flaw = ""
     while network.now - right_since < STAYS_S and right_since - ended <= limit_s:
         network.run_for(1.0)
         if now_wrong := next(filter(None, map(_flaw, groups)), ""):
-            flaw, right_since = now_wrong, network.now
+            flaw = now_wrong
+            right_since = network.now
     took_s = right_since - ended
     has_healed = took_s <= limit_s
     return Outcome(
@@ -151,7 +153,8 @@ class History:
         import networkx as nx
 
         self._note_records()
-        network, graph = self.network, links_between(self.network.up())
+        network = self.network
+        graph = links_between(self.network.up())
         for peer in network.up():
             records = self._learnt[peer.number].values()
             addresses = [address for record in records for address in record.own_addresses]
@@ -241,7 +244,8 @@ class History:
     def _join(self) -> int | None:
         """Start a new member with a ticket of a running one. Returns its number, or None if no
         running member can be dialled."""
-        network, number = self.network, len(self._records)
+        network = self.network
+        number = len(self._records)
         dialable = [peer.address for peer in network.up() if peer.id not in network.hidden]
         if number and not dialable:
             return None
@@ -292,7 +296,8 @@ class History:
     def _back_up(self) -> None:
         for number in self._some(range(self.size)):
             table = self.network.peers[number].machine.table
-            stored, learnt = Stored.of(table, self.network.now), dict(self._learnt[number])
+            stored = Stored.of(table, self.network.now)
+            learnt = dict(self._learnt[number])
             self._backups.setdefault(number, Backup(table.me.incarnation, stored, learnt))
 
     def _note_records(self) -> None:

@@ -14,10 +14,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 
-RTO_MIN_S, RTO_MAX_S = 0.2, 120.0
+RTO_MIN_S = 0.2
+RTO_MAX_S = 120.0
 # The overhead of a message: websocket header and mask; per packet, TCP and IP headers with
 # timestamps, and the same again for the acknowledgement.
-FRAME_BYTES, PACKET_BYTES = 6, 52
+FRAME_BYTES = 6
+PACKET_BYTES = 52
 SEGMENT_BYTES = 1448
 
 Draw = Callable[[Random], float]
@@ -44,7 +46,8 @@ class Conditions:
 def next_retransmission_s(held_s: float) -> float:
     """How long after an interruption of `held_s` TCP sends the first delayed packet: it retries
     0.2, 0.6, 1.4, … s after the first loss."""
-    retry_at, timeout = RTO_MIN_S, RTO_MIN_S
+    retry_at = RTO_MIN_S
+    timeout = RTO_MIN_S
     while retry_at < held_s:
         timeout = min(2 * timeout, RTO_MAX_S)
         retry_at += timeout

@@ -126,7 +126,8 @@ class SimulatedNetwork(Timeline):
             peer.connections[other_id] = connection
             # In the quiet time before, both ends have reached each other as far as possible.
             is_dialled = connection.dialler == peer.id if relay else not record.relays
-            target, digest = (other_id if is_dialled else ""), peer.machine.table.digest
+            target = other_id if is_dialled else ""
+            digest = peer.machine.table.digest
             event = LinkUp(record, digest, target, other.instance, connection.way, True)
             effects = peer.machine.handle(event, self.now)
             if not me.relays:

@@ -90,6 +90,7 @@ class SimulatedPeer:
     def resume(self) -> None:
         """Continue a stopped process, and run the waiting actions."""
         self.stopped = False
-        backlog, self._backlog = self._backlog, []
+        backlog = self._backlog
+        self._backlog = []
         for action, arguments in backlog:
             self.do(action, *arguments)

@@ -54,12 +54,15 @@ def simulate(settings: Settings) -> dict[str, Any]:
     records = [make_record(settings.seed, number) for number in range(settings.peers)]
     network.settle(_hide(records, settings, network.hidden))
     network.run_for(PROFILES[settings.profile].heartbeat_s)  # until every link is up
-    messages, size = network.messages, network.bytes
+    messages = network.messages
+    size = network.bytes
     network.run_for(QUIET_S)
     steady = _rates(network, messages, size, QUIET_S, settings.peers)
     before = analyse(network.links())
     network.kinds.clear()
-    messages, size, began = network.messages, network.bytes, network.now
+    messages = network.messages
+    size = network.bytes
+    began = network.now
 
     run = Run(
         network,

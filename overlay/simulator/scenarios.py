@@ -131,8 +131,11 @@ def _detection_times(learned: list[array[float]], began: float, survivors: int) 
 
 def churn(run: Run) -> Measurements:
     """Peers join through random members, and random members leave or crash."""
-    network, options, rng = run.network, run.options, run.rng
-    began, joined = network.now, []
+    network = run.network
+    options = run.options
+    rng = run.rng
+    began = network.now
+    joined = []
     number = max(network.peers) + 1
     next_join, next_leave = (_next(rng, rate) for rate in (options.joins, options.leaves))
     pending: dict[str, float] = {}
@@ -176,7 +179,8 @@ def _remove_known(network: ObservedNetwork, pending: dict[str, float]) -> list[f
 
 def partition(run: Run) -> Measurements:
     """The network is split into groups for a while."""
-    network, options = run.network, run.options
+    network = run.network
+    options = run.options
     numbers = sorted(network.peers)
     run.rng.shuffle(numbers)
     began = network.now
@@ -211,7 +215,9 @@ def _interrupt_repeatedly(
 ) -> Measurements:
     """Interrupt and restore the affected peers independently, at exponentially distributed times
     with the means `down_s` and `up_s`."""
-    network, options, rng = run.network, run.options, run.rng
+    network = run.network
+    options = run.options
+    rng = run.rng
     ends = network.now + options.duration_s
 
     def start_interruption(number: int) -> None:

@@ -98,7 +98,8 @@ def _hyper_hypercube(members: Members, base: int) -> list[Edges]:
     """Algorithm 1: round d averages the groups of members that differ only in digit d."""
     factors = _factors(len(members), base)
     assert factors is not None, "a prime factor of the size is above the base"
-    rounds, stride = [], 1
+    rounds = []
+    stride = 1
     for factor in factors:
         span = stride * factor
         rounds.append(
@@ -131,7 +132,8 @@ def _blocks(members: Members, base: int) -> list[Block]:
         stop = start + digit * power
         if digit:
             blocks.append([members[at : at + power] for at in range(start, stop, power)])
-        start, power = stop, power // base
+        start = stop
+        power = power // base
     return blocks
 
 

@@ -225,7 +225,9 @@ def _geometric(failure: float, limit: int, random: Random) -> Callable[[], int]:
         powers.append(powers[-1] * powers[-1])
 
     def draw() -> int:
-        target, product, failures = random.random(), 1.0, 0
+        target = random.random()
+        product = 1.0
+        failures = 0
         for exponent in reversed(range(len(powers))):
             if product * powers[exponent] > target:
                 product *= powers[exponent]
@@ -278,7 +280,8 @@ def _swap_ends(
     for _ in range(tries if edges else 0):
         at = _below(len(edges), random)
         c, d = edges[at] if random.random() < 1 / 2 else edges[at][::-1]
-        one, other = frozenset((a, c)), frozenset((b, d))
+        one = frozenset((a, c))
+        other = frozenset((b, d))
         if len(one) == len(other) == 2 and one != other and not {one, other} & known:
             known.remove(frozenset((c, d)))
             known.update((one, other))
@@ -294,7 +297,8 @@ def _components(n: int, edges: Iterable[Pair]) -> list[list[int]]:
     for one, other in edges:
         neighbours[one].append(other)
         neighbours[other].append(one)
-    components, seen = [], [False] * n
+    components = []
+    seen = [False] * n
     for start in range(n):
         if not seen[start]:
             seen[start] = True

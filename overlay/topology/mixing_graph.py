@@ -176,7 +176,8 @@ class Scheduled:
             try:
                 schedule = self._make_schedule(members)
             except GraphImpossible as error:
-                self._problem, schedule = str(error), from_edges(len(members), ())
+                self._problem = str(error)
+                schedule = from_edges(len(members), ())
             self._cached = members, positions, schedule
         return self._cached
 
@@ -272,7 +273,8 @@ def _static(
     for edge in choice.edges:
         if edge.one not in positions or edge.other not in positions:
             continue
-        one, other = positions[edge.one], positions[edge.other]
+        one = positions[edge.one]
+        other = positions[edge.other]
         directions = [(other, one)] if edge.one_way else [(other, one), (one, other)]
         weight = edge.weight or 0.0
         # Members choose their names freely: two may have the same name, and a name may be another

@@ -125,7 +125,8 @@ def period_gap(matrices: Sequence[Matrix]) -> float:
     if not matrices or len(matrices[0]) < 2:
         return 1.0
     n = len(matrices[0])
-    disagreement, log_scale = np.eye(n) - 1.0 / n, 0.0
+    disagreement = np.eye(n) - 1.0 / n
+    log_scale = 0.0
     keeps_average = all(np.allclose(matrix.sum(axis=0), 1.0) for matrix in matrices)
     for matrix in matrices:
         before = np.linalg.norm(disagreement)
@@ -135,7 +136,8 @@ def period_gap(matrices: Sequence[Matrix]) -> float:
         after = np.linalg.norm(disagreement)
         if after < EXACT * before:
             return 1.0
-        disagreement, log_scale = disagreement / after, log_scale + math.log(after)
+        disagreement = disagreement / after
+        log_scale = log_scale + math.log(after)
     log_norm = log_scale + math.log(np.linalg.norm(disagreement, 2))
     return float(1.0 - math.exp(log_norm / len(matrices)))
 

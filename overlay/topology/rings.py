@@ -38,7 +38,9 @@ class Rings:
     def fork(self) -> Rings:
         """An independent copy, made on the first change."""
         copy = Rings(self._network_id, 0)
-        copy._rings, copy._known, copy._indices = self._rings, self._known, self._indices
+        copy._rings = self._rings
+        copy._known = self._known
+        copy._indices = self._indices
         copy._shared = self._shared = True
         return copy
 

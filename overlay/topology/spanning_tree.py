@@ -43,7 +43,8 @@ def _parents(n: int, neighbours: Callable[[int], Iterable[int]]) -> dict[int, in
     for root in range(n):
         if root in parents:
             continue
-        parents[root], waiting = None, deque([root])
+        parents[root] = None
+        waiting = deque([root])
         while waiting:
             position = waiting.popleft()
             for other in sorted(neighbours(position)):

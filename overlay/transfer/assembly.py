@@ -16,7 +16,8 @@ from overlay.wire.codec import WireError
 from overlay.wire.messages import CHUNK_BYTES, DATA, Chunk, Offer
 
 # A chunk's data, of any length, as its last field: msgpack's bin 32.
-BIN_32, EMPTY_BIN = b"\xc6", b"\xc4\x00"
+BIN_32 = b"\xc6"
+EMPTY_BIN = b"\xc4\x00"
 SIZE_BYTES = {0xC4: 1, 0xC5: 2, 0xC6: 4}  # of the length, by the kind of bin
 CHUNK_START = DATA.encode(Chunk(0, 0, 0, b""))[:7]  # an array of five, the first one "chunk"
 
@@ -80,7 +81,8 @@ class Assembly:
         """Where the transfer goes on after an interruption; all before it has arrived."""
         offset = min(self._missing, default=self.offer.size_bytes)
         self._missing = set(range(offset, self.offer.size_bytes, CHUNK_BYTES))
-        self.damaged, self.resumed_at = [], offset
+        self.damaged = []
+        self.resumed_at = offset
         return offset
 
     def space(self, offset: int, size: int) -> memoryview:

@@ -111,12 +111,15 @@ class DataLink:
         """`count(kind)` counts a Want or a STRAY message; returns a description of the exceeded
         limit, or ''. `has_checksums`: whether both ends check the data themselves, because the
         connection does not (TLS does). `version`: of the protocol."""
-        self._has_checksums, self._version = has_checksums, version
+        self._has_checksums = has_checksums
+        self._version = version
         self._socket = socket
-        socket.place, socket.placed = self._place, self._placed
+        socket.place = self._place
+        socket.placed = self._placed
         self._provider = provider
         self._count = count
-        self._speeds, self._allocate = speeds or Speeds(), allocate
+        self._speeds = speeds or Speeds()
+        self._allocate = allocate
         self._scope = trio.CancelScope()
         self._sender = Sender(socket)
         self._fetches: dict[int, Fetch] = {}
@@ -254,7 +257,8 @@ class DataLink:
         fetch = self._fetches.get(chunk.request)
         if fetch is None or fetch.offer is None or fetch.assembly is None:
             return None
-        space, first = fetch.assembly.space(chunk.offset, size - begin), start[begin:]
+        space = fetch.assembly.space(chunk.offset, size - begin)
+        first = start[begin:]
         space[: len(first)] = first
         self._filled = fetch, chunk
         return space[len(first) :]

@@ -67,14 +67,16 @@ class Fetch:
             return self.fail(error)
         except (OSError, MemoryError) as error:
             return self.fail(FetchFailed(f"no memory for {answer.size_bytes} bytes: {error}"))
-        self.offer, self.began_s = answer, trio.current_time()
+        self.offer = answer
+        self.began_s = trio.current_time()
         if not self.want.at_once and not self.assembly.complete:
             self.send(Accept(answer.request, self.assembly.resumed_at))
         return self._go_on(self.assembly)  # a link can end just after the last chunk
 
     def on_progress(self) -> int:
         """Data have arrived. Returns how many bytes since `began_s`."""
-        assembly, self.has_progress = self.assembly, False
+        assembly = self.assembly
+        self.has_progress = False
         assert assembly is not None
         self._retries += len(assembly.damaged)
         if self._retries > MAX_RETRIES:

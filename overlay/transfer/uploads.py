@@ -70,12 +70,15 @@ class Upload:
 
     def decline(self, reason: str) -> None:
         """Answer that there is no blob."""
-        self._answer, self._is_answered = Decline(self.want.request, reason[:200]), True
+        self._answer = Decline(self.want.request, reason[:200])
+        self._is_answered = True
 
     def offer(self, offer: Offer, data: memoryview) -> None:
         """Answer with a blob. Its chunks follow at once, or after the receiver's Accept."""
         want = self.want
-        self._answer, self._data, self._is_answered = offer, data, True
+        self._answer = offer
+        self._data = data
+        self._is_answered = True
         self.stays = self.has_checksums or not want.at_once
         if want.at_once:
             self._accept(want.offset if want.digest == offer.digest else 0)
@@ -98,7 +101,8 @@ class Upload:
         if (answer := self._answer) is not None:
             self._answer = None
             return DATA.encode(answer), NO_DATA
-        offset, request = self._offsets.popleft(), self.want.request
+        offset = self._offsets.popleft()
+        request = self.want.request
         message = chunk_at(request, self._data, offset, has_checksums=self.has_checksums)
         self.sent_bytes += len(message[1])
         return message
@@ -108,7 +112,8 @@ class Upload:
             raise WireError("accepted twice")
         if not self._is_answered:
             raise WireError("accepted before the offer")
-        self._is_accepted, self.began_s = True, trio.current_time()
+        self._is_accepted = True
+        self.began_s = trio.current_time()
         self._offsets.extend(range(offset, len(self._data), CHUNK_BYTES))
 
 
@@ -156,7 +161,8 @@ class Sender:
 
     async def _take_turn(self, on_sent: Callable[[Upload], None]) -> bool:
         """Send for a short time. Returns whether the connection has taken all that was begun."""
-        upload, has_sent = next(iter(self._turns), None), False
+        upload = next(iter(self._turns), None)
+        has_sent = False
 
         def messages() -> Iterator[Message]:
             nonlocal has_sent

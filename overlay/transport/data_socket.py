@@ -34,7 +34,8 @@ from overlay.wire.codec import WireError
 INLINE_BYTES = 512 * 1024
 # So many messages that have arrived together are received before other tasks run, unless that takes
 # long, as with records without data between them.
-MESSAGES_A_TURN, TURN_S = 8, 0.002
+MESSAGES_A_TURN = 8
+TURN_S = 0.002
 # Small messages are joined up to this size, so that they share a TLS record and a system call.
 JOINED_BYTES = 16 * 1024
 BURST_S = 0.05
@@ -47,8 +48,13 @@ SLOW_NEWS_S = 1.0
 # Pings and pongs in a row. A peer of this project sends none, other clients may.
 MAX_IDLE_FRAMES = 64
 
-FINAL, MASKED, LENGTH = 0x80, 0x80, 0x7F
-BINARY, CLOSE, PING, PONG = 2, 8, 9, 10
+FINAL = 0x80
+MASKED = 0x80
+LENGTH = 0x7F
+BINARY = 2
+CLOSE = 8
+PING = 9
+PONG = 10
 MAX_CONTROL_BYTES = 125
 
 Message = tuple[bytes, memoryview]
@@ -80,8 +86,10 @@ class DataSocket:
         is_secured: bool,
         max_message_bytes: int,
     ) -> None:
-        self._end, self._resources = end_of(stream), resources
-        self._masks, self._is_secured = is_client, is_secured
+        self._end = end_of(stream)
+        self._resources = resources
+        self._masks = is_client
+        self._is_secured = is_secured
         self._max_message_bytes = max_message_bytes
         self.place: Place = _place_nothing
         self.placed: Callable[[], None] = _do_nothing
@@ -90,7 +98,9 @@ class DataSocket:
         self._space = next(self._frames)  # where the next received bytes belong
         self._received: deque[bytes] = deque()
         self._has_news = False
-        self._is_placing, self._told_at, self._told_bytes = False, 0.0, 0
+        self._is_placing = False
+        self._told_at = 0.0
+        self._told_bytes = 0
         self._idle_frames = 0
         self._in_this_turn = 0  # results of `receive` since it has let other tasks run
         self._turn_began = 0.0
@@ -104,7 +114,8 @@ class DataSocket:
         stay until the next full garbage collection."""
         self._end.close()
         self._frames.close()
-        self.place, self.placed = _place_nothing, _do_nothing
+        self.place = _place_nothing
+        self.placed = _do_nothing
 
     def round_trip_s(self) -> float | None:
         """The round-trip time that the kernel has measured, None where it does not tell."""
@@ -148,20 +159,23 @@ class DataSocket:
             await trio.sleep(self._resources.download.wait_s)
         else:
             await trio.lowlevel.checkpoint()
-        self._in_this_turn, self._turn_began = 0, time.perf_counter()
+        self._in_this_turn = 0
+        self._turn_began = time.perf_counter()
 
     def _is_slowly_placing(self) -> bool:
         """Whether to say, once a second, that a part of a message was placed."""
         now = time.perf_counter()
         if not self._is_placing or now < self._told_at + SLOW_NEWS_S:
             return False
-        has_grown, self._told_at = self.bytes_received > self._told_bytes, now
+        has_grown = self.bytes_received > self._told_bytes
+        self._told_at = now
         self._told_bytes = self.bytes_received
         return has_grown
 
     def _read(self, patience_s: float) -> State:
         """Read until a message is complete that was not placed; Trio reads with no patience."""
-        until, left = time.perf_counter() + BURST_S, INLINE_BYTES
+        until = time.perf_counter() + BURST_S
+        left = INLINE_BYTES
         while not self._received:
             if time.perf_counter() > until or (left <= 0 and not patience_s):
                 return State.BUSY
@@ -280,7 +294,8 @@ class DataSocket:
 
     def _queue_next(self, messages: Iterator[Message]) -> bool:
         """Queue the next frames, small ones as one piece. Returns whether there are any."""
-        joined, large = b"", None
+        joined = b""
+        large = None
         while large is None and len(joined) < JOINED_BYTES:
             if self._pongs:
                 start, rest = self._frame(PONG, self._pongs.popleft(), memoryview(b""))

@@ -24,7 +24,10 @@ FRAMES_A_MESSAGE = 4
 
 # As lenient as h11, which reads the handshake.
 BLANK_LINE = re.compile(rb"\n\r?\n")
-FINAL, OPCODE, MASKED, LENGTH = 0x80, 0x0F, 0x80, 0x7F
+FINAL = 0x80
+OPCODE = 0x0F
+MASKED = 0x80
+LENGTH = 0x7F
 FIRST_CONTROL_OPCODE = 8
 # The size of the extended payload length, by the value of the 7-bit length.
 EXTENDED_LENGTH_BYTES = {126: 2, 127: 8}
@@ -42,16 +45,20 @@ class FrameCount:
 
     def begin(self) -> None:
         """All following bytes are frames."""
-        self._begun, self._skip, self._head = True, 0, b""
+        self._begun = True
+        self._skip = 0
+        self._head = b""
 
     def feed(self, data: bytes | bytearray) -> bool:
         """Count the frames in `data`; False when too many complete no message."""
         if not self._begun:
             data = self._head + data
             blank = BLANK_LINE.search(data)
-            self._begun, self._head = blank is not None, b"" if blank else bytes(data[-2:])
+            self._begun = blank is not None
+            self._head = b"" if blank else bytes(data[-2:])
             return blank is None or self.feed(data[blank.end() :])
-        frames, at = self._head + data[self._skip :], 0
+        frames = self._head + data[self._skip :]
+        at = 0
         self._skip = max(0, self._skip - len(data))
         while (size := _frame_bytes(frames, at)) is not None:
             first = frames[at]
@@ -61,7 +68,8 @@ class FrameCount:
                 return False
             at += size
         if at > len(frames):
-            self._skip, at = at - len(frames), len(frames)
+            self._skip = at - len(frames)
+            at = len(frames)
         self._head = bytes(frames[at:])
         return True
 
@@ -71,7 +79,8 @@ def _frame_bytes(data: bytes | bytearray, at: int) -> int | None:
     if len(data) < at + 2:
         return None
     second = data[at + 1]
-    length, header = second & LENGTH, 2 + (4 if second & MASKED else 0)
+    length = second & LENGTH
+    header = 2 + (4 if second & MASKED else 0)
     if extended := EXTENDED_LENGTH_BYTES.get(length, 0):
         if len(data) < at + 2 + extended:
             return None

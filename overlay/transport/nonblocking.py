@@ -28,13 +28,15 @@ from overlay.transport.tls_stream import RECORD_BYTES, TlsStream
 
 # From the socket at once: more is faster. Without data in the records (RFC 8446, section 4.6.3), 64
 # KiB are 3,000 changes of the key, for which OpenSSL occupies the event loop for some 30 ms.
-RECEIVE_BYTES, INLINE_RECEIVE_BYTES = 256 * 1024, 64 * 1024
+RECEIVE_BYTES = 256 * 1024
+INLINE_RECEIVE_BYTES = 64 * 1024
 # So much encrypted data may wait for the writer: what it sends at once, and answers to changes
 # of the other side's key.
 MAX_PENDING_BYTES = 512 * 1024
 SEND_BYTES = 128 * 1024  # encrypted at once; each link keeps a buffer of this size
 # A connection is lost when the other side answers nothing for so long, and how often to look.
-LOST_S, LOOK_S = 20.0, 5.0
+LOST_S = 20.0
+LOOK_S = 5.0
 # So many probes of a closed window without an answer are no accident. They are sent less and less
 # often, and the first ones may get none (Linux: tcp_invalid_ratelimit).
 PROBES = 3
@@ -148,9 +150,12 @@ class TlsEnd:
 
     def __init__(self, stream: TlsStream, inner: End) -> None:
         self.has_socket = inner.has_socket
-        self._inner, self._tls = inner, stream.tls
-        self._incoming, self._outgoing = stream.incoming, stream.outgoing
-        self._lock, self._read_record = threading.Lock(), record_reader(stream.tls)
+        self._inner = inner
+        self._tls = stream.tls
+        self._incoming = stream.incoming
+        self._outgoing = stream.outgoing
+        self._lock = threading.Lock()
+        self._read_record = record_reader(stream.tls)
         self._is_drained = False  # OpenSSL has asked for more; asking it again costs an exception
         self._received = memoryview(bytearray(RECEIVE_BYTES))
         self._unsent = memoryview(b"")  # encrypted
@@ -200,7 +205,9 @@ class TlsEnd:
 
     def _decrypt(self, memory: memoryview) -> int | None:
         """Read what has been received, one record after the other."""
-        count, size, read_record = 0, len(memory), self._read_record
+        count = 0
+        size = len(memory)
+        read_record = self._read_record
         self._is_drained = False
         with self._lock:
             try:
@@ -235,7 +242,8 @@ class StreamEnd:
 
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._stream = stream
-        self._received, self._unsent = b"", bytearray()
+        self._received = b""
+        self._unsent = bytearray()
         self._has_ended = False
 
     def read_into(self, memory: memoryview, *, in_thread: bool = False) -> int | None:
@@ -266,7 +274,8 @@ class StreamEnd:
 
     async def writable(self) -> None:
         if self._unsent:
-            data, self._unsent = bytes(self._unsent), bytearray()
+            data = bytes(self._unsent)
+            self._unsent = bytearray()
             try:
                 await self._stream.send_all(data)
             except trio.Cancelled:  # part of it may be sent

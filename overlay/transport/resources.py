@@ -21,7 +21,9 @@ class Bandwidth:
 
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
         self.bytes_per_s = 0.0
-        self._clock, self._left, self._at = clock, 0.0, clock()
+        self._clock = clock
+        self._left = 0.0
+        self._at = clock()
 
     def take(self, wanted: int) -> int:
         """How many of the `wanted` bytes may be transferred now."""
@@ -77,6 +79,8 @@ class Resources:
 
     def __init__(self, allocate: Allocate = new_memory) -> None:
         self.allocate = allocate
-        self.upload, self.download = Bandwidth(), Bandwidth()
+        self.upload = Bandwidth()
+        self.download = Bandwidth()
         self.relayed = 256  # connections between other members at a time
-        self.reading, self.writing = trio.CapacityLimiter(1), trio.CapacityLimiter(1)
+        self.reading = trio.CapacityLimiter(1)
+        self.writing = trio.CapacityLimiter(1)

@@ -49,7 +49,8 @@ class TlsStream(trio.abc.Stream):
     ) -> None:
         """`host`: the name in the client's greeting; `context` may also check it."""
         self.inner = inner
-        self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self.incoming = ssl.MemoryBIO()
+        self.outgoing = ssl.MemoryBIO()
         self.tls = context.wrap_bio(
             self.incoming, self.outgoing, server_side=server_side, server_hostname=host
         )

@@ -37,7 +37,9 @@ RECEIVE_BUFFER_BYTES = 256 * 1024
 MESSAGE_QUEUE = 16
 HANDSHAKE_S = 5.0
 # When the kernel asks whether the other side of a quiet connection is there (s), and how often.
-QUIET_S, ASK_AGAIN_S, QUESTIONS = 10, 3, 3
+QUIET_S = 10
+ASK_AGAIN_S = 3
+QUESTIONS = 3
 
 StreamHandler = Callable[[trio.abc.Stream], Awaitable[None]]
 
@@ -109,7 +111,8 @@ class Tcp:
     def __init__(self, *, loopback_only: bool = False, asks_for_bbr: bool = True) -> None:
         """`loopback_only`: dial only this machine (for plain links, and for malicious test
         peers). `asks_for_bbr`: see `congestion`."""
-        self._loopback_only, self._asks_for_bbr = loopback_only, asks_for_bbr
+        self._loopback_only = loopback_only
+        self._asks_for_bbr = asks_for_bbr
 
     async def connect(self, address: str) -> PeerStream:
         host, port = split_address(address)
@@ -330,7 +333,8 @@ class WatchedStream(trio.abc.Stream):
         self.bytes_received = 0
         self._reading = trio.CancelScope()
         self.is_kept = False
-        self._is_released, self._has_stopped = False, trio.Event()
+        self._is_released = False
+        self._has_stopped = trio.Event()
 
     async def release(self) -> trio.abc.Stream:
         """Stop reading for good, and return the inner stream."""

@@ -31,7 +31,9 @@ from overlay.identity.keys import KEY_BYTES, is_signed, public_bytes, sign
 from overlay.wire.records import Record
 
 BACKDATED_S = BACKDATED.total_seconds()
-PURPOSE, RECORD, SUCCESSION = "revocation", "record", "successor"
+PURPOSE = "revocation"
+RECORD = "record"
+SUCCESSION = "successor"
 MAX_REASON = 200
 # Revocations end at multiples of this, so that a member cannot send ever new ones about itself.
 PERIOD_S = 30 * 86400
@@ -143,7 +145,8 @@ def _is_succession(revocation: Revocation, network: str) -> bool:
     """Whether the new key, if there is one, agrees."""
     if not revocation.successor:
         return True
-    key, signature = revocation.consent[:KEY_BYTES], revocation.consent[KEY_BYTES:]
+    key = revocation.consent[:KEY_BYTES]
+    signature = revocation.consent[KEY_BYTES:]
     is_its_key = id_of_key(key) == revocation.successor
     return is_its_key and is_signed(key, signature, SUCCESSION, network, (revocation.peer_id,))
 

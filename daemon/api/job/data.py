@@ -37,7 +37,8 @@ async def figures(job: LocalJob, /) -> OwnScales:
     posted = _agreeing(job)
     whole = await _whole(job, posted)
     config = job.config
-    source, least = config.data.source or whole.data.source, config.share.least_records
+    source = config.data.source or whole.data.source
+    least = config.share.least_records
     try:
         found: Figures = await ask(
             ColumnFigures(source, whole.to_json(), config.own_table(whole.name), least)

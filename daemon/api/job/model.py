@@ -141,7 +141,8 @@ async def export_folder(
     with _file_errors():
         if not await trio.Path(target).is_dir() or [*await trio.Path(target).iterdir()]:
             raise RpcError(Code.BAD_PATH, f"{folder!r} must be an empty folder that exists")
-    file, run = target / ".model.part", run or job.run
+    file = target / ".model.part"
+    run = run or job.run
     try:
         exported = await export(job, str(file), best, run, last_complete)
         if not best:
@@ -229,7 +230,8 @@ async def _gather(
     """Write this peer's models after the next `moments` rounds (fewer if it does not train),
     and its neighbours' newest ones. Each is a file of raw float32 values, so that another
     process can evaluate them beside the training."""
-    local, posted = job.local, job.posted
+    local = job.local
+    posted = job.posted
     assert posted is not None
     if posted.run != run.run:  # its code may not be approved yet
         message = "the network has another job now; try again when it trains"

@@ -72,12 +72,14 @@ async def sent(
     limit: Annotated[int, "at most so many entries, up to 10,000"] = 1000,
 ) -> SentList:
     """What other peers were given in the last `days`, by hour, oldest first."""
-    store, bounded = node.store, max(0, min(limit, MAX_ENTRIES))
+    store = node.store
+    bounded = max(0, min(limit, MAX_ENTRIES))
     now = time.time()
     since = int((now - min(max(days, 0.0), now / 86400) * 86400) // HOUR_S)
     await node.catalogue.sent.write()
     entries = await store.in_thread(store.sent, since, bounded)
-    members, sites = node.overlay.members, node.catalogue.first.local.sites
+    members = node.overlay.members
+    sites = node.catalogue.first.local.sites
     rows: list[SentInHour] = []
     jobs = {job.run: job.name for job in node.catalogue.jobs() if job.posted}
     for job in node.catalogue.jobs():
@@ -106,7 +108,8 @@ async def confirm(
         message = f"epsilon must be 0 or more, not {epsilon}"
         raise job_invalid(message)
     store = node.store
-    overlay, posted = node.overlay, job.posted
+    overlay = node.overlay
+    posted = job.posted
     if not overlay.links and len(overlay.members.live()) > 1:
         message = (
             "this peer has no connection yet, so it may not know the network's newest job, to"

@@ -41,7 +41,8 @@ MAX_POINTS = 1000
 @method("train.status", read_only=True)
 async def status(job: LocalJob, /) -> TrainStatus:
     """The state of training, at this peer and at its neighbours."""
-    local, posted = job.local, job.posted
+    local = job.local
+    posted = job.posted
     left_out = job.left_out.members()
     neighbours: dict[str, NeighbourTraining] = {
         peer: {
@@ -96,7 +97,9 @@ def progress_of(job: LocalJob) -> TrainProgress:
 
 def shares(job: LocalJob) -> dict[str, SiteShare]:
     """How much each site counts, the largest first."""
-    sizes, posted, record = job.local.sizes, job.posted, job.record.current()
+    sizes = job.local.sizes
+    posted = job.posted
+    record = job.record.current()
     claims = {peer: n for peer, n in sizes.claims.items() if has_share(job, record, peer)}
     weighs = posted is not None and weighs_records(posted.job)
     counts = counted(posted.job, claims) if posted is not None else {}
@@ -180,7 +183,8 @@ async def prepare(
     if version not in VERSIONS:
         raise refused(f"the versions of the preparation are {', '.join(map(str, VERSIONS))}")
     if posted is not None and run in ("", posted.run):
-        run, settings = posted.run, posted.job
+        run = posted.run
+        settings = posted.job
     else:
         settings = await StoredRuns(job).job(run)
     if settings.data.preparation:
@@ -217,7 +221,8 @@ async def get(
     if run and run != job.local.progress.run:
         await StoredRuns(job).check(run)
     run = run or ("" if job.posted is None else job.posted.run)
-    bounded, first = max(0, min(limit, MAX_HISTORY)), max(0, min(since, 2**53))
+    bounded = max(0, min(limit, MAX_HISTORY))
+    first = max(0, min(since, 2**53))
     end = before if 0 < before < 2**53 else 2**53
     history: list[dict[str, Any]] = []
     if run and points > 0:

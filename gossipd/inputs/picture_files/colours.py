@@ -57,7 +57,8 @@ class Colours:
             grey = numpy.asarray(part, numpy.float32) * (255 / (self.white or WHITE[part.mode]))
             grey = numpy.nan_to_num(grey, copy=False).clip(0, 255).round().astype(numpy.uint8)
             return Image.fromarray(255 - grey if self.is_negative else grey)
-        mode, opaque_mode = "L" if part.mode in GREY else "RGB", _opaque_mode(part)
+        mode = "L" if part.mode in GREY else "RGB"
+        opaque_mode = _opaque_mode(part)
         if part.has_transparency_data:
             part = _as(part, "RGBA")
         opaque = _as(part, opaque_mode)

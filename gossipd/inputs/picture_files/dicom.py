@@ -46,7 +46,8 @@ LARGE_BYTES = 1 << 18  # values of a header that are read only when they are nee
 GREY = ("MONOCHROME1", "MONOCHROME2")
 PALETTE = "PALETTE COLOR"
 COLOUR = ("RGB", "YBR_FULL", "YBR_FULL_422", "YBR_ICT", "YBR_RCT", PALETTE)
-AIR_HU, BONE_HU = -1000.0, 1000.0
+AIR_HU = -1000.0
+BONE_HU = 1000.0
 WIDE_WINDOW = ((AIR_HU + BONE_HU) / 2, BONE_HU - AIR_HU)
 MAX_HU = 1 << 16
 
@@ -85,7 +86,8 @@ def ct_window(file: Path) -> tuple[float, float] | None:
         if not _is_ct(header):
             return None
         view = _having(header, "FrameVOILUTSequence")
-        centre, width = _first(view, "WindowCenter"), _first(view, "WindowWidth") or 0.0
+        centre = _first(view, "WindowCenter")
+        width = _first(view, "WindowWidth") or 0.0
         is_sound = centre is not None and abs(centre) < MAX_HU and 1 <= width < MAX_HU
         return (centre or 0.0, width) if is_sound else WIDE_WINDOW
 
@@ -167,7 +169,8 @@ def _check_inflated_size(file: Path) -> None:
         meta = read_dataset(opened, False, True, stop_when=lambda tag, *_: tag >> 16 != 2)
         if meta.get("TransferSyntaxUID") != uid.DeflatedExplicitVRLittleEndian:
             return
-        inflater, size = zlib.decompressobj(-zlib.MAX_WBITS), 0
+        inflater = zlib.decompressobj(-zlib.MAX_WBITS)
+        size = 0
         while not inflater.eof and (piece := opened.read(1 << 14)):  # at most 17 MB of each
             size += len(inflater.decompress(piece))
             if size > MAX_BYTES:
@@ -222,13 +225,17 @@ def _brightness(
     known range, and wrap around in tables of 8 bits."""
     scale = _having(data, "PixelValueTransformationSequence")
     view = _having(data, "FrameVOILUTSequence")
-    slope, intercept = _first(scale, "RescaleSlope") or 1.0, _first(scale, "RescaleIntercept") or 0
+    slope = _first(scale, "RescaleSlope") or 1.0
+    intercept = _first(scale, "RescaleIntercept") or 0
     modality_table = _table(data, scale.get("ModalityLUTSequence"))
     view_table = _table(data, view.get("VOILUTSequence"))
-    centre, width = _first(view, "WindowCenter"), _first(view, "WindowWidth") or 0.0
+    centre = _first(view, "WindowCenter")
+    width = _first(view, "WindowWidth") or 0.0
     function = view.get("VOILUTFunction")
     if window and _is_ct(data):
-        (centre, width), view_table, function = window, None, None
+        (centre, width) = window
+        view_table = None
+        function = None
 
     def measured(part: Values) -> Values:
         values = part.astype(numpy.float64)
@@ -236,14 +243,21 @@ def _brightness(
 
     if centre is not None and width > 0:
         is_exact = function in ("LINEAR_EXACT", "SIGMOID") or width <= 1
-        low, high = centre - width / 2, centre + width / 2 - (not is_exact)
+        low = centre - width / 2
+        high = centre + width / 2 - (not is_exact)
     elif _is_ct(data):
-        low, high, function = AIR_HU, BONE_HU, None
+        low = AIR_HU
+        high = BONE_HU
+        function = None
     elif white and data.BitsAllocated > 8:
-        low, high, function = 0.0, white, None
+        low = 0.0
+        high = white
+        function = None
     else:
         ends = measured(_usual_values(data, stored))
-        low, high, function = float(ends.min()), float(ends.max()), None
+        low = float(ends.min())
+        high = float(ends.max())
+        function = None
     is_negative = data.PhotometricInterpretation == "MONOCHROME1"
     is_negative = is_negative or data.get("PresentationLUTShape") == "INVERSE"
 
@@ -288,7 +302,8 @@ class _Table:
 def _table(data: Any, sequence: Any) -> _Table | None:
     if not sequence:
         return None
-    (count, first, bits), entries = sequence[0].LUTDescriptor, sequence[0].LUTData
+    (count, first, bits) = sequence[0].LUTDescriptor
+    entries = sequence[0].LUTData
     count = count % 2**16 or 2**16
     if isinstance(entries, bytes):
         words = "<u2" if data.file_meta.TransferSyntaxUID.is_little_endian else ">u2"

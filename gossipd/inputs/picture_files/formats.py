@@ -12,7 +12,9 @@ from gossipd.messages import Message, Remedy
 if TYPE_CHECKING:
     from PIL.Image import Image
 
-DICOM, HEIC, AVIF = "DICOM", "HEIC", "AVIF"
+DICOM = "DICOM"
+HEIC = "HEIC"
+AVIF = "AVIF"
 FIRST_SUFFIXES = (".png", ".jpg", ".jpeg", ".bmp", ".gif", ".ppm", ".pgm", ".tif", ".tiff", ".webp")
 SECOND_SUFFIXES = (*FIRST_SUFFIXES, ".jpe", ".jfif", ".pnm")  # of version 2 of the preparation
 DICOM_SUFFIXES = (".dcm", ".dicom", ".ima")
@@ -20,10 +22,15 @@ SUFFIXES = (*SECOND_SUFFIXES, ".avif", ".heic", ".heif", ".hif", *DICOM_SUFFIXES
 HEIC_BRANDS = (b"heic", b"heix", b"heim", b"heis", b"hevc", b"hevx", b"mif1", b"msf1")
 PREAMBLE_BYTES = 128  # of a DICOM file, before "DICM"
 # Medium-format cameras have up to 151 million pixels. Each takes up to 4 bytes while it is read.
-MAX_PIXELS, MAX_SIDE = 160_000_000, 1_000_000
+MAX_PIXELS = 160_000_000
+MAX_SIDE = 1_000_000
 LIMIT = f"the limit is {MAX_PIXELS:,} pixels and {MAX_SIDE:,} a side; save a smaller copy"
 # Tags of TIFF. A page with one of the bits `NO_PAGE` is a smaller copy of another page, or a mask.
-SUBFILE_TYPE, BITS_PER_SAMPLE, PHOTOMETRIC, DESCRIPTION, NO_PAGE = 254, 258, 262, 270, 0b101
+SUBFILE_TYPE = 254
+BITS_PER_SAMPLE = 258
+PHOTOMETRIC = 262
+DESCRIPTION = 270
+NO_PAGE = 0b101
 MAX_COPIES = 64  # of a page in smaller sizes
 
 SEVERAL = Message(

@@ -14,7 +14,8 @@ from gossipd_study.page.steps.uploads import without_paths
 
 def view_of(answer: ShownJob, neighbours: int, *, is_whole: bool = True) -> StudyTerms:
     """Unless it `is_whole`, only the members are to be approved."""
-    shown, code = printable_answer(answer), answer.get("code") if is_whole else None
+    shown = printable_answer(answer)
+    code = answer.get("code") if is_whole else None
     shown["private_data"] = without_paths(shown["private_data"])
     parts = consent.terms(shown, neighbours, on_page=True) if is_whole else {}
     if sums := shown["sums"]:

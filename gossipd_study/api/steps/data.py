@@ -160,7 +160,8 @@ async def choose(
         path = steps_of(node).uploads.path(upload)
         study = await study_to_fit(node)
         data = data_in_use(node)
-        given, sheet = {}, ""
+        given = {}
+        sheet = ""
         if study is not None:
             stored = data.matchings.get(study.name, {})
             given = merged(data.own) | {"matching": without(stored, unconfirmed(stored))}
@@ -197,7 +198,8 @@ def _tables_in(folder: Path) -> list[str]:
 
 def source_for(node: Node, chosen: Chosen) -> str:
     """The data source, which lies inside the upload. Raises NoUpload, RpcError."""
-    path, sheet = steps_of(node).uploads.path(chosen.upload), chosen.sheet
+    path = steps_of(node).uploads.path(chosen.upload)
+    sheet = chosen.sheet
     if not sheet:
         has_pictures = path.is_dir() and not parquet_parts(path)
         return f"folder:{path}" if has_pictures else f"csv:{path}"
@@ -318,11 +320,9 @@ def _corrected(given: View, chosen: Chosen, name: str, correction: object) -> Vi
 async def use(node: Node, /) -> StepState:
     """Use the chosen data with their matching from now on, and join with the ticket, if any."""
     async with working(node, "Connecting to the other sites", "ticket"):
-        chosen, study, invited = (
-            chosen_data(node),
-            await study_to_fit(node),
-            steps_of(node).state.invited,
-        )
+        chosen = chosen_data(node)
+        study = await study_to_fit(node)
+        invited = steps_of(node).state.invited
         if study is not None and columns_to_match(chosen.matched_to, study):
             steps_of(node).change(chosen=await read_chosen(node, chosen, study))
             raise wrong("upload", "The study's columns have just changed. Check them again.")

@@ -144,7 +144,8 @@ def planned_port(node: Node) -> int:
 
 async def listening_at(node: Node, typed: str) -> Node:
     """A node that listens for those who dial this address, and announces it. Raises RpcError."""
-    settings, (host, port) = node.config.overlay, split_address(node.overlay.address)
+    settings = node.config.overlay
+    (host, port) = split_address(node.overlay.address)
     if settings.outbound_only:
         if typed or not node.overlay.links:  # with links, a ticket names other members
             raise wrong("address", NO_PORT)

@@ -92,8 +92,12 @@ OF_ISSUER = {
 @method("steps.status", read_only=True, audit=Audit(has_results=lambda reply: reply["answer"]))
 async def status(node: Node, job: LocalJob, /) -> StepStatus:
     """The owner's step on the page, whom the study waits for, and what the owner may do."""
-    state, progress, posted = steps_of(node).state, job.local.progress, job.posted
-    step, me, invited = _step(node, job), node.overlay.my_id, None if posted else state.invited
+    state = steps_of(node).state
+    progress = job.local.progress
+    posted = job.posted
+    step = _step(node, job)
+    me = node.overlay.my_id
+    invited = None if posted else state.invited
     is_author = invited is None and not job.authors.own_objection()
     absent = [] if progress.start.has_begun else missing(progress.start.roster)
     names = [site.name for site in absent]
@@ -171,7 +175,9 @@ def _has_outsider(job: LocalJob) -> bool:
 
 
 def _step(node: Node, job: LocalJob) -> str:
-    state, progress, posted = steps_of(node).state, job.local.progress, job.posted
+    state = steps_of(node).state
+    progress = job.local.progress
+    posted = job.posted
     if state.is_amending and takes_data(job):
         return state.step
     if state.chosen is not None and takes_data(job):
@@ -274,7 +280,8 @@ def _why_again(job: LocalJob) -> str:
 
 def study_of(job: Job) -> StudyOutline:
     """Who asks what, and why."""
-    study, data = job.study, job.data
+    study = job.study
+    data = job.data
     used = {name: one for name, one in data.columns.items() if one.get("kind") != "left out"}
     has_pictures = data.classes or any(one.get("kind") == "picture" for one in used.values())
     return {

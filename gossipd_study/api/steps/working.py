@@ -40,7 +40,8 @@ def wrong(field: str, message: str) -> RpcError:
 
 def changed(record: Record, changes: Mapping[str, Any] | None, field: str = "") -> Record:
     """A dataclass with a client's values. Raises RpcError for the `field`, or else for the key."""
-    types, values = get_type_hints(type(record)), {}
+    types = get_type_hints(type(record))
+    values = {}
     for key, value in (changes or {}).items():
         if key not in types:
             raise wrong(field or key, f"{key!r:.60} is not one of: {', '.join(types)}")

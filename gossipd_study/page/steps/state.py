@@ -152,7 +152,8 @@ class Steps:
     def __init__(self, data_dir: Path, job: str = "") -> None:
         """`job` is the id of an added job."""
         self.uploads = Uploads(data_dir)
-        self.lock, self.busy = trio.Lock(), ""
+        self.lock = trio.Lock()
+        self.busy = ""
         self.drafted: tuple[DraftJob, str, View] | None = None  # between review and submission
         self.estimated: tuple[EstimateWithholding, WithholdingEstimate] | None = None
         self._file = self.uploads.folder / (f"steps-{job}.json" if job else "steps.json")

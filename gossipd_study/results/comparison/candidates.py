@@ -18,12 +18,18 @@ PENALTIES = (0.0, 3.0, 15.0, 75.0)
 RATE_STEP = 5.0  # between two rates that are tried
 PENALTY_STEP = 4.0  # a job's optimizer.penalty is also tried so much weaker and stronger
 # A short job still gets so many steps alone, and a long one no more than these rounds or passes.
-MIN_STEPS, MAX_ROUNDS, MAX_PASSES = 1000, 300, 100
+MIN_STEPS = 1000
+MAX_ROUNDS = 300
+MAX_PASSES = 100
 # The model that is taken home trains this share of the job's rounds, with this share of its rate.
-HOME_ROUNDS, HOME_RATE = 0.1, 0.1
+HOME_ROUNDS = 0.1
+HOME_RATE = 0.1
 # The linear model is trained until it has converged. Adam needs no scale of inputs or loss for it.
 LINEAR = Optimizer(name="adam", lr=0.1, schedule="cosine")
-LINEAR_BATCH, LINEAR_PASSES, LINEAR_ROUNDS, LINEAR_MIN_STEPS = 128, 5, 10, 5
+LINEAR_BATCH = 128
+LINEAR_PASSES = 5
+LINEAR_ROUNDS = 10
+LINEAR_MIN_STEPS = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +50,8 @@ class Candidate:
 def for_alone(job: Job, data: Dataset, trained: int) -> list[Candidate]:
     """The job's model, and for a table a linear one. The joint model has `trained` rounds."""
     job = _of_one_site(job, data)
-    records, steps = len(data.y_train), _steps(job, data)
+    records = len(data.y_train)
+    steps = _steps(job, data)
     least = min(job.training.rounds, math.ceil(MIN_STEPS / steps))
     passes = math.ceil(MAX_PASSES * records / (steps * job.training.batch_size))
     rounds = min(max(trained, least) if trained else job.training.rounds, max(MAX_ROUNDS, passes))

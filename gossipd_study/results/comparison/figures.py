@@ -28,7 +28,9 @@ from gossipd.tasks.metrics import bounds_of, is_larger_better, metrics_of
 from gossipd.tasks.scoring import Predictions, Scoring
 from learner.metadata.model_figures import BEST, LAST, OTHER
 
-CONSTANT, ALONE, AT_HOME = "constant", "alone", "at home"
+CONSTANT = "constant"
+ALONE = "alone"
+AT_HOME = "at home"
 EARLIER_NAMES = {ALONE: "alone", LAST: "together", AT_HOME: "at home"}
 ROC_POINTS = 101
 
@@ -40,7 +42,9 @@ class Measured:
         self, scoring: Scoring, seen: Mapping[str, Predictions], only: Collection[str] | None
     ) -> None:
         """`seen` has the constant answer. `only`: the figures that are wanted, None for all."""
-        self.seen, self._scoring, task = seen, scoring, scoring.task
+        self.seen = seen
+        self._scoring = scoring
+        task = scoring.task
         records = seen[CONSTANT]
         self.main = scoring.main_figure(records)
         names = ["accuracy", "loss", *metrics_of(task, records.width)]
@@ -199,7 +203,8 @@ def _side(gain: Estimate, name: str) -> int:
 def _as_in_earlier_releases(
     scoring: Scoring, measured: Measured, classes: Sequence[str]
 ) -> dict[str, Any]:
-    task, y = scoring.task, measured.seen[CONSTANT].y
+    task = scoring.task
+    y = measured.seen[CONSTANT].y
     name = task.main_metric
     known = {old: new for new, old in EARLIER_NAMES.items() if new in measured.seen}
     figures = {old: measured.figures(model).get(name) for old, model in known.items()}

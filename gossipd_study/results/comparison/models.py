@@ -72,7 +72,9 @@ def compared(
     job = replace(posted, privacy=Privacy())  # these models stay on this machine
     site = facts_in(folder / f"{LAST}.safetensors").get("figures_at", "")
     own = replace(_own_data(job, about, folder), site=site)
-    began, scoring, trained = time.monotonic(), scoring_of(job, own), about["round"]
+    began = time.monotonic()
+    scoring = scoring_of(job, own)
+    trained = about["round"]
 
     def answers(module: torch.nn.Module) -> Predictions:
         objective = Objective.of(job)
@@ -84,7 +86,8 @@ def compared(
     made: dict[str, Tuned] = {}
     device = choose(about.get("device", "auto"))
     trainer = one_peer_on(job, own, 0, device)
-    best, notes = facts_in(folder / f"{BEST}.safetensors"), []
+    best = facts_in(folder / f"{BEST}.safetensors")
+    notes = []
     if trained:
         last = _joint(folder, LAST, trainer)
         seen[LAST] = answers(trainer.module())
@@ -94,7 +97,8 @@ def compared(
         elif best and best.get("chosen_on", SAME) == SAME:
             notes.append(OLDER_BEST)
         if AT_HOME in train:
-            ways, until = candidates.for_home(job, own, trained), began + HOME_TIME * limit_s
+            ways = candidates.for_home(job, own, trained)
+            until = began + HOME_TIME * limit_s
             made[AT_HOME] = tuned(ways, own, scoring, until=until, start=last, device=device)
     if ALONE in train:
         ways = candidates.for_alone(job, own, trained)
@@ -152,7 +156,8 @@ def is_chosen_apart(facts: dict[str, Any]) -> bool:
 
 def _own_data(job: Job, about: dict[str, Any], folder: Path) -> Dataset:
     """This peer's training records, and the held-out ones."""
-    source, own = about["source"], OwnTable(**about["own"])
+    source = about["source"]
+    own = OwnTable(**about["own"])
     whole = data.load_job(
         job, source, about["data_dir"], own, folder, bases_dir=about.get("bases", "")
     )
@@ -165,7 +170,8 @@ def _own_data(job: Job, about: dict[str, Any], folder: Path) -> Dataset:
 
 def _joint(folder: Path, name: str, trainer: Trainer) -> Found:
     """Put a joint model into the trainer. Only an exported file has the buffers that peers keep."""
-    module, layout = trainer.module(), trainer.layout
+    module = trainer.module()
+    layout = trainer.layout
     if (file := folder / f"{name}.safetensors").exists():
         found = model_file.read(file, module, layout)
     else:
@@ -181,8 +187,10 @@ def _export(
 ) -> None:
     """Write a model as the learner would, with its name and the figures of the comparison, as far
     as they rest on enough records."""
-    job, model = one.choice.candidate.job, found["models"][name]
-    least, count = about.get("least_records", MIN_RECORDS), model["counts"]
+    job = one.choice.candidate.job
+    model = found["models"][name]
+    least = about.get("least_records", MIN_RECORDS)
+    count = model["counts"]
     of_classes = [row["groups"] for row in count["classes"]]
     figures = {key: figure["value"] for key, figure in model["figures"].items()}
     withheld = [key for key in figures if why_withheld(key, least, count["groups"], of_classes)]

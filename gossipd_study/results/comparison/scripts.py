@@ -83,6 +83,7 @@ def _check(
     expected: dict[str, float | None], said: Evaluation, scoring: Scoring, seen: Predictions
 ) -> None:
     for name, own in (("loss", said.loss), ("accuracy", said.accuracy)):
-        now, before = scoring.figure(name, seen) if own is None else own, expected.get(name)
+        now = scoring.figure(name, seen) if own is None else own
+        before = expected.get(name)
         if before is not None and not math.isclose(now, before, rel_tol=TOLERANCE, abs_tol=1e-4):
             raise LearnerError("script", OTHER_FIGURES.format(name, now, before))

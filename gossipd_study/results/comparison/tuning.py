@@ -103,7 +103,8 @@ def tuned(
     search = _Search(candidates[0], data, scoring, until, start, device)
     if search.folds:
         search.run(candidates)
-    choice, wanted = search.best, candidates[0].job.training.rounds
+    choice = search.best
+    wanted = candidates[0].job.training.rounds
     records = len(data.y_train)
     if choice.module is not None and not search.has_time_for_winner():
         effort = min(search.first_rounds, wanted), wanted
@@ -141,9 +142,13 @@ class _Search:
         start: Found | None,
         device: torch.device,
     ) -> None:
-        self._data, self._scoring, self._until, self._start = data, scoring, until, start
+        self._data = data
+        self._scoring = scoring
+        self._until = until
+        self._start = start
         self._device = device
-        job, records = first.job, len(data.y_train)
+        job = first.job
+        records = len(data.y_train)
         model = one_peer_on(job, data, 0).module()
         weights = sum(weight.numel() for weight in model.parameters())
         self._is_small = weights * FOLDS * len(first.penalties) <= AT_ONCE
@@ -158,7 +163,9 @@ class _Search:
         # Records that are too few to validate on are too few to do without a penalty.
         penalty = first.penalties[0] if self.folds else first.penalties[:2][-1]
         self.best = Choice(first, penalty, job.training.rounds)
-        self.tried, self.first_rounds, self.is_complete = 0, 0, True
+        self.tried = 0
+        self.first_rounds = 0
+        self.is_complete = True
         self._round_s: dict[str, float] = {}  # of one model, by its name
         self._longest_s = 0.0  # of a validation
 
@@ -194,15 +201,18 @@ class _Search:
 
     def _validate(self, candidate: Candidate) -> Choice:
         """The candidate's best penalty and length."""
-        began, job = time.monotonic(), candidate.job
-        best, is_first = Choice(candidate, candidate.penalties[0], 0), not self._round_s
+        began = time.monotonic()
+        job = candidate.job
+        best = Choice(candidate, candidate.penalties[0], 0)
+        is_first = not self._round_s
         is_known = job.model.name in self._round_s
         if began + is_known * self._longest_s + self._winner_s() >= self._until:
             self.is_complete = False
             return best
         rows = [(penalty, fold) for penalty in candidate.penalties for fold in self.folds]
         trainers = self.trainers(candidate, [~f for _, f in rows], [p for p, _ in rows])
-        wanted, done = job.training.rounds, 0
+        wanted = job.training.rounds
+        done = 0
         lengths = {math.ceil(share * wanted) for share in LENGTHS}
         if self._start is not None:
             best = self._look(candidate, trainers, 0, best)
@@ -227,9 +237,11 @@ class _Search:
     ) -> Choice:
         """The best of `best` and of the models as they are now, one for each penalty and fold."""
         rows = [(trainer, row[None]) for trainer in trainers for row in trainer.x]
-        objective, count = Objective.of(candidate.job), len(self.folds)
+        objective = Objective.of(candidate.job)
+        count = len(self.folds)
         for number, penalty in enumerate(candidate.penalties):
-            mine, scores = rows[number * count : (number + 1) * count], []
+            mine = rows[number * count : (number + 1) * count]
+            scores = []
             for (trainer, row), (x, y) in zip(mine, self._validation, strict=True):
                 seen = predictions(trainer.compute.module(row), x, y, objective=objective)
                 scores.append([self._scoring.figure(name, seen) for name in self._by])
@@ -245,7 +257,8 @@ class _Search:
         self, candidate: Candidate, records: Sequence[Tensor | None], penalties: Sequence[float]
     ) -> list[Trainer]:
         """Trainers with a model for each mask of `records` (None: all), and its penalty."""
-        job, everyone = candidate.job, torch.arange(len(self._data.y_train))
+        job = candidate.job
+        everyone = torch.arange(len(self._data.y_train))
         parts = [everyone if mask is None else everyone[mask] for mask in records]
         singly = not (self._is_small or job.model.name == "linear")
         found = many_peers(job, self._data, parts, singly=singly, device=self._device)
@@ -254,7 +267,8 @@ class _Search:
             if self._start is not None:
                 trainer.layout.put_kept(trainer.module(), self._start.kept)
                 trainer.put(self._start.vector.expand(len(trainer), -1))
-            own, left = left[: len(trainer)], left[len(trainer) :]
+            own = left[: len(trainer)]
+            left = left[len(trainer) :]
             if any(own):
                 trainer.compute = cast("Computation", _Penalised(trainer, own))
         return found
@@ -294,7 +308,8 @@ class _Penalised:
     have none: a penalty on them would move the risk of a rare event towards one half."""
 
     def __init__(self, trainer: Trainer, penalties: Sequence[float]) -> None:
-        self._compute, layout = trainer.compute, trainer.layout
+        self._compute = trainer.compute
+        layout = trainer.layout
         weights = dict(trainer.module().named_parameters())
         counts = torch.zeros(layout.dimension)
         for part, entry in zip(layout.parts(counts), layout.entries, strict=True):

@@ -26,7 +26,8 @@ from learner.errors import LearnerError
 
 # Any file may have arrays of so many bytes in memory; a larger one ARRAY_EXPANSION times its size.
 # These are higher than for other files, because a byte becomes a float32, and masks compress well.
-ARRAY_BYTES, ARRAY_EXPANSION = 1 << 30, 500
+ARRAY_BYTES = 1 << 30
+ARRAY_EXPANSION = 500
 FLOAT_BYTES = 4
 HEADER_BYTES = 1 << 14  # numpy refuses headers above 10,000
 MAY_STAY_ON_DISK = ("x.npy", "x_test.npy")
@@ -84,7 +85,8 @@ def explained(path: Path) -> Iterator[None]:
 def checked(path: Path) -> dict[str, Header]:
     """The headers by the arrays' names. Raises LearnerError (data) if the file is damaged, or its
     arrays are beyond a limit."""
-    headers, needed = {}, 0
+    headers = {}
+    needed = 0
     with explained(path), path.open("rb") as file, open_zip(file) as archive:
         size = path.stat().st_size
         for part in archive.infolist():

@@ -52,7 +52,8 @@ def refuse_deciding_image(values: Any, source: str) -> None:
     is_other = (x.amin(1) < 0) | (highest > 255)
     if x.is_floating_point():
         is_other |= (x != x.round()).any(1)
-    others, bright = is_other.nonzero(), (~is_other & (highest > MAX_PIECES)).nonzero()
+    others = is_other.nonzero()
+    bright = (~is_other & (highest > MAX_PIECES)).nonzero()
     if len(bright) and len(deciding := others if len(others) else bright) == 1:
         raise LearnerError(
             "data",

@@ -36,7 +36,8 @@ if TYPE_CHECKING:  # `gossipd data check` lists folders, and would wait seconds 
     from learner.data.disk.readers import Epoch, Inputs
     from learner.job.settings import Data
 
-TRAINING, HELD_OUT = ("train", "training"), ("test", "val", "valid", "validation")
+TRAINING = ("train", "training")
+HELD_OUT = ("test", "val", "valid", "validation")
 MAX_NAMED = 20  # damaged files in a message
 # So many images from all over a folder tell whether it depends on the version of the preparation.
 SAMPLED = 500
@@ -148,7 +149,8 @@ class Look:
         """The same for several files, with as many threads as PyTorch has."""
         import torch
 
-        side, threads = pictures.least_side(self.preparation, needed), torch.get_num_threads()
+        side = pictures.least_side(self.preparation, needed)
+        threads = torch.get_num_threads()
         return pictures.each_seen(
             files, threads=threads, white=self.white, window=self.window, side=side
         )
@@ -160,7 +162,8 @@ class ImageFiles:
     thread_safe = True
 
     def __init__(self, files: Sequence[Path], look: Look) -> None:
-        self._files, self._look = files, look
+        self._files = files
+        self._look = look
         channels = 1 if look.colours == "grey" else 3
         self.shape: tuple[int, ...] = (len(files), channels, look.size, look.size)
 
@@ -173,7 +176,8 @@ class ImageFiles:
     def pixels(self, chosen: Iterable[int]) -> Pixels:
         """uint8 [b, channels, size, size]. Raises LearnerError (data) that names all damaged
         files."""
-        images, damaged = [], []
+        images = []
+        damaged = []
         for index in chosen:
             try:
                 images.append(pixels(self._files[index], **asdict(self._look)))
@@ -289,7 +293,8 @@ def _parts(path: Path, preparation: int) -> tuple[Path, Path | None]:
     if preparation == AS_STORED:
         is_split = (path / "train").is_dir() and (path / "test").is_dir()
         return (path / "train", path / "test") if is_split else (path, None)
-    train, test = _part(path, TRAINING), _part(path, HELD_OUT)
+    train = _part(path, TRAINING)
+    test = _part(path, HELD_OUT)
     return (path, None) if train is None or test is None else (train, test)
 
 
@@ -360,7 +365,8 @@ def _labelled(
     """The images of a part, and y int64 [n]; a label is the index of the class in `names`."""
     import torch
 
-    path, folders = found.parts[part], found.images[part]
+    path = found.parts[part]
+    folders = found.images[part]
     known = {_class_name(name, preparation): label for label, name in enumerate(names)}
     if extra := folders.keys() - known.keys():
         raise LearnerError(
@@ -374,7 +380,8 @@ def _labelled(
                 ),
             ),
         )
-    files, labels = [], []
+    files = []
+    labels = []
     for name, label in known.items():
         if (images := folders.get(name)) is None:
             continue  # a test set or a peer may lack a class

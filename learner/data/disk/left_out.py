@@ -13,8 +13,11 @@ from pathlib import Path
 from gossipd.messages import Message, Remedy
 from learner.data.messages import suffixed
 
-FILE, FOLDER, LINK = "file", "folder", "link"
-NOT_USED, IN_PART = "not used", "read only in part"
+FILE = "file"
+FOLDER = "folder"
+LINK = "link"
+NOT_USED = "not used"
+IN_PART = "read only in part"
 NAMED = 3  # files for each reason
 
 HIDDEN = Message("hidden, or left by an operating system", "nothing to do")

@@ -220,7 +220,8 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
 
 
 def _child(parent: _Entry, one: os.DirEntry[str], places: dict[Path, int]) -> _Entry:
-    path, name = parent.path / one.name, one.name.lower()
+    path = parent.path / one.name
+    name = one.name.lower()
     what = LINK if _is_link(one) else FOLDER if one.is_dir() else FILE
     place = parent.place if what == FILE else places.get(path, parent.place)
     is_hidden = parent.is_hidden or name[0] == "." or name in (*SYSTEM_FOLDERS, *SYSTEM_FILES)

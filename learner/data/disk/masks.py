@@ -30,13 +30,16 @@ NAME = re.compile(
 ORIGINALS = re.compile(r"(jpeg|train.?)?(image|img|picture|photo|scan)s?(tr)?", re.IGNORECASE)
 SAMPLED = 9
 # In a mask, so few greys cover this share of the pixels; JPEG blurs the rest. Both are guesses.
-GREYS, COVERED = 16, 0.95
+GREYS = 16
+COVERED = 0.95
 
 
 def in_folder(root: Path, files: Sequence[Path], classes: Collection[str] = ()) -> Message:
     """Why the pictures below `root` cannot be classified, if so. The names of `classes` that a
     person has confirmed are not doubted."""
-    named, others, folders = list[Path](), list[Path](), set[str]()
+    named = list[Path]()
+    others = list[Path]()
+    folders = set[str]()
     for file in files:
         parts = [part for part in file.parts[len(root.parts) :] if part not in classes]
         is_named = NAME.search("/".join(parts)) is not None
@@ -60,7 +63,8 @@ def in_folder(root: Path, files: Sequence[Path], classes: Collection[str] = ()) 
 
 def are_flat(files: Sequence[Path]) -> bool:
     """Whether most of these pictures look like masks."""
-    some, flat = files[:: len(files) // SAMPLED + 1], 0
+    some = files[:: len(files) // SAMPLED + 1]
+    flat = 0
     for file in some:
         with contextlib.suppress(PictureDamaged):  # named when it is read for the model
             counts = numpy.sort(seen(file).convert("L").histogram())

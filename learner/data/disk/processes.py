@@ -53,7 +53,8 @@ class InProcesses:
         preparation: int = UNNAMED,
     ) -> None:
         """Data set `number` of those that the factory returns (0 if it is one)."""
-        self.shape, self._reference = shape, reference
+        self.shape = shape
+        self._reference = reference
         self._arguments = reference, options, number, seed, preparation
         # The pipes of idle processes. None stands for one that starts when it is needed.
         self._idle = queue.LifoQueue[IO[bytes] | None](workers)

@@ -75,7 +75,8 @@ class Selected:
     """Some samples of another reader."""
 
     def __init__(self, reader: Reader, chosen: Tensor) -> None:
-        self._reader, self._chosen = reader, chosen
+        self._reader = reader
+        self._chosen = chosen
         self.shape: tuple[int, ...] = (len(chosen), *reader.shape[1:])
         self.thread_safe = reader.thread_safe
 
@@ -91,7 +92,9 @@ class Mapped:
     def __init__(
         self, array: numpy.ndarray[Any, Any], source: str, preparation: int = UNNAMED
     ) -> None:
-        self._array, self._source, self._preparation = array, source, preparation
+        self._array = array
+        self._source = source
+        self._preparation = preparation
         # Decided once, by images from everywhere in the file.
         some = array[:: max(1, len(array) // SAMPLED)]
         self.have_pixels = arrays.have_pixels(some[:SAMPLED], source)
@@ -126,7 +129,9 @@ class FromDataset:
     thread_safe = False
 
     def __init__(self, dataset: Any, source: str, seed: int, preparation: int = UNNAMED) -> None:
-        self._dataset, self._source, self._seed = dataset, source, seed
+        self._dataset = dataset
+        self._source = source
+        self._seed = seed
         self._preparation = preparation
         stored = self._stored(torch.tensor([0]), 0)
         self.has_channels_last = arrays.has_channels_last(stored)
@@ -180,7 +185,8 @@ class FromDataset:
 
 @contextmanager
 def _seeded(seed: int) -> Iterator[None]:
-    of_python, of_numpy = random.getstate(), numpy.random.get_state()
+    of_python = random.getstate()
+    of_numpy = numpy.random.get_state()
     with torch.random.fork_rng(devices=[]):
         torch.default_generator.manual_seed(seed)
         random.seed(seed)

@@ -20,7 +20,8 @@ class _ShortReads:
     """A file that refuses long reads while `is_listing`: zipfile reads the list in one piece."""
 
     def __init__(self, file: IO[bytes]) -> None:
-        self._file, self.is_listing = file, True
+        self._file = file
+        self.is_listing = True
 
     def read(self, size: int = -1) -> bytes:
         if self.is_listing and size > MAX_LIST_BYTES:

@@ -30,7 +30,9 @@ def encoding_of(job: Job, source: str, setting: Setting) -> Encoding:
         raise LearnerError(
             "job", Message(f"the base {job.model.base} is not pinned", "submit the job's file")
         )
-    source, model, data = source or job.data.source, job.model, job.data
+    source = source or job.data.source
+    model = job.model
+    data = job.data
     check_kind(base, job, source)
     if model.tunes_base:
         shared = encoder_of(base, setting.bases_dir)

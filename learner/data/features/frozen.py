@@ -44,12 +44,16 @@ if TYPE_CHECKING:
 # Its number rises when `seen`, `Encoder` or the values below give other bytes for a record.
 FILE = "features-1.db"
 # Keys of features that are made in another way begin with these. No text in UTF-8 has them.
-SINGLY, OF_WHOLE, OF_REDUCED = b"\xff", b"\xfe", b"\xfd"
+SINGLY = b"\xff"
+OF_WHOLE = b"\xfe"
+OF_REDUCED = b"\xfd"
 # Between two reports of progress, which is when the work can pause.
-PICTURES_AT_ONCE, CHARACTERS_AT_ONCE = 8, 8192
+PICTURES_AT_ONCE = 8
+CHARACTERS_AT_ONCE = 8192
 # A value is the features and, for a picture, a digest of its pixels at this size: copies with other
 # metadata must be on the same side of the split.
-MARK_BYTES, MARK_SIZE = 8, (64, 64)
+MARK_BYTES = 8
+MARK_SIZE = (64, 64)
 SETTLED_S = 2.0  # some file systems give the same times to a file that changes again so soon
 
 
@@ -87,7 +91,9 @@ class Frozen:
         self._apart = SINGLY if singly else b""
         if is_whole:
             self._apart += OF_WHOLE
-        self._base, self._load, self._folder = base, load, folder
+        self._base = base
+        self._load = load
+        self._folder = folder
         self._source = _digest(self._apart + source.encode(errors="replace"))[:8]
         self._report = report
         self.width = base.width
@@ -160,7 +166,8 @@ class Frozen:
         with contextlib.suppress(OSError):  # the store finds the reason
             feature_folders.keep(self._folder)
         rows = Rows(kind.count, self.width, self._folder)
-        marks, load = numpy.zeros(kind.count, numpy.uint64), functools.cache(self._load)
+        marks = numpy.zeros(kind.count, numpy.uint64)
+        load = functools.cache(self._load)
         costs = numpy.ones(kind.count, numpy.int64) if costs is None else costs
 
         def put(index: int, value: bytes) -> None:
@@ -206,12 +213,15 @@ class Frozen:
                 new.append(index)
             else:
                 put(index, value)
-        done, left = kind.count - len(new), int(costs[new].sum())
-        worked, worked_s = 0, 0.0
+        done = kind.count - len(new)
+        left = int(costs[new].sum())
+        worked = 0
+        worked_s = 0.0
         for batch in kind.batches(new):
             store.write_if_due()
             self._report(done, kind.count, left * worked_s / worked if worked else None)
-            began, cost = time.monotonic(), int(costs[batch].sum())
+            began = time.monotonic()
+            cost = int(costs[batch].sum())
             known = {index: (kind.stamp(index), kind.key(index)) for index in batch}
             unknown = []
             for index, (stamp, key) in known.items():
@@ -229,8 +239,10 @@ class Frozen:
                     stamp, key = known[index]
                     if kind.stamp(index) == stamp or kind.key(index) == key:  # it has not changed
                         store.use(stamp, key, value)
-            done, left = done + len(batch), left - cost
-            worked, worked_s = worked + cost, worked_s + time.monotonic() - began
+            done = done + len(batch)
+            left = left - cost
+            worked = worked + cost
+            worked_s = worked_s + time.monotonic() - began
         store.finish()
         if new:
             self._report(kind.count, kind.count, 0.0)
@@ -255,7 +267,8 @@ class Frozen:
 class Unseen:
     """An `Encoding` without a base: it splits pictures as `Frozen` does, and computes nothing."""
 
-    width, notes = 1, ()
+    width = 1
+    notes = ()
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
         marks = []

@@ -32,11 +32,14 @@ class Prepared:
     width = tuned.TOKENS
 
     def __init__(self, encoder: Encoder, report: Report) -> None:
-        self._encoder, self._report = encoder, report
+        self._encoder = encoder
+        self._report = report
         self.notes: list[str] = []
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
-        marks, damaged, began = numpy.zeros(len(files), numpy.uint64), [], time.monotonic()
+        marks = numpy.zeros(len(files), numpy.uint64)
+        damaged = []
+        began = time.monotonic()
         for done, found in enumerate(marked(files, look)):
             if done % PICTURES_AT_ONCE == 0:
                 left_s = (time.monotonic() - began) * (len(files) / done - 1) if done else None
@@ -63,7 +66,9 @@ class PreparedPictures:
     thread_safe = True
 
     def __init__(self, encoder: Encoder, files: Sequence[Path], look: Look) -> None:
-        self._encoder, self._files, self._look = encoder, files, look
+        self._encoder = encoder
+        self._files = files
+        self._look = look
         self.shape: tuple[int, ...] = (len(files), *self._prepared(0).shape[1:])
 
     def read(self, chosen: Tensor, epoch: Epoch) -> Tensor:

@@ -30,7 +30,8 @@ class Rows:
     def __init__(self, count: int, width: int, folder: Path) -> None:
         """Raises LearnerError (disk)."""
         self.shape: tuple[int, ...] = (count, width)
-        self._row_bytes, self._folder = 4 * width, folder
+        self._row_bytes = 4 * width
+        self._folder = folder
         self._memory: Any = None
         if count * self._row_bytes <= IN_MEMORY_BYTES:
             self._memory = numpy.empty(self.shape, numpy.float32)

@@ -53,13 +53,15 @@ class Store:
     """One reading of a data source. `damaged`: the keys of values that failed their checksum."""
 
     def __init__(self, file: Path, source: bytes) -> None:
-        self._file, self._source = file, source
+        self._file = file
+        self._source = source
         self._db: sqlite3.Connection | None = None
         self._listed: dict[bytes, bytes] = {}  # stamps of the source that have not occurred yet
         self._values: dict[bytes, bytes] = {}  # to be written, by key
         self._uses: dict[bytes, bytes] = {}  # the same, by stamp
         self._written_at = time.monotonic()
-        self.damaged, self.problem = set[bytes](), ""
+        self.damaged = set[bytes]()
+        self.problem = ""
 
     def get(self, key: bytes) -> bytes | None:
         """A value, None if it is not known. Raises Damaged."""
@@ -97,7 +99,10 @@ class Store:
 
     def write(self) -> None:
         """Write what is new. Raises Damaged."""
-        values, uses, self._values, self._uses = self._values, self._uses, {}, {}
+        values = self._values
+        uses = self._uses
+        self._values = {}
+        self._uses = {}
         with self._guarded(), self._opened() as db:
             db.execute("REPLACE INTO sources VALUES (?, ?)", (self._source, time.time()))
             rows = ((key, zlib.crc32(key + value), value) for key, value in values.items())
@@ -111,7 +116,8 @@ class Store:
         Damaged."""
         self.write()
         with self._guarded(), self._opened() as db:
-            before, gone = db.total_changes, ((self._source, stamp) for stamp in self._listed)
+            before = db.total_changes
+            gone = ((self._source, stamp) for stamp in self._listed)
             db.executemany("DELETE FROM uses WHERE source=? AND stamp=?", gone)
             old = time.time() - UNUSED_S
             db.execute("DELETE FROM sources WHERE read_at < ?", (old,))

@@ -38,7 +38,8 @@ class Recognised:
 
 def recognised(records: Records, history: History) -> Recognised:
     """See the module."""
-    was_trained, was_held = history.sides == TRAINING, history.sides == HELD_OUT
+    was_trained = history.sides == TRAINING
+    was_held = history.sides == HELD_OUT
     trained = among(records.keys, trained_keys(history))
     held = among(records.keys, history.keys[was_held])
     # Numbered, because one of two copies may have been corrected.
@@ -105,5 +106,6 @@ def _traces(records: Records, history: History) -> list[tuple[Digests, Digests]]
 def _is_of_one_record(traces: Digests, keys: Digests) -> Mask:
     """Which traces only equal records have."""
     order = numpy.argsort(traces)
-    ordered, keys = traces[order], keys[order]
+    ordered = traces[order]
+    keys = keys[order]
     return ~among(traces, ordered[1:][(ordered[1:] == ordered[:-1]) & (keys[1:] != keys[:-1])])

@@ -15,7 +15,8 @@ from learner.data.held_out import digests
 # In each half. An accuracy on 30 records has a standard error of up to 9 points, and a sensitivity
 # on 5 events one of up to 22. With fewer, the choice follows the noise, and what remains is too
 # little to report anything.
-MIN_GROUPS, MIN_EVENTS = 30, 5
+MIN_GROUPS = 30
+MIN_EVENTS = 5
 TOO_FEW = (
     "too few records are held out to choose a model on one half and report it on the other: each"
     f" half needs {MIN_GROUPS} records (or groups), {MIN_EVENTS} of them outside its most"

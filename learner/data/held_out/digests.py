@@ -124,7 +124,8 @@ def among(digests: Digests, known: Digests) -> Mask:
     """Which of the digests are `known`. Sorting both is much faster than searching at random."""
     found = numpy.zeros(len(digests), numpy.bool_)
     if len(known):
-        order, known = numpy.argsort(digests), numpy.sort(known)
+        order = numpy.argsort(digests)
+        known = numpy.sort(known)
         wanted = digests[order]
         found[order] = known[numpy.searchsorted(known, wanted).clip(max=len(known) - 1)] == wanted
     return found
@@ -134,7 +135,8 @@ def numbered(digests: Digests) -> Digests:
     """Digests that tell equal ones apart: the first of them, the second, …"""
     counts = numpy.zeros(len(digests), numpy.uint64)
     if not are_different(digests):
-        order, places = numpy.argsort(digests, kind="stable"), numpy.arange(len(digests))
+        order = numpy.argsort(digests, kind="stable")
+        places = numpy.arange(len(digests))
         ordered = digests[order]
         begins = numpy.maximum.accumulate(places * (ordered != numpy.roll(ordered, 1)))
         counts[order] = places - begins

@@ -36,7 +36,9 @@ from learner.schema import SchemaError
 
 FILE = RECORDS
 # The sides of a record. An unused one would be held out, but was trained on before.
-TRAINING, HELD_OUT, UNUSED = 0, 1, 2
+TRAINING = 0
+HELD_OUT = 1
+UNUSED = 2
 Sides = numpy.ndarray[Any, numpy.dtype[numpy.uint8]]
 UNREADABLE = (OSError, ValueError, TypeError, KeyError, EOFError, zipfile.BadZipFile)
 ORDER_OF_BATCHES = "batches.0.order"  # in a checkpoint: a number for each training sample
@@ -132,7 +134,8 @@ def past_of(folder: Path, source_override: str) -> Past:
         return Past(summary.is_shared, is_lost=True, summary=summary)
     for path in checkpoint_files(folder):
         try:
-            facts, meaning = read_checkpoint_metadata(path), read_meaning(path)
+            facts = read_checkpoint_metadata(path)
+            meaning = read_meaning(path)
             job = job_from_json(facts.job, source="the checkpoint", limit=MAX_WHOLE_JOB_BYTES)
             samples = _samples_in(path)
         except (OSError, NoCheckpoint, SchemaError, safetensors.SafetensorError):

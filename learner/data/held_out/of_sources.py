@@ -21,7 +21,8 @@ from learner.data.held_out.digests import Digests, Mask
 from learner.data.held_out.records import Records, with_groups
 
 # Of a picture that stays on disk, its size and so many pieces of so many bytes are read.
-PIECES, PIECE_BYTES = 4, 1024
+PIECES = 4
+PIECE_BYTES = 1024
 READ_AT_ONCE = 1 << 22  # numbers
 
 
@@ -69,7 +70,8 @@ def of_pictures(
 ) -> tuple[Records, ...]:
     """The records of the training pictures, and perhaps of those for tests. They are known by their
     pixels, or on disk by their bytes, and by their names."""
-    found, ids = [], iter(groups.ids)
+    found = []
+    ids = iter(groups.ids)
     for x, files in zip(inputs, parts, strict=True):
         if isinstance(x, Tensor):
             keys = digests.of_bytes(picture.tobytes() for picture in x.numpy())
@@ -107,7 +109,8 @@ def _of_ids(given: Any, count: int) -> tuple[Digests, Mask]:
 def _pieces(file: Path) -> bytes:
     try:
         with file.open("rb") as opened:
-            size, found = opened.seek(0, 2), []
+            size = opened.seek(0, 2)
+            found = []
             for piece in range(PIECES):
                 opened.seek(size * piece // PIECES)
                 found.append(opened.read(PIECE_BYTES))

@@ -156,10 +156,12 @@ def _first_linked(keys: Digests, group: Numbers, count: int) -> Numbers:
     key, group = numpy.divmod(digests.different(key * count + group), count)
     sharing = numpy.bincount(key)[key]
     is_link = (sharing > 1) & (sharing <= MAX_SHARING)
-    key, group = numpy.unique(key[is_link], return_inverse=True)[1], group[is_link]
+    key = numpy.unique(key[is_link], return_inverse=True)[1]
+    group = group[is_link]
     first = numpy.arange(count)
     while True:
-        of_key, lower = numpy.full(len(key), count), first.copy()
+        of_key = numpy.full(len(key), count)
+        lower = first.copy()
         numpy.minimum.at(of_key, key, first[group])
         numpy.minimum.at(lower, first[group], of_key[key])
         while not numpy.array_equal(lower[lower], lower):

@@ -107,7 +107,8 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     elif before is None:
         sides = _drawn(units, replace(wanted, by_record=True)).astype(numpy.uint8)
     else:
-        known, classes = changes.recognised(records, before), units.classes(wanted.strata)
+        known = changes.recognised(records, before)
+        classes = units.classes(wanted.strata)
         held, new_doubt = changes.held_out_now(
             units,
             classes,
@@ -116,7 +117,8 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
             share_before=before.share,
             is_private=wanted.is_private,
         )
-        sides, doubt = units.for_records(held).astype(numpy.uint8), new_doubt or doubt
+        sides = units.for_records(held).astype(numpy.uint8)
+        doubt = new_doubt or doubt
 
     now = replace(
         _history(records, sides, before),
@@ -184,7 +186,8 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
     """The history that such a run would have written. Only the number of its training records
     tells whether the data are still the same."""
     assert past.by_position is not None
-    run, count = past.by_position, len(records)
+    run = past.by_position
+    count = len(records)
 
     def held_of(first: int) -> Mask:
         share = min(run.holdout, wanted.most / first)
@@ -209,7 +212,8 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
     sides = numpy.full(sizes[-1], HELD_OUT, numpy.uint8)
     for size in sizes:
         sides[:size][~held_of(size)] = TRAINING
-    keys, groups = found.keys[: len(sides)], found.groups[: len(sides)]
+    keys = found.keys[: len(sides)]
+    groups = found.groups[: len(sides)]
     return replace(found, sides=sides, keys=keys, groups=groups, fingerprint="", doubt=APPENDED)
 
 
@@ -289,7 +293,8 @@ def _notes(now: History, units: Units, wanted: Wanted) -> list[Message]:
     notes = []
     if now.doubt:  # the run stores only the terminal's wording
         notes.append(Message(now.doubt, page=DOUBT_ON_PAGE))
-    count, unused = int(held.sum()), int((now.sides == UNUSED).sum())
+    count = int(held.sum())
+    unused = int((now.sides == UNUSED).sum())
     if unused:
         notes.append(
             Message(

@@ -53,7 +53,8 @@ def absence_problem(name: str, chosen: str, table: Table, pairs: Mapping[str, st
     which = near[0] if near else rest[0] if len(rest) == 1 else f"one of {named(rest)}"
     example = near[0] if near else "…"  # a spare column may mean anything: a guess would be pasted
     if near and rules.plain(near[0]) == rules.plain(name):  # their brackets differ
-        which, example = f"the same as {which}", "…"
+        which = f"the same as {which}"
+        example = "…"
     remedy = OwnSetting(
         f'if it is {which}, write under [data.names]: "{name}" = "{example}"',
         page=f"if it is {which}, choose that column",

@@ -211,7 +211,8 @@ class Conversion:
         return {value: word for value, word in words.items() if folded(value) not in listed}
 
     def _category(self, cells: Cells) -> Numbers:
-        column, words = self.column, self.own.values.get(self.name, {})
+        column = self.column
+        words = self.own.values.get(self.name, {})
         folded = partial(rules.folded, exact=column.exact)
         places = {folded(value): float(place) for place, value in enumerate(column.values)}
         further = self.further_values()
@@ -243,7 +244,9 @@ class Conversion:
         self, counts: dict[str, int], others: dict[str, int], absent: list[str]
     ) -> None:
         """Of values that the job does not list; `absent` are those that only the job has."""
-        column, rows, known = self.column, sum(others.values()), sum(counts.values())
+        column = self.column
+        rows = sum(others.values())
+        known = sum(counts.values())
         is_answered = self.name in self.own.values and not self.own.values[self.name]
         is_answered = is_answered or others.keys() <= self.further_values().keys()
         if column.buckets >= rules.MANY_BUCKETS:
@@ -321,7 +324,8 @@ class Conversion:
         numbers = cells.converted(
             lambda text: None if rules.COMPACT_DATE.fullmatch(text) else rules.number(text)
         )
-        odd, known = numpy.isnan(values) & ~empty, suspicions.known_sample(values)
+        odd = numpy.isnan(values) & ~empty
+        known = suspicions.known_sample(values)
         median = float(numpy.median(known)) if len(known) else math.nan
         if (~numpy.isnan(numbers)).sum() > (~empty).sum() / 2 and self.column.spread:
             counted = suspicions.known_sample(numbers)
@@ -358,7 +362,8 @@ class Conversion:
         self._refuse(Message(f"{finding} ({how})", remedy, page=finding), reasons.UNCLEAR)
 
     def _numbers(self, cells: Cells, empty: Mask) -> Numbers:
-        column, factor = self.column, self.own.factors.get(self.name)
+        column = self.column
+        factor = self.own.factors.get(self.name)
         unit = found[1] if (found := BRACKETS.search(self.here)) else ""
         if cells.numbers is not None:
             values = numpy.where(empty, numpy.nan, cells.numbers) if empty.any() else cells.numbers
@@ -369,7 +374,8 @@ class Conversion:
                 levels = [*map(number_text, column.levels)]
                 hint = self._own_words("", levels) if len(levels) > 1 else "correct these cells"
                 self._say_odd(cells, odd, empty, hint)
-        known, before = suspicions.known_sample(values), len(self.problems)
+        known = suspicions.known_sample(values)
+        before = len(self.problems)
         explained = {rules.number(value) for value in self.own.values.get(self.name, {})}
         codes = [code for code in suspicions.missing_codes(known, column) if code not in explained]
         on_codes = self._on_codes(codes, values) if codes else NO_MESSAGE
@@ -455,7 +461,8 @@ class Conversion:
             return False
         if not suspicions.are_answers([known.min(), known.max()]):
             return False
-        own, jobs = numpy.unique(known).tolist(), sorted(self.column.levels)
+        own = numpy.unique(known).tolist()
+        jobs = sorted(self.column.levels)
         # A code for a missing value beside them is no answer.
         codes = suspicions.missing_codes(known)
         own = [one for one in own if one not in codes or one in jobs]

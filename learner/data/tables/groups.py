@@ -32,12 +32,14 @@ PLACE = re.compile("zip|post|plz|city|town|county|region|district|icd|diag|conce
 # Names of columns that number records: patient_id, Case No.
 RECORD = re.compile(r"(^|[\W_])(id|ids|nr|no|uuid|key|number|nummer)\.?$|[a-z]I[Dd]$")
 # Fewer ids cannot be split; "patient" is then rather a kind of person.
-MIN_NAMED, MIN_OTHERS = 5, 21
+MIN_NAMED = 5
+MIN_OTHERS = 21
 # Two rows of one id resemble each other in a column if they differ less than this share of what
 # any two rows do.
 CLOSER = 0.5
 DENSE = 8  # a byte for each number in the range of the ids is no more than their digests need
-COMPARED_COLUMNS, COMPARED_PAIRS = 30, 5000
+COMPARED_COLUMNS = 30
+COMPARED_PAIRS = 5000
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,9 +59,11 @@ def ids_in(cells: Cells) -> tuple[Digests, Mask]:
     if (numbers := cells.numbers) is None:
         found, has_id = digests.of_ids(cells.texts)
         return found[cells.places], has_id[cells.places]
-    found, has_id = digests.of_numbers(numbers), numpy.isfinite(numbers)
+    found = digests.of_numbers(numbers)
+    has_id = numpy.isfinite(numbers)
     # As numbers, 9100000000000003 and …04 are one id, and so are 7.1 and 7.10. 007 is 7 on purpose.
-    is_long, is_fraction = has_id & (abs(numbers) >= EXACT), numbers > numpy.floor(numbers)
+    is_long = has_id & (abs(numbers) >= EXACT)
+    is_fraction = numbers > numpy.floor(numbers)
     if is_long.any() or is_fraction.any():
         written = cells.written
         rows = is_long | (is_fraction & _has_longer_form(numbers, written))
@@ -85,7 +89,8 @@ def are_enough(rows: Mask, group: tuple[Digests, Mask] | None, least: int) -> bo
     if group is None:
         return int(rows.sum()) >= least
     ids, has_id = group
-    missing, known = least - int((rows & ~has_id).sum()), ids[rows & has_id]
+    missing = least - int((rows & ~has_id).sum())
+    known = ids[rows & has_id]
     # Mostly the first rows tell.
     return any(len(numpy.unique(some)) >= missing for some in (known[: 100 * least], known))
 
@@ -95,7 +100,8 @@ def repeating(table: Table, names: Iterable[str], *, by_name: bool = False) -> l
     whose names say so, which is fast."""
     found = []
     for name in names:
-        cells, is_named = table.columns[name], WHO.fullmatch(plain(name)) is not None
+        cells = table.columns[name]
+        is_named = WHO.fullmatch(plain(name)) is not None
         if not is_named and (by_name or not _may_be_id(name, cells)):
             continue
         if cells.numbers is not None and (cells.numbers > numpy.floor(cells.numbers)).any():
@@ -112,7 +118,8 @@ def repeating(table: Table, names: Iterable[str], *, by_name: bool = False) -> l
 def _counted(cells: Cells) -> tuple[int, int]:
     """How many ids a column of texts or whole numbers has, and how many rows have one."""
     if (numbers := cells.numbers) is not None:
-        low, high = numpy.fmin.reduce(numbers), numpy.fmax.reduce(numbers)
+        low = numpy.fmin.reduce(numbers)
+        high = numpy.fmax.reduce(numbers)
         if -EXACT < low <= high < min(EXACT, low + DENSE * len(numbers)):  # sorting takes longer
             known = numbers[is_known] if not (is_known := ~numpy.isnan(numbers)).all() else numbers
             is_used = numpy.zeros(int(high - low) + 1, numpy.bool_)
@@ -140,7 +147,8 @@ def _are_alike(table: Table, name: str, ids: Digests, has_id: Mask) -> bool:
     pairs = pairs[:: len(pairs) // COMPARED_PAIRS + 1]
     if len(pairs) < MIN_OTHERS:
         return False
-    first, second = rows[pairs], rows[pairs + 1]
+    first = rows[pairs]
+    second = rows[pairs + 1]
     anyone = numpy.random.default_rng(0).permutation(second)
     others = [cells for other, cells in table.columns.items() if other != name]
     alike = list(_closer(others[:COMPARED_COLUMNS], first, second, anyone))

@@ -98,7 +98,8 @@ def split_for_job(
         words |= {
             label: word for label, word in word_pairs(own.values.get(name, {})) if label in words
         }
-        known, counts = {word.casefold() for word in words.values()}, _counts(table.columns[here])
+        known = {word.casefold() for word in words.values()}
+        counts = _counts(table.columns[here])
         others = [label for label in counts if label.casefold() not in known]
         # A draft leaves out the labels of single rows. They are no problem beside known ones.
         are_remarks = len(others) < len(counts) and all(counts[label] == 1 for label in others)

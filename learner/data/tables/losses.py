@@ -144,7 +144,8 @@ def _count_limited(
         account.add(Lost.MERGED, "a number after < or > is read without it", name=name, count=count)
     if column.predict:
         return
-    seen, reach = logarithms(values, column.log_around), rules.LIMIT * column.spread
+    seen = logarithms(values, column.log_around)
+    reach = rules.LIMIT * column.spread
     if count := int(((seen < column.typical - reach) | (seen > column.typical + reach)).sum()):
         why = Message(
             f"clipped to {rules.LIMIT:g} spreads from the typical number, for the model",
@@ -155,7 +156,8 @@ def _count_limited(
 
 def unread_class(name: str, column: Column, cells: Cells, values: Numbers) -> Iterator[Stop]:
     """A stop if many rows of an outcome are dropped for a word that may mean "no finding"."""
-    gaps, few = numpy.isnan(values), (1 - MOSTLY) * len(values)
+    gaps = numpy.isnan(values)
+    few = (1 - MOSTLY) * len(values)
     if gaps.sum() <= few or (column.kind == "yes/no" and (values < 0).any()):
         return
     counts = (cells if cells.numbers is None else cells.written).only(gaps).counts

@@ -56,7 +56,8 @@ def unknown_columns(names: Iterable[str], own: OwnTable) -> list[Message]:
 
 def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:
     """The columns without the owner's codes for missing values, and with dates for counted days."""
-    found, codes = dict(columns), by_column(own.missing, columns, own)
+    found = dict(columns)
+    codes = by_column(own.missing, columns, own)
     for name, cells in columns.items() if own.missing else ():
         chosen = {folded(str(c)) for c in (*own.missing.get(ALL_COLUMNS, ()), *codes.get(name, ()))}
         if chosen and (rows := rows_with_codes(cells, chosen)).any():

@@ -48,7 +48,8 @@ class Finder:
     """For the table in one folder."""
 
     def __init__(self, folder: Path) -> None:
-        self._folder, self._upload = folder, upload_with(folder)
+        self._folder = folder
+        self._upload = upload_with(folder)
 
     def path(self, cell: str) -> str:
         """The absolute path of the file that a cell names, or ''."""
@@ -103,7 +104,8 @@ def files_in(paths: Cells) -> list[Path]:
 
 def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, Message] | None:
     """The column for a job and a comment, if the cells of this column name files."""
-    cells, is_called_so = table.columns[name], OF_FILES.search(name) is not None
+    cells = table.columns[name]
+    is_called_so = OF_FILES.search(name) is not None
     if cells.numbers is not None and (is_predicted or not is_called_so):
         return None
     texts = cells.texts or cells.written.texts

@@ -93,10 +93,13 @@ def inputs(fitted: Fit, usable: Mask, encoding: CellEncoding | None = None) -> A
         )
     # A column is in one piece: writing every 20th number of a large table takes much longer.
     x = numpy.zeros((width, int(usable.sum())), numpy.float32).T
-    begin, are_all, encoded = 0, bool(usable.all()), []
+    begin = 0
+    are_all = bool(usable.all())
+    encoded = []
     by_base = [] if encoding is None else rules.base_columns(tables)
     for name in rules.read_columns(tables):
-        column, values = fitted.columns[name], fitted.values.pop(name)
+        column = fitted.columns[name]
+        values = fitted.values.pop(name)
         values = values if are_all else values[usable]
         end = begin + rules.inputs_of(tables[name])
         texts = fitted.texts.pop(name).only(usable) if column.kind in rules.WRITTEN else None

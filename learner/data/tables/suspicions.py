@@ -30,7 +30,10 @@ from learner.schema import toml_value
 # An owner's numbers have another unit if their median is so many spreads and a factor of 2 from
 # what is typical, or if both their mean and their spread are so many times those of the job. A ward
 # of old patients has neither.
-FAR_SPREADS, FACTOR, FAR_TIMES, SIMILAR_TIMES = 3.0, 2.0, 5.0, 3.0
+FAR_SPREADS = 3.0
+FACTOR = 2.0
+FAR_TIMES = 5.0
+SIMILAR_TIMES = 3.0
 # The same for the median of a skewed amount: a factor of 10, less the 1.5 that the rounding of
 # `log_around` may take.
 SKEWED_TIMES = 6.5
@@ -77,7 +80,8 @@ def other_unit(known: Numbers, column: Column) -> str:
     """' (81 times)' if the numbers probably have another unit than the job's, else ''."""
     if not len(known) or not column.spread:
         return ""
-    (median, typical), spread = middle(known, column), column.spread
+    (median, typical) = middle(known, column)
+    spread = column.spread
     ratio = median / typical if typical else math.inf
     if column.log_around:
         times = SKEWED_TIMES if (known > 0).sum() >= MIN_COMPARED_ROWS else SKEWED_TIMES**2
@@ -87,9 +91,11 @@ def other_unit(known: Numbers, column: Column) -> str:
             is_far = not low <= typical <= high
     else:
         is_far = abs(median - typical) > FAR_SPREADS * spread and not 1 / FACTOR < ratio < FACTOR
-        mean, own_spread = float(known.mean()), float(known.std())
+        mean = float(known.mean())
+        own_spread = float(known.std())
         if not is_far and len(known) >= MIN_COMPARED_ROWS and own_spread and mean * typical > 0:
-            times, wider = mean / typical, own_spread / spread
+            times = mean / typical
+            wider = own_spread / spread
             both = max(times, wider) < 1 / FAR_TIMES or min(times, wider) > FAR_TIMES
             is_far = both and 1 / SIMILAR_TIMES < times / wider < SIMILAR_TIMES
     if not is_far:
@@ -192,7 +198,8 @@ def usual_codes(known: Numbers, column: Column | None = None) -> dict[float, int
         code = float(different[0])
         return {code: len(known)} if column and _is_no_value(code, len(known), column) else {}
     found: dict[float, int] = {}
-    low, high = 0, len(different)
+    low = 0
+    high = len(different)
     # From the inside, so that -9 is found beside -8, and 99 beside 999.
     while high - low > 1 and different[high - 1] in CODES and different[high - 1] >= 9:
         high -= 1
@@ -228,7 +235,8 @@ def _is_no_value(code: float, rows: int, column: Column) -> bool:
 
 def _is_above(code: float, count: int, rest: Numbers, counts: Places) -> bool:
     """Whether a code is further above the other numbers than a long tail explains."""
-    gap, span = code - rest[-1], rest[-1] - rest[0]
+    gap = code - rest[-1]
+    span = rest[-1] - rest[0]
     if code < min(_HIGH):
         return bool(count >= 3 and gap > max(span, 3) and are_answers(rest.tolist()))
     if len(rest) < MEASURED:  # a few doses or shares may be far apart
@@ -237,7 +245,8 @@ def _is_above(code: float, count: int, rest: Numbers, counts: Places) -> bool:
 
 
 def _is_below(code: float, count: int, rest: Numbers, counts: Places) -> bool:
-    gap, span = rest[0] - code, rest[-1] - rest[0]
+    gap = rest[0] - code
+    span = rest[-1] - rest[0]
     if rest[0] < 0:
         return bool(code < -LARGEST_CODE and gap > span)
     if code == -1:  # also a step of scales and differences

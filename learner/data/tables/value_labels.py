@@ -15,7 +15,8 @@ from learner.job.columns import Column
 def by_labels(cells: Cells, column: Column, own_words: Iterable[str]) -> Cells | None:
     """The cells with the job's values; None if they do not have its labels. The labels in a file of
     SPSS or Stata count more than its codes, and the owner's own words more than both."""
-    texts, own = cells if cells.labelled is None else cells.labelled, {*map(folded, own_words)}
+    texts = cells if cells.labelled is None else cells.labelled
+    own = {*map(folded, own_words)}
     if not column.labels or texts.numbers is not None or (own and cells.legend):
         return None
     values = {

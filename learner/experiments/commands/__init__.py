@@ -2,7 +2,8 @@
 
 from pathlib import Path
 
-EXIT_REFUSED, EXIT_USAGE = 1, 2
+EXIT_REFUSED = 1
+EXIT_USAGE = 2
 STORE = Path("lab-results")  # where results are kept
 # How `gossipd lab line` names a stored model.
 MODEL_HELP = (

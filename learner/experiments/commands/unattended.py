@@ -97,7 +97,8 @@ def run_experiment(file: Path, options: Options) -> Summary:
 
 def run_plan(plan: Plan, options: Options) -> Summary:
     """Raises LearnerError, OSError, sqlite3.Error."""
-    experiment, todo = plan.experiment, plan.todo
+    experiment = plan.experiment
+    todo = plan.todo
     results = Results(options.folder)
     results.describe(experiment.name, _command(plan.file, options), plan.text)
     found = _run_all(experiment, todo, results, options)
@@ -155,7 +156,8 @@ def _run_all(
             results.add(experiment.name, todo[place], outcome, key)
             if stored[place] not in (None, key):  # repeated, and an earlier release gave the key
                 results.delete([run for run in results.runs() if run.key == stored[place]])
-            outcome.models, outcome.snapshots = None, []
+            outcome.models = None
+            outcome.snapshots = []
             found[place] = key, outcome
             if not rounds:
                 bar.update()

@@ -138,7 +138,8 @@ def _landscape(
 
 
 def _at(plane: Plane, axis: int, number: int, size: int) -> float:
-    low, high = plane.low[axis], plane.high[axis]
+    low = plane.low[axis]
+    high = plane.high[axis]
     return low + number / (size - 1) * (high - low)
 
 

@@ -72,10 +72,8 @@ class Evaluator:
     ) -> None:
         """`source`: of the data, instead of the job's; `own`, `run` and `bases_dir` as in
         `dataset.load_job`. Raises LearnerError for data or a model that cannot be used."""
-        self.job, self.dataset = (
-            job,
-            data.load_job(job, source, data_dir, own, run, bases_dir=bases_dir),
-        )
+        self.job = job
+        self.dataset = data.load_job(job, source, data_dir, own, run, bases_dir=bases_dir)
         if not len(self.dataset.y_test):
             raise LearnerError("job", "this job has no data, so its models have no loss")
         self.parts = peer_samples(job, self.dataset)
@@ -94,13 +92,13 @@ class Evaluator:
         """At most `limit` samples, always the same: held-out ones, or of the training samples of a
         peer (`peer:3`, counted from 0). Raises LearnerError for another word."""
         dataset = self.dataset
-        x, y, chosen = dataset.x_test, dataset.y_test, torch.arange(len(dataset.y_test))
+        x = dataset.x_test
+        y = dataset.y_test
+        chosen = torch.arange(len(dataset.y_test))
         if on != HELD_OUT:
-            x, y, chosen = (
-                dataset.x_train,
-                dataset.y_train,
-                self.parts[peer_in(on, len(self.parts))],
-            )
+            x = dataset.x_train
+            y = dataset.y_train
+            chosen = self.parts[peer_in(on, len(self.parts))]
         random = seeds.generator(self.job.seed, seeds.SHARED, f"samples {on}")
         kept = chosen[torch.randperm(len(chosen), generator=random)[:limit].sort().values]
         inputs = select(x, kept)

@@ -27,7 +27,9 @@ class Line:
     def barrier(self) -> float:
         """How far the loss rises above the straight line between the losses of both ends, in nats;
         0 if it never does."""
-        first, last, steps = self.losses[0], self.losses[-1], len(self.losses) - 1
+        first = self.losses[0]
+        last = self.losses[-1]
+        steps = len(self.losses) - 1
         return max(
             loss - ((steps - k) * first + k * last) / steps for k, loss in enumerate(self.losses)
         )

@@ -115,7 +115,8 @@ def _shares(labels: Tensor, classes: int) -> Tensor:
 
 def _of_updates(shot: Snapshot) -> dict[str, list[float]]:
     updates = (shot.local - shot.start).double()
-    norms, mean = updates.norm(dim=1), updates.mean(0)
+    norms = updates.norm(dim=1)
+    mean = updates.mean(0)
     cosines = updates @ mean / (norms * mean.norm()).clamp_min(1e-300)
     diversity = norms.square().sum() / updates.sum(0).square().sum().clamp_min(1e-300)
     return {

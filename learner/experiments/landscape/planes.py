@@ -63,7 +63,8 @@ def normalised(direction: Tensor, model: Tensor, layout: Layout) -> Tensor:
         if number >= layout.parameters or weights.dim() < 2:
             found.append(torch.zeros(weights.numel()))
             continue
-        rows, wanted = part.flatten(1), weights.flatten(1).norm(dim=1, keepdim=True)
+        rows = part.flatten(1)
+        wanted = weights.flatten(1).norm(dim=1, keepdim=True)
         found.append((rows * wanted / rows.norm(dim=1, keepdim=True).clamp_min(1e-12)).flatten())
     return torch.cat(found)
 
@@ -101,7 +102,8 @@ def _showing(origin: Tensor, u: Tensor, v: Tensor, models: Tensor, names: list[s
     """The part of a plane with orthonormal axes that shows the models' projections."""
     centred = models.double() - origin
     points = torch.stack([centred @ u, centred @ v], dim=1)
-    low, high = points.min(0).values, points.max(0).values
+    low = points.min(0).values
+    high = points.max(0).values
     margin = MARGIN * (high - low).max()
     marks: dict[str, list[tuple[float, float]]] = {}
     for name, (a, b) in zip(names, points.tolist(), strict=True):

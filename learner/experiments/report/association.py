@@ -42,13 +42,15 @@ def associate(runs: Sequence[Measures], measure: str, target: str) -> Associatio
 
     found = []
     for measures in runs:
-        one, other = measures.get(measure, []), measures.get(target, [])
+        one = measures.get(measure, [])
+        other = measures.get(target, [])
         pairs = [(a, b) for a, b in zip(one, other, strict=False) if math.isfinite(a + b)]
         if len(pairs) >= 3 and len(set(one)) > 1 and len(set(other)) > 1:
             found.append(float(spearmanr(*zip(*pairs, strict=True)).statistic))
     if len(found) < 2:
         return None
-    values, random = np.array(found), np.random.default_rng(0)
+    values = np.array(found)
+    random = np.random.default_rng(0)
     means = values[random.integers(0, len(values), (DRAWS, len(values)))].mean(1)
     low, high = np.quantile(means, [0.025, 0.975])
     return Association(measure, target, float(values.mean()), float(low), float(high), len(found))

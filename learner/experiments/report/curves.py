@@ -15,7 +15,8 @@ from learner.lab.run import Figures, Outcome
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-SIZE_INCHES, DOTS_PER_INCH = (11, 4.5), 130
+SIZE_INCHES = (11, 4.5)
+DOTS_PER_INCH = 130
 # With more lines than this, their style differs too.
 COLOURS = 10
 STYLES = ("-", "--", ":", "-.")
@@ -66,7 +67,8 @@ def _draw_accuracy(
     rounds, columns = _columns(runs, lambda figures: [100 * a for a in figures.accuracy])
     axes.plot(rounds, [sum(c) / len(c) for c in columns], **line_style)
     if band:
-        low, high = [min(c) for c in columns], [max(c) for c in columns]
+        low = [min(c) for c in columns]
+        high = [max(c) for c in columns]
         axes.fill_between(rounds, low, high, color=line_style["color"], alpha=0.12, linewidth=0)
 
 

@@ -24,7 +24,8 @@ from learner.experiments.store.results import Results, StoredRun
 from learner.lab.experiment import Spec, table
 from learner.lab.run import Outcome
 
-WIDTH, HEIGHT = 900, 380
+WIDTH = 900
+HEIGHT = 380
 LEVELS = 24
 COLOURS = (
     "#1f77b4", "#ff7f0e", "#2ca02c", "#d62728", "#9467bd", "#8c564b", "#e377c2", "#7f7f7f",
@@ -148,7 +149,8 @@ def _curves(done: list[tuple[Spec, Outcome]]) -> Any:
                 if figures.accuracy:
                     mean = 100 * statistics.fmean(figures.accuracy)
                     values.setdefault(figures.round, []).append(mean)
-        rounds, colour = sorted(values), COLOURS[place % len(COLOURS)]
+        rounds = sorted(values)
+        colour = COLOURS[place % len(COLOURS)]
         low, high = ([end(values[n]) for n in rounds] for end in (min, max))
         drawn.varea(rounds, low, high, color=colour, alpha=0.15, legend_label=label)
         means = [statistics.fmean(values[n]) for n in rounds]

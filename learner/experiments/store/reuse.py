@@ -89,7 +89,8 @@ def _in_its_key(run: StoredRun) -> Iterator[Written]:
 
 def _was_corrected(run: StoredRun) -> bool:
     """Whether this release computes other results (tests/releases/differences.py)."""
-    job, conditions = run.spec.job, run.spec.conditions
+    job = run.spec.job
+    conditions = run.spec.conditions
     if run.spec.kind != "gossip":
         return False
     is_async = job.training.mode == "async"

@@ -56,7 +56,8 @@ def check_use(model: dict[str, Any], data: dict[str, Any], source: str) -> list[
     if model["pinned"].get("gated") and model["trained"] == "all":
         message = "would send all weights of a gated base to other members"
         problems.append(Problem(source, "model.trained", message, 'write "adapters" or "head"'))
-    kind, base = model["pinned"].get("kind"), model["pinned"].get("name")
+    kind = model["pinned"].get("kind")
+    base = model["pinned"].get("name")
     columns = [one for one in data["columns"].values() if isinstance(one, dict)]
     has_text = any(one.get("kind") == "text" and not one.get("predict") for one in columns)
     if any(one.get("kind") == "picture" for one in columns):

@@ -11,7 +11,8 @@ from learner.schema import Problem, setting
 NETWORKS = ("linear", "mlp", "table", "cnn", "convnet")
 MODELS = (*NETWORKS, "values", "script")
 # The versions of `model.freezing`.
-AS_RELEASED, BY_OUTPUTS = 1, 2
+AS_RELEASED = 1
+BY_OUTPUTS = 2
 
 
 @dataclass(frozen=True, slots=True)

@@ -91,7 +91,8 @@ class Cells:
 
     def rows_with(self, texts: Iterable[str]) -> Mask:
         """Which rows have one of these texts."""
-        same, chosen = self.as_texts, set(texts)
+        same = self.as_texts
+        chosen = set(texts)
         return numpy.array([text in chosen for text in same.texts], numpy.bool_)[same.places]
 
     def only(self, rows: Any) -> Cells:
@@ -151,7 +152,8 @@ class Contents:
 
     def add(self, name: str, cells: Sequence[float | str]) -> None:
         """Append a column of numbers, texts and `Typed` texts; '' is an empty cell."""
-        place, kinds = len(self.names), {type(cell) for cell in cells if cell != ""}
+        place = len(self.names)
+        kinds = {type(cell) for cell in cells if cell != ""}
         self.names.append(name)
         if kinds <= {int, float}:
             numbers = [numpy.nan if cell == "" else cell for cell in cells]

@@ -54,7 +54,8 @@ def read(packed: Packed) -> Contents:
         lines.append(line)
     found = Contents([], [], [], lines=lambda rows: [lines[row] for row in rows])
     for key in [*columns]:
-        cells, name = columns.pop(key), tidy(_encodable(key))
+        cells = columns.pop(key)
+        name = tidy(_encodable(key))
         if any(isinstance(cell, list | dict) for cell in cells):
             found.notes.append(
                 LossNote(f"{name:.60}: lists and objects are no single values: left out", name)
@@ -82,7 +83,8 @@ def _check_size(rows: int, columns: int, size_bytes: int) -> None:
 
 def _records(packed: Packed) -> Iterator[tuple[int, dict[str, Any]]]:
     """Each record with its line; in a list, with its number. Raises Unclear, OSError."""
-    start, most = packed.start(1 << 12), text_form.MAX_LINE_BYTES
+    start = packed.start(1 << 12)
+    most = text_form.MAX_LINE_BYTES
     decoder = json.JSONDecoder(object_pairs_hook=_object, parse_int=_whole_number)
     with packed.opened() as file, io.TextIOWrapper(file, _encoding(start)) as text:
         line = 1

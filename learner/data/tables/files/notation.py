@@ -18,7 +18,8 @@ from gossipd.messages import Message
 from learner.data.messages import OwnSetting
 from learner.data.tables.files.cells import Cells
 
-DAY_FIRST, MONTH_FIRST = "day first", "month first"
+DAY_FIRST = "day first"
+MONTH_FIRST = "month first"
 # With the order that the owner can choose if a file does not tell.
 DATES = {
     "%Y-%m-%d": "", "%Y/%m/%d": "", "%Y.%m.%d": "", "%d %b %Y": "", "%d-%b-%Y": "",
@@ -116,7 +117,8 @@ def decimal_mark_after_spaces(columns: Iterable[Sequence[str]]) -> str:
 def decimal_mark(texts: Iterable[str], separator: str) -> str:
     """'.' or ',' as the texts show it, else as it usually goes with the separator of the cells; ''
     if there is no mark. Raises Unclear."""
-    marks, doubtful = Counter[str](), ""
+    marks = Counter[str]()
+    doubtful = ""
     for text in texts:
         core = found[2] if (found := FORMATTED.fullmatch(text)) else ""
         if not ("." in core or "," in core) or (mark := SURE.fullmatch(core)) is None:

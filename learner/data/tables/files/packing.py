@@ -155,7 +155,9 @@ class Chunks(io.RawIOBase):
     """A file with these pieces in it. pyarrow's threads read ahead, so `close` waits for them."""
 
     def __init__(self, pieces: Iterator[bytes]) -> None:
-        self._pieces, self._rest, self._lock = pieces, memoryview(b""), threading.Lock()
+        self._pieces = pieces
+        self._rest = memoryview(b"")
+        self._lock = threading.Lock()
 
     def readable(self) -> bool:
         return True
@@ -164,7 +166,8 @@ class Chunks(io.RawIOBase):
         with self._lock:
             self._rest = self._rest or memoryview(next(self._pieces, b""))
             count = min(len(buffer), len(self._rest))
-            buffer[:count], self._rest = self._rest[:count], self._rest[count:]
+            buffer[:count] = self._rest[:count]
+            self._rest = self._rest[count:]
             return count
 
     def close(self) -> None:
@@ -191,7 +194,8 @@ def located(source: str) -> Packed:
     name, part = file_and_part(source)
     path = Path(name).expanduser()
     with path.open("rb") as file:
-        start, size = file.read(16), path.stat().st_size
+        start = file.read(16)
+        size = path.stat().st_size
         if not start.startswith(ZIP):
             codec = next((codec for codec, magic in CODECS.items() if re.match(magic, start)), "")
             return Packed(path, size, codec, sheet=part)

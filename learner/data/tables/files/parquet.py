@@ -53,7 +53,8 @@ def opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
     path = py_buffer(whole) if isinstance(whole, bytes) else whole
     try:
         with parquet.ParquetFile(path) as file:
-            facts, schema = file.metadata, file.schema_arrow
+            facts = file.metadata
+            schema = file.schema_arrow
         fields = [(f.name, f.type) for f in schema if not f.name.startswith("__index_level_")]
         sizes.check_parquet(
             facts, [*plain_fields(fields).values()], packed.size_bytes, is_whole=is_whole
@@ -80,7 +81,8 @@ def _sample(packed: Packed) -> Contents | None:
     import pyarrow
 
     with opened(packed, is_whole=False) as (file, fields):
-        rows, names = file.metadata.num_rows, [*plain_fields(fields)]
+        rows = file.metadata.num_rows
+        names = [*plain_fields(fields)]
         if not names or (count := math.ceil(rows / sizes.part_rows(len(names)))) < 2:
             return None
         if any("binary" in str(kind) for kind in plain_fields(fields).values()):
@@ -118,12 +120,14 @@ def _tables(file: Any, names: list[str], length: int) -> Iterator[Any]:
     """All rows, in tables of this length. pyarrow's batches may also end with a row group."""
     from pyarrow import Table
 
-    held, rows = [], 0
+    held = []
+    rows = 0
     for batch in file.iter_batches(length, columns=names, use_threads=False):
         held.append(batch)
         if (rows := rows + len(batch)) >= length:
             table = Table.from_batches(held)
-            held, rows = table[length:].to_batches(), rows - length
+            held = table[length:].to_batches()
+            rows = rows - length
             text_parts.release_memory()
             yield table[:length]
     if rows:

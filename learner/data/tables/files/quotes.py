@@ -22,10 +22,12 @@ from gossipd.messages import Message
 from learner.data.tables.files.notation import Unclear
 
 # Lines between two marks are rows if so many numbers are in place, or if they are so many.
-SURE_NUMBERS, SURE_LINES = 3, 5
+SURE_NUMBERS = 3
+SURE_LINES = 5
 ALIKE = 0.8  # of these lines; a title or a footer may be among them
 # Lines are read again after a stray mark: so many, and so many times those of the file.
-MAX_AGAIN, TIMES_AGAIN = 100_000, 20
+MAX_AGAIN = 100_000
+TIMES_AGAIN = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,16 +45,20 @@ class _Lines:
     early in a row of more than `most` characters."""
 
     def __init__(self, lines: Iterable[str], most: int) -> None:
-        self._new, self._again, self._most = iter(lines), deque[str](), most
+        self._new = iter(lines)
+        self._again = deque[str]()
+        self._most = most
         self.taken: list[str] = []
-        self.has_ended, self._length = False, 0
+        self.has_ended = False
+        self._length = 0
 
     def __iter__(self) -> _Lines:
         return self
 
     def __next__(self) -> str:
         if not self.taken:
-            self.has_ended, self._length = False, 0
+            self.has_ended = False
+            self._length = 0
         if self._length > self._most:
             line = ""
         else:
@@ -81,7 +87,10 @@ def rows_in(
     which a quotation mark counts as not closed. If the lines are not the whole file, a last cell
     that may be closed later is left out. `above`: the number of lines before these; `width`: the
     cells of a row, if that is known. Raises Unclear."""
-    source, end, again, is_known = _Lines(lines, longest), above, 0, bool(width)
+    source = _Lines(lines, longest)
+    end = above
+    again = 0
+    is_known = bool(width)
     reader = csv.reader(source, delimiter=separator)
     while True:
         source.taken = taken = list[str]()
@@ -95,7 +104,9 @@ def rows_in(
         if source.has_ended and not is_whole and not _are_rows(taken[1:], separator):
             return
         if source.has_ended or (len(taken) > 1 and _is_stray(taken, cells, separator, width)):
-            cells, is_stray, again = _cells(taken[0], separator), True, again + len(taken) - 1
+            cells = _cells(taken[0], separator)
+            is_stray = True
+            again = again + len(taken) - 1
             if again > MAX_AGAIN + TIMES_AGAIN * end + longest // 8:
                 raise Unclear(
                     Message(
@@ -107,7 +118,8 @@ def rows_in(
             source.take_back(taken[1:])
             del taken[1:]
         yield Row(cells, end + 1, end + len(taken), is_stray)
-        end, width = end + len(taken), width if is_known else len(cells) or width
+        end = end + len(taken)
+        width = width if is_known else len(cells) or width
 
 
 def _is_stray(lines: Sequence[str], cells: Sequence[str], separator: str, width: int) -> bool:

@@ -120,7 +120,8 @@ class Table:
     def with_known_lines(self) -> tuple[Table, Places]:
         """The same table for many questions about lines, and its `lines`: its file is searched
         once."""
-        rows, lines = self.rows, numpy.array(self.lines, numpy.int64)
+        rows = self.rows
+        lines = numpy.array(self.lines, numpy.int64)
         return replace(self, _lines=lambda some: lines[rows.searchsorted(some)].tolist()), lines
 
 
@@ -229,7 +230,8 @@ def _finished(contents: Contents, own: OwnTable, preparation: int) -> Table:
     notes += ["your file is read with decimal commas"] if mark == "," else []
     found: dict[str, Cells] = {}
     for name, place in places.items():
-        column, typed = contents.columns[place], contents.typed.get(place)
+        column = contents.columns[place]
+        typed = contents.typed.get(place)
         if column is None or name not in texts:
             found[name] = contents.typed[place] if column is None else column
             continue
@@ -315,8 +317,10 @@ def _mark(contents: Contents, columns: Sequence[Cells]) -> str:
 def _superfluous(table: Table, goes_on: bool) -> Mask:
     """Rows without any value, repeated column names, and a last row of sums. They are noted.
     `goes_on`: another part follows."""
-    columns, notes = table.columns, table.notes
-    first, name = next(iter(columns.values())), next(iter(columns))
+    columns = table.columns
+    notes = table.notes
+    first = next(iter(columns.values()))
+    name = next(iter(columns))
     empty = numpy.ones(len(first), numpy.bool_)
     for column in columns.values():
         if not empty.any():

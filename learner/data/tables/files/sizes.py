@@ -14,10 +14,13 @@ MAX_COLUMNS = 1_000_000  # a methylation array has 935,000
 CELL_BYTES = 8  # a number, or the place of a text; training needs more
 # Parquet stores a million equal cells in a few bytes. Any file may have so many cells, as the text
 # of UNPACKED_BYTES has; a larger one so many for each of its bytes.
-PARQUET_CELLS, PARQUET_CELLS_PER_BYTE = 100_000_000, 50
+PARQUET_CELLS = 100_000_000
+PARQUET_CELLS_PER_BYTE = 50
 MAX_FOOTER_BYTES = 256 << 20  # about 300 bytes for a column, and 100 more in each row group
 # A part of a long table. A wide one has more cells, because each column of a part takes time.
-PART_CELLS, MIN_PART_ROWS, MAX_PART_ROWS = 2_000_000, 10_000, 200_000
+PART_CELLS = 2_000_000
+MIN_PART_ROWS = 10_000
+MAX_PART_ROWS = 200_000
 SMALLER = "leave out rows or columns, or save the numbers with numpy.savez: such files stay on disk"
 UNPACK = "if it is a table, unpack it and name the unpacked file"
 

@@ -62,7 +62,8 @@ DATES = {
 STATA_TIME = re.compile(r"%-?t[cC]([Hh]H|MM|mm|SS|[aA][mM]|[:._s])+")
 # Formats that write zeros in front of a whole number.
 PADDED = re.compile(r"(?:N|Z|%0)(\d\d?)(?:\.0?[fg]?)?")
-XPORT_RECORD, XPORT_TABLE = 80, re.compile(rb"HEADER RECORD\*{7}MEMB")
+XPORT_RECORD = 80
+XPORT_TABLE = re.compile(rb"HEADER RECORD\*{7}MEMB")
 SHOWN_COLUMNS = 5
 
 
@@ -142,7 +143,8 @@ def _column(values: Numbers, program: str, shown_as: str, labels: Mapping[float,
         return numbers
     different, places, counts = numpy.unique(values, return_inverse=True, return_counts=True)
     words = [tidy(labels.get(value, "")) for value in different.tolist()]
-    has_label, is_known = numpy.array([*map(bool, words)], bool), ~numpy.isnan(different)
+    has_label = numpy.array([*map(bool, words)], bool)
+    is_known = ~numpy.isnan(different)
     if not has_label.any():
         return numbers
     codes = [*map(number_text, different.tolist())]
@@ -185,7 +187,8 @@ def _read(file: IO[bytes], allowed_bytes: int, form: str) -> tuple[list[Any], li
 
     if form == "xport":
         _check_xport(file)
-    notes, chosen = [], dict[str, str]()
+    notes = []
+    chosen = dict[str, str]()
     while True:
         try:
             _, facts = parsed(metadataonly=True, **chosen)
@@ -217,7 +220,8 @@ def _check_xport(file: IO[bytes]) -> None:
 def _packed(name: str, cells: Sequence[Any], facts: Any) -> list[Any]:
     """The name, the format, either numbers or texts and their places, the value labels, and the
     column's own label."""
-    kind, shown_as = facts.readstat_variable_types[name], facts.original_variable_types[name] or ""
+    kind = facts.readstat_variable_types[name]
+    shown_as = facts.original_variable_types[name] or ""
     labels = facts.variable_value_labels.get(name, {})
     description = facts.column_names_to_labels.get(name) or ""
     if kind == "string":

@@ -119,10 +119,13 @@ def read_through(
     """The file and its columns. If it `may_sample`, these are no longer than a part. Raises
     Unclear, OSError."""
     form = first = find_form(packed, decimal, preparation)
-    surprises, survey, met = 0, None, Met()
+    surprises = 0
+    survey = None
+    met = Met()
     most = sizes.part_rows(len(form.names)) if may_sample else math.inf
     while True:
-        columns, failure = [], ""
+        columns = []
+        failure = ""
         try:
             columns = _read_rows(packed, form, met := Met(step=met.step), most=most)
         except TooManyRows:
@@ -141,7 +144,8 @@ def read_through(
             break
         if len(met.rejected) >= MAX_REJECTED:
             _remarks(packed, form, met, survey)
-        form, surprises = _other_form(form, failure), surprises + 1
+        form = _other_form(form, failure)
+        surprises = surprises + 1
         if surprises > MAX_SURPRISES:
             form = replace(form, types=("text",) * len(form.types))
     notes = [*form.notes, *_remarks(packed, form, met, survey)]
@@ -233,7 +237,8 @@ def numbers_of(block: Any) -> Any:
         block = block.cast(pyarrow.float64(), safe=False)  # integers above 2^53 are rounded
     if not len(block):
         return numpy.empty(0)
-    (has_value, data), end = block.buffers(), block.offset + len(block)
+    (has_value, data) = block.buffers()
+    end = block.offset + len(block)
     values = numpy.frombuffer(data, numpy.float64, end)[block.offset :]
     if not block.null_count:
         return values
@@ -284,13 +289,15 @@ class Texts:
     """Collects the blocks of a column of texts, each with its own dictionary."""
 
     def __init__(self, expected: int, cleaned: Callable[[str], str], met: Met) -> None:
-        self._cleaned, self._met = cleaned, met
+        self._cleaned = cleaned
+        self._met = met
         self._known: dict[str, int] = {}
         self._places = Growing(expected, numpy.int64)
 
     def add(self, block: Any, rows: slice = ALL) -> None:
         """Append these rows of a pyarrow DictionaryArray."""
-        known, texts = self._known, block.dictionary.to_pylist()
+        known = self._known
+        texts = block.dictionary.to_pylist()
         self._met.has_long_rows |= "\n" in (all_texts := "".join(texts)) or "\r" in all_texts
         places: Any = numpy.from_dlpack(block.indices)[rows]
         if len(places) < len(block):

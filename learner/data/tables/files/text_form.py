@@ -39,14 +39,18 @@ from learner.data.tables.files.preambles import (
 )
 from learner.data.tables.files.quotes import Row, rows_in
 
-SAMPLE_BYTES, SAMPLE_LINES, MAX_BYTES = 1 << 18, 20, 1 << 26
+SAMPLE_BYTES = 1 << 18
+SAMPLE_LINES = 20
+MAX_BYTES = 1 << 26
 MAX_LINE_BYTES = 32 << 20  # a million numbers as numpy.savetxt writes them
 # So many cells of the sample tell the columns' types.
 TELLING_CELLS = 400_000
 LINE_END = re.compile(rb"\r\n|\r|\n")
 csv.field_size_limit(MAX_BYTES)  # with a wrong separator, a long line is one cell
 SEPARATORS = ";\t|, "
-BLOCK_BYTES, LINES_IN_BLOCK, MAX_BLOCK_BYTES = 1 << 20, 64, 1 << 28
+BLOCK_BYTES = 1 << 20
+LINES_IN_BLOCK = 64
+MAX_BLOCK_BYTES = 1 << 28
 # Windows' encoding for most of Europe and America, if a file is not Unicode.
 WINDOWS = "cp1252"
 MAX_TITLES = 50
@@ -103,7 +107,8 @@ def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
         mark = decimal or decimal_mark(cells, separator)
         is_sure = bool(decimal) or _is_sure(cells)
     except Unclear:  # the whole file may tell
-        mark, is_sure = "", False
+        mark = ""
+        is_sure = False
     types = tuple(_type([tidy(row[n]) for row in body], mark, is_sure=is_sure)
                   for n in range(len(names)))  # fmt: skip
     block = min(max(BLOCK_BYTES, LINES_IN_BLOCK * longest), MAX_BLOCK_BYTES)
@@ -128,7 +133,9 @@ def _sample(packed: Packed) -> tuple[bytes, bool, int]:
     Unclear, OSError."""
     with packed.opened() as file:
         pieces: list[bytes] = []
-        wanted, lines, longest = 1, 0, 0
+        wanted = 1
+        lines = 0
+        longest = 0
         length, marks = 0, Counter[int]()  # of the line that is not complete yet
         while len(pieces) < wanted and lines < SAMPLE_BYTES:
             pieces.append(file.read(SAMPLE_BYTES))
@@ -140,7 +147,9 @@ def _sample(packed: Packed) -> tuple[bytes, bool, int]:
                 raise Unclear(LONG_LINE)
             sizes.check_columns(1 + max(marks.values(), default=0))
             if others:
-                lines, length, marks = lines + len(others), len(others[-1]), _separators(others[-1])
+                lines = lines + len(others)
+                length = len(others[-1])
+                marks = _separators(others[-1])
             if len(pieces[-1]) < SAMPLE_BYTES:
                 return b"".join(pieces), True, longest
             if len(pieces) == wanted < MAX_BYTES // SAMPLE_BYTES and lines < SAMPLE_LINES:
@@ -254,7 +263,8 @@ def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]
     """As `_header`, without the rows before `first`."""
     width = Counter(len(row.cells) for row in rows[first:]).most_common(1)[0][0]
     for place, row in enumerate(rows[first : first + MAX_TITLES], first):
-        names, body = [tidy(cell) for cell in row.cells], rows[place + 1 :]
+        names = [tidy(cell) for cell in row.cells]
+        body = rows[place + 1 :]
         following = [other.cells for other in body if len(other.cells) == width]
         are_names = not has_numbers(names) and bool(body) and has_numbers(body[0].cells)
         if len(names) == width and 2 * sum(map(bool, names)) <= width:
@@ -360,7 +370,8 @@ def _check_names(names: Sequence[str], line: int) -> None:
     is_series = len(steps) == 1 and (len(values) > 2 or steps == {1.0})
     is_year = len(values) == 1 and 1900 <= values[0] <= 2100
     if len(numbers) == len(names):  # as pandas calls columns without names
-        is_series, is_year = is_series and len(values) > 2 and values[0] == 0, False
+        is_series = is_series and len(values) > 2 and values[0] == 0
+        is_year = False
     if numbers and not is_series and not is_year:
         raise Unclear(
             Message(

@@ -125,7 +125,8 @@ def of_all_rows(
 
 def with_texts(packed: Packed, form: Form, texts: Sequence[str]) -> list[int]:
     """The first lines below the column names that have one of these texts, as many as these."""
-    wanted, found = set(texts), list[int]()
+    wanted = set(texts)
+    found = list[int]()
     for first, chunk in _chunks(packed, form) if texts else ():
         if any(f"\n{text}\n" in chunk for text in wanted):
             lines = enumerate(chunk.split("\n")[1:-1], first)
@@ -154,6 +155,7 @@ def _rows(packed: Packed, form: Form) -> Iterator[Row]:
     with packed.opened() as file, io.TextIOWrapper(file, form.encoding, errors, "") as text:
         lines = iter(lambda: text.readline(MAX_BLOCK_BYTES), "")
         below = itertools.islice(lines, form.begin, None)
-        width, longest = len(form.names), form.block_bytes
+        width = len(form.names)
+        longest = form.block_bytes
         rows = rows_in(below, form.separator, longest=longest, above=form.begin, width=width)
         yield from (row for row in rows if row.cells)

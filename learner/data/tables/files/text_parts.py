@@ -80,8 +80,10 @@ def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents
             also_listing(column.cells(), texts)
             for column, texts in zip(columns, shared, strict=True)
         ]
-        found, own = file.contents(whole, partial(written, begin, end)), [*islice(lines, length)]
-        found.lines, found.rows_below = lambda rows: [own[row] for row in rows], file.rows - end
+        found = file.contents(whole, partial(written, begin, end))
+        own = [*islice(lines, length)]
+        found.lines = lambda rows: [own[row] for row in rows]
+        found.rows_below = file.rows - end
         return found
 
     with (
@@ -101,7 +103,8 @@ class _Blocks:
     """Goes forward through a file, which it opens when rows are first asked for."""
 
     def __init__(self, file: TextFile, types: Sequence[str]) -> None:
-        self._file, self._coming = file, _blocks(file, types)
+        self._file = file
+        self._coming = _blocks(file, types)
         self._held: list[tuple[int, Any]] = []  # each block with the number of its first row
         self._rows = 0
 
@@ -128,7 +131,8 @@ class _Blocks:
 
 def _blocks(file: TextFile, types: Sequence[str]) -> Generator[Any]:
     """pyarrow reads 32 blocks ahead, so they are small, until a row does not fit into one."""
-    done, kinds = 0, dict(enumerate(types))
+    done = 0
+    kinds = dict(enumerate(types))
     small = replace(file.form, block_bytes=file.form.block_bytes // SMALLER_BLOCKS)
     with suppress(ValueError), text_files.open_blocks(file.packed, small, kinds, Met()) as blocks:
         for block in blocks:

@@ -91,7 +91,8 @@ def _read(file: IO[bytes], allowed_bytes: int, name: str, wanted: str) -> list[S
 
 def _rows(sheet: Any, allowed_bytes: int) -> list[SheetRow]:
     """Each row begins with column A. Raises MemoryError, also where the system has no limit."""
-    (first, left), (last, right) = sheet.start, sheet.end
+    (first, left) = sheet.start
+    (last, right) = sheet.end
     if (last + 1) * (right + 1 - left) * CELL_BYTES > allowed_bytes:
         raise MemoryError
     rows: list[SheetRow] = []
