@@ -443,6 +443,7 @@ async def test_a_repeat_trains_with_todays_sites_and_keeps_the_earlier_run(peers
         first, before = a.job.run, saved_runs(a.config.data_dir)[0].newest
         model = load_file(before)["x"].clone()
         late = await start("late", site="Oslo", **ASKS)
+        await a.until(lambda: late.job.run == first)
         await c.call("job.leave", name=first)
         await until_roster([a], Zurich="has withdrawn")
 
