@@ -25,6 +25,7 @@ pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]
 
 NAMES = ("North", "South", "East", "West", "Lake")
 LATE = "Hill"
+FATES = ("job.withdraw", "job.decline", "crash", "none")  # of one partner, during the run
 
 
 def drawn_job(small_job, draw):
@@ -115,7 +116,7 @@ async def sent_by(peer):
     return [row for row in (await peer.call("privacy.sent"))["sent"] if row["what"] != "job"]
 
 
-@pytest.mark.parametrize("seed", seeds(6))
+@pytest.mark.parametrize("seed", seeds(len(FATES)))
 async def test_every_recipient_is_named_in_an_approval(peers, small_job, seed):
     async with peers(certified=True) as start:
         world = ClosedWorld(start, seed)
@@ -133,7 +134,7 @@ async def test_every_recipient_is_named_in_an_approval(peers, small_job, seed):
         await world.live_until(lambda: founder.progress.position.round)
 
         partner = draw.choice(job.study.sites[1:])
-        fate = draw.choice(["job.withdraw", "job.decline", "crash", "none"])
+        fate = FATES[seed % len(FATES)]
         withdraws = fate.startswith("job.")
         if withdraws:
             await world.peers[partner].call(fate)

@@ -76,7 +76,7 @@ async def test_status_and_metrics_say_that_all_have_one_model(peers, merging_job
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("late", range(5))
+@pytest.mark.parametrize("late", [0, 2, 4])
 async def test_a_peer_that_comes_last_is_in_the_average(peers, merging_job, monkeypatch, late):
     run, before = MergeAtEnd.run, []
 

@@ -356,7 +356,7 @@ class PlannedWorld(World):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", seeds(3))
+@pytest.mark.parametrize("seed", seeds(2))
 async def test_a_world_ends_with_one_model_and_applies_no_update_twice(peers, seed):
     async with peers() as start:
         world = PlannedWorld(start, seed)

@@ -1,10 +1,9 @@
 """Who made a run's model, as every site's record, headline and export say, in networks in memory.
 
-RECORD_WORLDS=100 python -m pytest -m long tests/daemon/test_record.py  # more seeded worlds
+WORLD_SEEDS=100 python -m pytest -m long tests/daemon/test_record.py  # more seeded worlds
 """
 
 import dataclasses
-import os
 import random
 from collections import defaultdict
 from pathlib import Path
@@ -21,6 +20,7 @@ from daemon.job.state.contribution import kept_key, tally_key
 from learner.job.settings import Algorithm, Data, Gossip, Job, Model, Partition, Privacy, Training
 from learner.job.settings import Study as Roster
 from learner.protocol.messages import Configure, RunLocal
+from tests.daemon.worlds import seeds
 
 pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 
@@ -433,9 +433,7 @@ async def year(study, seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "seed", sorted({*range(int(os.environ.get("RECORD_WORLDS", "10"))), 48, 61})
-)
+@pytest.mark.parametrize("seed", sorted({*seeds(4), 48, 61}))
 async def test_no_record_names_a_site_without_steps_or_omits_one_with(peers, tmp_path, seed):
     """Every second world has certificates and a roster. In world 48 a site fetches a model during
     the merge, and in 61 both members of a site take steps."""

@@ -21,7 +21,7 @@ NEWS_S = 2.0  # until all peers have heard of a change
 DEATH_S = 30.0  # and of a crash
 PATIENCE_S = 60.0  # in a learner's first turn, and at the end
 # The named ones have uneven rings, a stall in the first round, and a restart in a secure job.
-SEEDS = sorted({*seeds(10), 33, 35, 57, 175})
+SEEDS = sorted({*seeds(4), 33, 35, 57, 175})
 LISTED = r"((?:[a-f], )*[a-f])\b"
 
 

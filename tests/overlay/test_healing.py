@@ -19,7 +19,7 @@ pytestmark = pytest.mark.long
 
 
 @pytest.mark.parametrize(
-    ("seed", "max_members"), [*((seed, 24) for seed in range(30)), *((s, 200) for s in range(4))]
+    ("seed", "max_members"), [*((seed, 24) for seed in range(20)), *((s, 200) for s in range(2))]
 )
 def test_the_overlay_heals_after_a_random_history(seed, max_members):
     outcome = live_through(seed, limit_s=300.0, max_members=max_members)

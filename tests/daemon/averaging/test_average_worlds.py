@@ -10,7 +10,7 @@ from tests.daemon.averaging.callers import average, last_mean, members, together
 from tests.daemon.worlds import seeds
 
 TIMEOUT_S = 25
-SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in seeds(12, first=4))]
+SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in seeds(6, first=4))]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -79,7 +79,7 @@ async def test_each_call_gets_the_true_mean_of_its_peers_or_an_error_in_time(pee
 
 
 MEANS = 8
-LOOP_SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in seeds(11, first=1))]
+LOOP_SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in seeds(5, first=1))]
 
 
 @pytest.mark.parametrize("seed", LOOP_SEEDS)

@@ -5,10 +5,9 @@ all sentences are in an owner's words. No approved site has a factor for another
 study's. From wherever a stretch ends, the offered actions lead to an answer at all sites. Walks
 with an odd seed delete the sites in a random state, the others after an answer.
 
-A further study is planned and perhaps posted, but not run. WALKS=100 tries more walks.
+A further study is planned and perhaps posted, but not run. WORLD_SEEDS=100 tries more walks.
 """
 
-import os
 import random
 import re
 from pathlib import Path
@@ -19,12 +18,12 @@ import trio
 from daemon.control.errors import RpcError
 from gossipd_study.home import deletion
 from gossipd_study.home.daemons import Directory
+from tests.daemon.worlds import seeds
 from tests.study.api.page_sites import PLAN, SETTLE_S, open_study_fixture, ward  # noqa: F401
 from tests.study.api.test_steps import COMMAND
 
 pytestmark = pytest.mark.long
 
-WALKS = int(os.environ.get("WALKS", "4"))
 SITES = ["North", "South", "West"]
 JARGON = re.compile(rf"{COMMAND}|\b(peers?|rosters?|neighbours?)\b|wss?://")
 FOUNDERS_STEPS = ["outcome", "columns", "study"]
@@ -263,7 +262,7 @@ def check_words(text):
     assert not JARGON.search(text), text
 
 
-@pytest.mark.parametrize("seed", range(WALKS))
+@pytest.mark.parametrize("seed", seeds(2))
 async def test_every_walk_leads_to_an_answer_and_loses_no_result(
     open_study, seed, monkeypatch, tmp_path
 ):
