@@ -45,11 +45,13 @@ SCRIPTS = {
 # has done it.
 PRELOADED = ["torch", "torch._dynamo", "sklearn.datasets"]
 LIMIT_S = 300.0
+MUCH_DATA = 0  # the owners' numbers
+LITTLE_DATA = 1
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """Of one script. Losses alone are those of both owners."""
+    """Of one script. `alone` has the loss of each owner that has also trained alone."""
 
     lines: int
     is_equal: bool
@@ -89,18 +91,24 @@ def two_owners(folder: Path) -> Iterator[list[LocalPeer]]:
         yield [one, two]
 
 
-def trial(name: str, peers: Sequence[LocalPeer]) -> Result:
-    """Run one of SCRIPTS at both owners together, then at each alone. Raises RuntimeError if one
-    fails, and TimeoutError."""
+def trial(
+    name: str, peers: Sequence[LocalPeer], *, alone: Sequence[int] = (MUCH_DATA, LITTLE_DATA)
+) -> Result:
+    """Run one of SCRIPTS at both owners together, then without a network at the owners in `alone`.
+
+    Raises RuntimeError if a script fails, and TimeoutError."""
     job = {"name": name, "algorithm": "dpsgd", "model": {"name": "script"}}
     peers[0].call("job.submit", job=job | {"training": {"min_peers": 2}}, fresh=True)
-    together = outputs(name, [{"GOSSIPD_DATA_DIR": str(peer.data_dir)} for peer in peers])
+    beside_daemon = {
+        owner: {"GOSSIPD_DATA_DIR": str(peer.data_dir)} for owner, peer in enumerate(peers)
+    }
+    together = outputs(name, beside_daemon)
     exports = [peer.data_dir / f"{name}.safetensors" for peer in peers]
     for peer, path in zip(peers, exports, strict=True):
         wait_until(partial(_has_ended, peer), LIMIT_S, "the job ends")
         peer.call("model.export", path=str(path))
-    alone = outputs(name, [{"GOSSIPD_ALONE": "1"}] * len(peers))
-    return Result(lines_of(name), distance_of_exports(exports) == 0, together[0], tuple(alone))
+    losses = outputs(name, {owner: {"GOSSIPD_ALONE": "1"} for owner in alone})
+    return Result(lines_of(name), distance_of_exports(exports) == 0, together[0], tuple(losses))
 
 
 def _has_ended(peer: LocalPeer) -> bool:
@@ -113,15 +121,15 @@ def lines_of(name: str) -> int:
     return len(re.findall(r"^.*\b(?:gossipd|peer)\b.*$", text, re.MULTILINE))
 
 
-def outputs(name: str, environments: Sequence[Mapping[str, str]]) -> list[float]:
-    """What the script prints at its end, for owner 0 and the others, which run at the same time."""
+def outputs(name: str, environments: Mapping[int, Mapping[str, str]]) -> list[float]:
+    """Run a script at several owners at once, each with its environment. Returns their losses."""
     context = multiprocessing.get_context("forkserver")
     context.set_forkserver_preload(PRELOADED)
     with tempfile.TemporaryDirectory(prefix="gossipd-") as folder:
-        files = [Path(folder, str(owner)) for owner in range(len(environments))]
+        files = [Path(folder, str(owner)) for owner in environments]
         running = [
             context.Process(target=_run, args=(name, owner, dict(environment), file))
-            for owner, (environment, file) in enumerate(zip(environments, files, strict=True))
+            for (owner, environment), file in zip(environments.items(), files, strict=True)
         ]
         for process in running:
             process.start()

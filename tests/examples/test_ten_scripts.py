@@ -6,7 +6,7 @@ import sys
 import pytest
 import torch
 
-from benchmarks.training_scripts import FOLDER, SCRIPTS, lines_of, trial, two_owners
+from benchmarks.training_scripts import FOLDER, LITTLE_DATA, SCRIPTS, lines_of, trial, two_owners
 
 
 @pytest.fixture(scope="module")
@@ -43,9 +43,9 @@ def test_a_script_needs_three_lines_for_gossipd_and_trains_without_a_network(
 @pytest.mark.long
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_owners_with_unequal_data_end_with_one_model(name, owners):
-    found = trial(name, owners)
+    found = trial(name, owners, alone=[LITTLE_DATA])
     assert found.is_equal
-    assert found.together < found.alone[1]
+    assert found.together < found.alone[0]
     for owner in owners:
         warnings = owner.call("events.list", prefix="train.warning")["events"]
         assert "outlier" not in [event["data"]["kind"] for event in warnings]

@@ -18,6 +18,7 @@ from tests.windows.wine import DRIVE, LIMIT_S, WINE, needs_wine, python, start
 pytestmark = [pytest.mark.long, needs_wine]
 
 PATIENT = ["--profile", "wan", "--threads", "1"]
+ROUNDS = 30  # so the run goes on for long after the fifth, in which a site is killed
 
 
 @pytest.fixture
@@ -50,9 +51,11 @@ def test_a_killed_windows_site_returns_and_all_end_with_the_same_bits(folder, tm
     draft = ["init", "--data=ward.csv", "--predict=outcome", "--sites=North,South,Zürich"]
     draft += ["--closed", "--secure-aggregation", "--statistics"]
     subprocess.run([*module_command("cli.gossipd"), *draft], cwd=linux, check=True)
+    job = linux / "job.toml"
+    job.write_text(job.read_text().replace("[training]\n", f"[training]\nrounds = {ROUNDS}\n"))
 
     with ExitStack() as stack:
-        flags = [f"--data={linux}/ward.csv", f"--job={linux}/job.toml", "--approve", *PATIENT]
+        flags = [f"--data={linux}/ward.csv", f"--job={job}", "--approve", *PATIENT]
         north = stack.enter_context(local_peer("North", linux / "north", flags))
 
         def joining(site):
