@@ -12,8 +12,8 @@ TRAINERS := $(VENV)/.trainers
 WINE := $(VENV)/wine
 WITH_UV = PATH="$(abspath $(BIN)):$$PATH"
 JAVASCRIPT_TOOLS := .ci/javascript/node_modules/.package-lock.json
-INSTALL = $(BIN)/python -m pip install $(PIP_ARGS) --quiet --disable-pip-version-check \
-	--constraint constraints.txt --editable
+INSTALLER = $(BIN)/python -m pip install --disable-pip-version-check
+INSTALL = $(INSTALLER) $(PIP_ARGS) --quiet --constraint constraints.txt --editable
 
 # The tests start many daemons: none of them should have to compile itself.
 unexport PYTHONDONTWRITEBYTECODE
@@ -79,7 +79,10 @@ SIMULATIONS := $(wildcard \
 	$(addprefix tests/learner/,exchange lab privacy test_algorithms.py training/test_odd_jobs.py) \
 	$(addprefix tests/overlay/,machine topology test_healing.py test_lying_member.py) \
 	tests/overlay/test_simulator_large.py tests/overlay/test_simulator_scenarios.py \
-	tests/study/statistics)
+	$(addprefix tests/daemon/,averaging job/sums/test_seeded_worlds.py test_closed_worlds.py) \
+	$(addprefix tests/daemon/,test_record.py test_survivors.py test_worlds.py) \
+	$(addprefix tests/study/,statistics totals/test_planted_repeats.py) \
+	tests/learner/test_by_clock.py tests/benchmarks/test_honesty.py)
 test-simulations: $(TRAINERS)
 	$(BIN)/python -m pytest -n 2 --dist worksteal -m "long and not alone" -rsfE $(SIMULATIONS)
 
