@@ -10,14 +10,17 @@ html_show_sphinx = False
 nitpicky = True
 # Pages that people may have linked to, and where their subjects are.
 redirects = {
-    "guide": "data.html",
+    "guide": "guide/one-machine.html",
     "gpu": "operations.html",
     "reach": "operations.html",
     "own-code": "algorithms.html",
     "topologies": "algorithms.html",
     "splits": "laboratory.html",
-    "performance": "bandwidth.html",
+    "performance": "reference/bandwidth.html",
     "simulator": "failure-detection.html",
+    "scripts": "reference/scripts.html",
+    "trial": "reference/trial.html",
+    "bandwidth": "reference/bandwidth.html",
 }
 DECISIONS = {
     "security": (
@@ -40,7 +43,7 @@ DECISIONS = {
         "015-one-run-after-another",
         "016-waiting-follows-progress",
     ),
-    "bandwidth": ("022-fragments", "023-data-links-use-threads"),
+    "reference/bandwidth": ("022-fragments", "023-data-links-use-threads"),
     "data": ("021-samples-from-disk",),
     "failure-detection": (
         "006-evidence",
@@ -50,7 +53,7 @@ DECISIONS = {
     ),
     "laboratory": ("010-the-laboratory",),
     "robustness": ("011-robust-mixing",),
-    "scripts": ("020-training-scripts",),
+    "reference/scripts": ("020-training-scripts",),
     "operations": ("024-reach", "025-dashboard"),
     "privacy": ("027-privacy",),
 }

@@ -8,14 +8,35 @@ from pathlib import Path
 INSTALLED = Path(__file__).parent / "docs"
 FOLDER = INSTALLED if INSTALLED.is_dir() else Path(__file__).parents[1] / "docs"
 TOCTREE = re.compile(r"^:caption: (.+)\n([^`]+)", re.MULTILINE)  # a part's title, and its pages
+PATTERNS = ("*.md", "guide/*.md", "reference/*.md")
+# Other topics that open a page: the guide, and names that messages or earlier releases use.
+ALIASES = {
+    "guide": "guide/one-machine",
+    "scripts": "reference/scripts",
+    "trial": "reference/trial",
+    "bandwidth": "reference/bandwidth",
+    "performance": "reference/bandwidth",
+    "gpu": "operations",
+    "reach": "operations",
+    "own-code": "algorithms",
+    "topologies": "algorithms",
+    "splits": "laboratory",
+    "simulator": "failure-detection",
+}
 
 
 def pages() -> dict[str, Path]:
     """The files by their pages' names, such as `privacy` and `reference/job`."""
-    files = [*sorted(FOLDER.glob("*.md")), *sorted(FOLDER.glob("reference/*.md"))]
+    files = [file for pattern in PATTERNS for file in sorted(FOLDER.glob(pattern))]
     named = {file.relative_to(FOLDER).with_suffix("").as_posix(): file for file in files}
     named.pop("index", None)  # a table of contents for Sphinx
     return named
+
+
+def find(topic: str) -> Path | None:
+    """The file for a page's name or alias, which may be written as `docs/NAME.md#PART`."""
+    name = topic.partition("#")[0].removeprefix("docs/").removesuffix(".md")
+    return pages().get(ALIASES.get(name, name))
 
 
 def title_of(file: Path) -> str:

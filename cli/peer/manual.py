@@ -27,8 +27,8 @@ def _show(arguments: argparse.Namespace) -> int:
 
     from gossipd import manual
 
-    name = arguments.page.partition("#")[0].removeprefix("docs/").removesuffix(".md")
-    if file := manual.pages().get(name):
+    name = arguments.page
+    if file := manual.find(name):
         pydoc.pager(file.read_text("utf-8"))
         return 0
     listed = _table_of_contents(manual.contents())

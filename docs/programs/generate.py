@@ -23,7 +23,15 @@ from daemon.config.settings import Config
 from daemon.control.openrpc import document
 from daemon.prometheus import FIGURES, JOB_LABEL, OF_JOB
 from daemon.version import VERSION
-from docs.programs import api_pages, example_answers, limits, message_tables, overloads, surface
+from docs.programs import (
+    algorithm_table,
+    api_pages,
+    example_answers,
+    limits,
+    message_tables,
+    overloads,
+    surface,
+)
 from docs.programs.answers import from_answers
 from docs.programs.page_parts import NOTE, code, table
 from learner.job.algorithms import ALGORITHMS, TRAITS
@@ -56,6 +64,7 @@ def pages() -> dict[str, str]:
         )
         + f"\n## [data.columns]\n\n{Column.__doc__}\n\n"
         + f"{_table_of_settings(dataclasses.fields(Column))}\n",
+        "algorithms.md": algorithm_table.page(),
         "combinations.md": _combinations(),
         "limits.md": _limits(),
         **api_pages.pages(DOCUMENT, example_answers.stored(DOCUMENT)),

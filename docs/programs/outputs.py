@@ -1,6 +1,6 @@
 """Run the commands of the README and the manual, and renew the output that the pages show.
 
-    python -m docs.programs.outputs [PAGE.md …]
+    python -m docs.programs.outputs [guide] [PAGE.md …]
 
 In a block of the kind `console`, a command begins with "$ ", and the lines below it are its output.
 A command without such lines stays without them. A last line "…" stands for omitted lines, and as
@@ -16,7 +16,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from cli.local.daemons import interrupt_on_sigterm
-from tests.system.documents import PAGES, follow, joined
+from tests.system.documents import DOCUMENTS, PAGES, follow, joined, text_of
 
 COMMAND_AND_OUTPUT = re.compile(r"^(\$ (?:.*\\\n)*.*\n)((?:(?!\$ |```).*\n)*)", re.MULTILINE)
 SECRET = re.compile(r"(gossipd-(?:ticket|relay)-\S{12})\S+")
@@ -28,12 +28,14 @@ WIDTH = 110  # longer lines are wrapped, except those of tables
 def main() -> None:
     """Renew the named pages, or all."""
     interrupt_on_sigterm()
-    for name in sys.argv[1:] or PAGES:
-        text = PAGES[name].read_text("utf-8")
-        if COMMAND_AND_OUTPUT.search(text):
-            print(name, flush=True)
-            with TemporaryDirectory() as folder:
-                outputs = follow(text, Path(folder))
+    for document in sys.argv[1:] or DOCUMENTS:
+        text = text_of(document)
+        if not COMMAND_AND_OUTPUT.search(text):
+            continue
+        print(document, flush=True)
+        with TemporaryDirectory() as folder:
+            outputs = follow(text, Path(folder))
+        for name in DOCUMENTS[document]:
             renewed = with_outputs(PAGES[name].read_text("utf-8"), outputs)
             PAGES[name].write_text(renewed.replace(folder, "~/gossipd"), "utf-8")
 

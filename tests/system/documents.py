@@ -5,7 +5,7 @@ Rules kept here:
   reader looks up what they stand for;
 - `gossipd start` and `gossipd run` run on until the document ends, each on a machine of its own
   (a data directory). Beside a daemon that runs, `gossipd run` ends before the next step;
-- `gossipctl` asks the network that was founded last, unless it says whom.
+- `gossipctl` and `gossipd run` use the founder of the last network, unless they name another peer.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ from typing import Any
 from PIL import Image
 
 from cli.local.daemons import end_process, is_finished
+from docs.programs.page_parts import NOTE
 from examples import sample_data
+from gossipd import manual
 from gossipd.client import ControlError, Target, call
 from tests.system.waiting import wait_until
 
@@ -32,11 +34,23 @@ if sys.platform != "win32":  # there, the pages are only read
     from tests.forks import client as forks
 
 ROOT = Path(__file__).parents[2]
-PAGES = {path.name: path for path in [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md"))]}
+# The hand-written pages, by their paths in docs/.
+PAGES = {
+    "README.md": ROOT / "README.md",
+    **{
+        f"{name}.md": path
+        for name, path in manual.pages().items()
+        if not (name.startswith("reference/") and NOTE in path.read_text("utf-8"))
+    },
+}
+GUIDE = [f"{name}.md" for name in manual.contents()["Guide"]]
+# The pages that a reader follows in one folder. Those of the guide build on each other.
+DOCUMENTS = {"guide": GUIDE, **{name: [name] for name in PAGES if name not in GUIDE}}
 NOT_HERE = (
     "make wheel",  # .ci/release does
     "make installer",  # needs minutes, and NSIS
     "make test",  # runs this test
+    "python mean.py",  # tests/system/test_daemon_average.py also compares its output
     "gossipctl --url https://",  # a daemon elsewhere: tests/system/test_control_attacks.py has one
 )
 BUILD = """
@@ -71,12 +85,21 @@ EXAMPLES = {
     "/data/scans": "scans", "/srv/xrays": "scans", "192.0.2.8:7400": "127.0.0.1:0",
     "init pictures --data photos": "init pictures --data photos --base none",  # no download
     "--listen 127.0.0.1:7450": "--listen 127.0.0.1:0",
+    "invite --remote": "invite",  # all peers are on loopback
 }  # fmt: skip
 SHORTER = {
     "wait --round 200": "wait --round 20",
     "wait --round 100": "wait --round 20",
     "seeds = [1, 2, 3]": "seeds = [1, 2]",
     "rounds = 30,": "rounds = 3,",
+    "steps=200": "steps=20",
+    '"rounds": 60': '"rounds": 3',
+    "parts = 16": "parts = 4",
+    '"parts": 16': '"parts": 4',
+    "[0.01, 0.1]": "[0.1]",
+    "--peers 3 --compare": "--peers 2 --compare",
+    "--peers 100": "--peers 20",
+    "training.rounds = 20": "training.rounds = 5",
 }
 COMMAND_S, START_S, LOOK_S = 600.0, 30.0, 4.0
 
@@ -84,6 +107,11 @@ _FENCED = re.compile(r"^```\w*\n(.*?)^```", re.MULTILINE | re.DOTALL)
 _INDENTED = re.compile(r"(?:^ {4}.*\n|^\n(?= {4}))+", re.MULTILINE)
 _WORDS = re.compile(r"\b(TICKET|PEER|RUN|CODE)\b(?: \[.*\])?")
 _IN_TEXT = re.compile(r"`((?:gossipd|gossipctl|python) [^`]+)`")
+
+
+def text_of(document: str) -> str:
+    """The text of all pages of one of `DOCUMENTS`."""
+    return "\n".join(PAGES[name].read_text("utf-8") for name in DOCUMENTS[document])
 
 
 def blocks(text: str) -> list[str]:
@@ -187,8 +215,9 @@ class Reader:
         for example, ours in EXAMPLES.items():
             step = step.replace(example, ours)
         if step.startswith("make demo") and forks.SETTINGS in os.environ:
-            assert ".venv/bin/gossipd demo" in self._run(["make", "--dry-run", "demo"])
-            step = "gossipd demo --rounds 30"  # the new peer may then join after the end
+            commands = self._run(["make", "--dry-run", "demo"])
+            assert ".venv/bin/gossipd demo" in commands  # which .ci/without-study runs
+            return commands
         step = _WORDS.sub(lambda word: self._look_up(word[1]), step)
         if step.startswith("gossipd relay"):
             return self._start_relay(step)
@@ -245,8 +274,11 @@ class Reader:
         return done.stdout.strip()
 
     def _directory_of(self, step: str) -> Path:
-        named = re.search(r"--data-dir (\S+)", step)
-        return self.folder / (named[1] if named else f"machine{len(self.daemons)}")
+        if named := re.search(r"--data-dir (\S+)", step):
+            return self.folder / named[1]
+        if step.startswith("gossipd run") and "--join" not in step and self.home in self.daemons:
+            return self.home
+        return self.folder / f"machine{len(self.daemons)}"
 
     def _start(self, step: str) -> None:
         directory = self._directory_of(step)

@@ -1,4 +1,4 @@
-"""README.md and docs/*.md as their readers meet them: what they show can be done."""
+"""README.md and the manual as their readers meet them: what they show can be done."""
 
 import itertools
 import re
@@ -8,25 +8,45 @@ import sys
 
 import pytest
 
-from tests.system.documents import PAGES, ROOT, follow, mentioned, steps
+from gossipd import manual
+from tests.system.documents import (
+    DOCUMENTS,
+    NOT_HERE,
+    PAGES,
+    ROOT,
+    follow,
+    mentioned,
+    steps,
+    text_of,
+)
 
 TEXTS = {name: path.read_text("utf-8") for name, path in PAGES.items()}
-# These describe no task with a command of their own.
-WITHOUT_EXAMPLE = {"index.md", "glossary.md", "architecture.md", "measurements.md", "protocol.md"}
+REFERENCE = {f"{name}.md" for name in manual.contents()["Reference"]}
+# These describe no task with a command that prints something.
+WITHOUT_EXAMPLE = REFERENCE | {"installing.md", "guide/speed.md"}
+FOLLOWED_ELSEWHERE = {"start.md"}  # by test_start_page.py, on three machines
 
 pytestmark = pytest.mark.long
 
 
+def documents_to_follow():
+    for document in DOCUMENTS:
+        has_steps = any(not step.startswith(NOT_HERE) for step in steps(text_of(document)))
+        if has_steps and document not in FOLLOWED_ELSEWHERE:
+            yield document
+
+
 @pytest.mark.xdist_group("documents")  # their daemons may take the default port
 @pytest.mark.usefixtures("short_drafts")
-@pytest.mark.parametrize("name", [name for name, text in TEXTS.items() if steps(text)])
-def test_every_command_of_a_document_can_be_run(name, tmp_path_factory):
-    assert follow(TEXTS[name], tmp_path_factory.mktemp("r"), is_short=True)
+@pytest.mark.parametrize("document", list(documents_to_follow()))
+def test_every_command_of_a_document_can_be_run(document, tmp_path_factory):
+    assert follow(text_of(document), tmp_path_factory.mktemp("r"), is_short=True)
 
 
 @pytest.mark.parametrize("name", sorted(TEXTS.keys() - WITHOUT_EXAMPLE))
 def test_each_page_begins_with_an_example_and_its_output(name):
-    opening = "".join(TEXTS[name].split("\n## ")[:3])
+    sections = 4 if name == "guide/one-machine.md" else 3  # which has the installation first
+    opening = "".join(TEXTS[name].split("\n## ")[:sections])
     assert re.search(r"^\$ .*\n(?!\$ |```)", opening, re.MULTILINE)
 
 

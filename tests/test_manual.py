@@ -1,0 +1,55 @@
+"""The manual's pages can be found by their names, and its lists of algorithms are current."""
+
+import re
+
+import pytest
+
+from docs.programs import algorithm_table
+from gossipd import manual
+from learner.job.algorithms import ALGORITHMS
+
+# The pages in docs/ of all releases up to 0.5.0, and those of 0.6.0 that have moved.
+RELEASED_TOPICS = """
+algorithms architecture average bandwidth control-api data failure-detection glossary gpu guide
+home it jobs laboratory matching measurements metrics models operations own-code performance
+pretrained privacy protocol questions reach reference/api reference/combinations
+reference/command-line reference/configuration reference/events reference/job reference/limits
+reference/metrics reference/types relays results robustness scripting scripts security simulator
+splits start statistics studies survival systems topologies totals tour training trial tutorial
+upgrading
+"""
+
+
+def test_every_released_topic_opens_a_page():
+    assert [topic for topic in RELEASED_TOPICS.split() if manual.find(topic) is None] == []
+
+
+@pytest.mark.parametrize(
+    ("topic", "file"),
+    [
+        ("guide/speed", "guide/speed.md"),
+        ("docs/scripts.md#start", "reference/scripts.md"),
+        ("algorithms", "algorithms.md"),
+    ],
+)
+def test_a_topic_is_a_name_or_a_link(topic, file):
+    assert manual.find(topic) == manual.FOLDER / file
+
+
+def test_the_contents_begin_with_the_guide_and_list_every_page_once():
+    contents = manual.contents()
+    assert next(iter(contents)) == "Guide"
+    assert sorted(name for part in contents.values() for name in part) == sorted(manual.pages())
+
+
+def test_the_table_of_algorithms_is_current():
+    written = manual.pages()["reference/algorithms"].read_text("utf-8")
+    assert written == algorithm_table.page(), "make reference"
+
+
+def test_every_algorithm_has_its_equations():
+    page = manual.pages()["algorithms"].read_text("utf-8")
+    section = page.partition("## What each algorithm does")[2].partition("\n## ")[0]
+    head, *names = re.findall(r"^\| `([\w-]+)` \|", section, re.MULTILINE)
+    assert head == "algorithm"
+    assert sorted(names) == sorted(ALGORITHMS)
