@@ -86,6 +86,7 @@ EXAMPLES = {
     "init pictures --data photos": "init pictures --data photos --base none",  # no download
     "--listen 127.0.0.1:7450": "--listen 127.0.0.1:0",
     "invite --remote": "invite",  # all peers are on loopback
+    '--train "python ': f'--train "{sys.executable} ',  # so that the script can be a fork
 }  # fmt: skip
 SHORTER = {
     "wait --round 200": "wait --round 20",
@@ -104,6 +105,7 @@ SHORTER = {
 COMMAND_S, START_S, LOOK_S = 600.0, 30.0, 4.0
 
 _FENCED = re.compile(r"^```\w*\n(.*?)^```", re.MULTILINE | re.DOTALL)
+_OUTPUT = re.compile(r"^```text\n.*?^```", re.MULTILINE | re.DOTALL)
 _INDENTED = re.compile(r"(?:^ {4}.*\n|^\n(?= {4}))+", re.MULTILINE)
 _WORDS = re.compile(r"\b(TICKET|PEER|RUN|CODE)\b(?: \[.*\])?")
 _IN_TEXT = re.compile(r"`((?:gossipd|gossipctl|python) [^`]+)`")
@@ -126,9 +128,9 @@ def blocks(text: str) -> list[str]:
 
 
 def steps(text: str) -> list[str]:
-    """What a reader runs: shell commands, and whole scripts in Python."""
+    """What a reader runs: shell commands and whole Python scripts. Blocks of `text` are output."""
     found = []
-    for block in blocks(text):
+    for block in blocks(_OUTPUT.sub("", text)):
         if block.startswith(("from ", "import ")):
             found.append(block)
         elif "#SBATCH" not in block:  # that is for Slurm; test_preemption.py sends its signals
