@@ -137,6 +137,7 @@ def pytest_runtest_setup(item):
     if item.get_closest_marker("long") and not is_cold:
         forks.install()
         os.environ[forks.SETTINGS] = FORKS
+        os.environ["TESTS_SHARE_THE_CPU"] = "" if item.get_closest_marker("alone") else "1"
 
 
 @functools.cache

@@ -5,10 +5,10 @@ that it asks a server (`server.py`) for the process. That is a real one, with it
 files and environment, and it starts its own children in the same way.
 
 A fork differs from a new interpreter: its parent, process group and command line are the server's,
-it has more modules and memory, it shares the seed of `hash`, and `os.nice` does nothing in it.
-Tests of these have the marker `cold`. A program also starts cold, with all its children, if it is
-confined, runs behind a shell or in a namespace, or has other variables of those that are read at
-the start.
+it has more modules and memory, it shares the seed of `hash`, `os.nice` does nothing in it, and it
+pauses between the rounds of endless jobs. Tests of these have the marker `cold`. A program also
+starts cold, with all its children, if it is confined, runs behind a shell or in a namespace, or has
+other variables of those that are read at the start.
 """
 
 import fcntl

@@ -24,11 +24,15 @@ import socket
 import sys
 import tempfile
 import threading
+import time
 import weakref
 from contextlib import suppress
 from pathlib import Path
 
 HERE = Path(__file__).parent
+ENDLESS_ROUNDS = 5000  # no test waits for the end of such a job
+PAUSE_GROWTH_S = 0.005  # with each round
+MAX_PAUSE_S = 0.25
 
 
 def load(source, modules):
@@ -145,6 +149,8 @@ def prepare(cwd, env, path):
         random.seed()
     if rounds := env.get("TESTS_DRAFTED_ROUNDS"):
         shorten_drafts(rounds)
+    if env.get("TESTS_SHARE_THE_CPU"):
+        slow_down_endless_jobs()
 
 
 def is_running(pid):
@@ -160,6 +166,28 @@ def shorten_drafts(rounds):
     if drafts := sys.modules.get("gossipd_study.drafts.drafted_job"):
         length_lines = drafts.length_lines
         drafts.length_lines = lambda *arguments: f"{length_lines(*arguments)}rounds = {rounds}\n"
+
+
+def slow_down_endless_jobs():
+    """Pause before each round of a job that only runs in the background of a test. At full speed,
+    it would take the CPU from all other tests. Early rounds, for which tests wait, pause less."""
+    module = sys.modules.get("learner.learner")
+    if module is None:
+        return
+    answer = module.Learner.answer
+    is_endless = False
+
+    def answer_slowly(learner, command, payload):
+        nonlocal is_endless
+        kind = type(command).__name__  # a release has other modules
+        if kind == "Configure":
+            training = json.loads(command.job).get("training", {})
+            is_endless = training.get("rounds", 0) >= ENDLESS_ROUNDS
+        elif kind == "RunLocal" and is_endless:
+            time.sleep(min(command.round * PAUSE_GROWTH_S, MAX_PAUSE_S))
+        return answer(learner, command, payload)
+
+    module.Learner.answer = answer_slowly
 
 
 def run(argv):

@@ -14,6 +14,7 @@ def test_real_answers_have_all_released_keys():
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("short_drafts")
 @pytest.mark.filterwarnings("ignore")  # those of transformers
 def test_the_other_methods_have_real_answers_too():
     pytest.importorskip("transformers")
