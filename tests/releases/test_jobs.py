@@ -26,6 +26,13 @@ def leave_out_new_settings(commit, then, now):
                     del new[key]
 
 
+def runs_of(files, answers):
+    """Return the questions for the runs of these files. A release's files never change, so a
+    run's name is enough."""
+    prefixes = tuple(f"{name}: " for name in files)
+    return {name: name for name in answers if name.startswith(prefixes)}
+
+
 @pytest.mark.long
 def test_the_jobs_of_each_release_mean_the_same_today(tmp_path, pytestconfig):
     own_code_corpus.write_examples(tmp_path)  # jobs on the pages name them
@@ -38,9 +45,11 @@ def test_the_jobs_of_each_release_mean_the_same_today(tmp_path, pytestconfig):
     refused = {name for name, one in now.items() if is_refused(one)}
     differences = []
     for commit in COMMITS:
-        then = recording.recall(commit, trained, now)
-        then |= observed(commit, without(common, then) | files[commit], tmp_path)
-        recording.note(commit, trained, then)
+        then = recording.recall(commit, trained | runs_of(files[commit], now), now)
+        known = list(runs_of(files[commit], then))
+        file_cases = {name: case | {"known": known} for name, case in files[commit].items()}
+        then |= observed(commit, without(common, then) | file_cases, tmp_path)
+        recording.note(commit, trained | runs_of(files[commit], then), then)
         taken = {name: one for name, one in then.items() if not is_refused(one)}
         examples = {name for name in files[commit] if name.endswith(".toml")}
         assert {name: then[name] for name in examples - taken.keys()} == {}

@@ -2,6 +2,7 @@
 
 A case is {"job": table}, which is only checked; {"experiment": table}, which is trained; or
 {"file": path} of a job or an experiment, which is read and trained as far as its data are here.
+A file's case may list the names of runs that are `known`, and need no training.
 """
 
 import functools
@@ -102,7 +103,9 @@ def observe(name, case):
         yield name, {"settings": [meaning(spec) for spec in specs]}
         for spec in some(specs):
             mode, algorithm = spec.job.training.mode, spec.job.algorithm.name
-            yield f"{name}: {spec.label}: {algorithm}, {mode}", trained(spec)
+            run_name = f"{name}: {spec.label}: {algorithm}, {mode}"
+            if run_name not in case.get("known", ()):
+                yield run_name, trained(spec)
 
 
 def read_once(load):
