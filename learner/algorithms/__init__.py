@@ -43,35 +43,36 @@ assert ALGORITHMS.keys() == TRAITS.keys()
 
 
 def build(trainer: LocalTraining, settings: job.Job) -> Algorithm:
-    """The job's algorithm at work on a trainer's models. Raises LearnerError (job) for one from
-    outside that cannot be loaded, or that is not what the job says."""
+    """Build the job's algorithm for a trainer's models. Raises LearnerError (job) if a user's class
+    cannot be loaded, or has other traits than the job states."""
     name = settings.algorithm.name
     if settings.trains_script and name == QUASI_GLOBAL:
         name = "dpsgd"  # the script replaces its optimizer's momentum itself
     if name in ALGORITHMS:
         return ALGORITHMS[name](trainer, settings)
     _check(load(name, kind="job"), settings)
-    made: Algorithm = call(name, settings.algorithm.options, trainer, settings)
-    return made
+    algorithm: Algorithm = call(name, settings.algorithm.options, trainer, settings)
+    return algorithm
 
 
 def round_of(algorithm: Algorithm) -> Round:
-    """Return what runs an algorithm's rounds. A derived class gets the released calls."""
+    """Return the `Round` that runs an algorithm. A subclass of `Scaffold` gets the plain `Round`,
+    which calls the methods that it may have overridden."""
     return ScaffoldRound(algorithm) if type(algorithm) is Scaffold else Round(algorithm)
 
 
-def _check(found: object, settings: job.Job) -> None:
+def _check(loaded: object, settings: job.Job) -> None:
     name = settings.algorithm.name
-    if not (isinstance(found, type) and issubclass(found, Algorithm)):
+    if not (isinstance(loaded, type) and issubclass(loaded, Algorithm)):
         raise LearnerError(
             "job", f"{name} must be a class derived from learner.algorithms.base.Algorithm, not"
-            f" {found!r:.80}",
+            f" {loaded!r:.80}",
         )  # fmt: skip
-    declared = getattr(found, "traits", settings.traits)
+    declared = getattr(loaded, "traits", settings.traits)
     optional = {
         trait: False
         for built_in, gained in GAINED.items()
-        if issubclass(found, ALGORITHMS[built_in]) or declared is TRAITS[built_in]
+        if issubclass(loaded, ALGORITHMS[built_in]) or declared is TRAITS[built_in]
         for trait in gained
         if not getattr(settings.traits, trait)
     }

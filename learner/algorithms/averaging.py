@@ -26,7 +26,7 @@ class Consensus(Algorithm):
 
     def __init__(self, trainer: LocalTraining, settings: job.Job) -> None:
         super().__init__(trainer, settings)
-        # The job's checks cannot know that a class from outside is derived from this one.
+        # The job's checks miss this case if a user's class is derived from this one.
         if settings.algorithm.contraction and settings.gossip.sends_changes:
             reason = "algorithm.contraction needs every round's whole message"
             raise LearnerError("job", Message(reason, 'leave it out, or set gossip.wire = "int8"'))

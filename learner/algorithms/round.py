@@ -61,9 +61,9 @@ class Round:
             mixed = write(mixed, algorithm.x[0])
         algorithm.receive(self._whole(mixed))
 
-    def apply_late(self, share: float | Tensor, mine: Vector, theirs: Vector) -> None:
+    def apply_late(self, share: float | Tensor, sent: Vector, received: Vector) -> None:
         """Take in an exchange with one neighbour that took several rounds (`Algorithm.meet_by`)."""
-        pair = self._whole(mine).clone(), self._whole(theirs).clone()  # a class may keep them
+        pair = self._whole(sent).clone(), self._whole(received).clone()  # a class may keep them
         if weighs_records(self.algorithm.settings) or is_built_in(self.algorithm):
             self.algorithm.meet_by(share, *pair)
         else:

@@ -332,12 +332,12 @@ class ScaffoldRound(Round):
             cap = gradient.abs().mul_(CAP)
             history["capped"][:, place.in_model] = next_correction.clamp_(-cap, cap).mul_(gain)
 
-    def apply_late(self, share: float | Tensor, mine: Vector, theirs: Vector) -> None:
+    def apply_late(self, share: float | Tensor, sent_message: Vector, received: Vector) -> None:
         """Only the models are exchanged. In the laboratory, the other peers' `share` is 0."""
         for place, x in edit_pieces(self.algorithm.trainer, self._ranges):
             part = place.in_message
             is_buffer = part.start >= self._weight_count
-            x.add_(share * (read(theirs, part) - (x if is_buffer else read(mine, part))))
+            x.add_(share * (read(received, part) - (x if is_buffer else read(sent_message, part))))
 
     def savepoint(self, sent: Vector) -> Callable[[], None]:
         """There is no copy of the memory, so after a failed `apply` it begins anew."""

@@ -1,21 +1,31 @@
-"""The learner's commands for a study, which computes its answer from totals over all sites."""
+"""The messages by which the daemon and the learner compute a study's statistics.
+
+A *study* is a job that names its sites. No site sees the records of another one. Its statistics,
+the *answer*, are computed from sums over all sites:
+- a site's *terms* are a vector of whole numbers from its own table, such as counts;
+- a *total* is the exact sum of all sites' terms.
+
+The daemon sends `Compute`. The learner replies with `Computed`, which carries its first terms. The
+daemons add up the terms, and each passes the total to its learner in `TakeTotal`. This repeats
+until `Computed` has the answer.
+"""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Any
 
-# The versions of a study's totals. Each has its own order and layout of totals, and its own keys in
-# the answer, so a group of sites computes by the lowest version that any of them knows.
+# The versions of the computation. Each has its own order and layout of totals, and its own keys in
+# the answer. So the sites use the newest version that all of them know.
 FIRST_TOTALS = 1  # release 0.3.0
-CHECKED_PARTS = 2  # 0.4.0: the sites agree on coarser totals where a part is small
+CHECKED_PARTS = 2  # 0.4.0: the sites agree on coarser totals if a site's part has few records
 FEWEST_WITHHELD = 3  # 0.5.0: only needed cells are withheld; bands; the median follow-up
 TOTALS_VERSION = FEWEST_WITHHELD
 
 
 @dataclass(frozen=True, slots=True)
 class ReadRows:
-    """In place of Configure, for a job without a model. Answered by RowsRead."""
+    """Load the table of a job without a model. Replaces `Configure`. Answered by `RowsRead`."""
 
     job: str
     source: str
@@ -24,27 +34,30 @@ class ReadRows:
 
 @dataclass(frozen=True, slots=True)
 class RowsRead:
-    """The table fits the job."""
+    """The learner has loaded the table, and it fits the job."""
 
 
 @dataclass(frozen=True, slots=True)
 class Compute:
-    """Begin the study's answer, for this `computation.Group`. Answered by Computed."""
+    """Start to compute the answer. Answered by `Computed`.
+    
+    The fields are those of `gossipd_study.statistics.computation.Group`.
+    """
 
     sites: tuple[str, ...]
-    own: int
-    least_records: int
+    own: int  # this site's index in `sites`
+    least_records: int  # the fewest records on which a shared figure may rest
     version: int = TOTALS_VERSION
     earlier_tables: tuple[tuple[int, ...], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class TakeTotal:
-    """Payload: int64 [n], the total of the last terms. Answered by Computed."""
+    """Go on with the total of the last terms, as payload, int64 [n]. Answered by `Computed`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Computed:
-    """The `answer` as JSON; until then '', with the next terms as payload, int64 [n]."""
+    """The result of a step: the final answer, or else the next terms as payload, int64 [n]."""
 
-    answer: str = ""
+    answer: str = ""  # JSON; empty while more totals are needed

@@ -1,11 +1,20 @@
-"""Recognise a run's records in data that have changed.
+"""Keeps training records out of the evaluation when an owner's data change during a run.
+
+A run splits its records into *training* and *held-out* ones, and stores that split in its `History`.
+The owner may then add, delete or correct records. This module finds the old records in the new
+data, and splits the others. Its terms (see `records`):
+- a *key* is a hash of a record's inputs;
+- a *group* is all records of one person;
+- a *unit* is a set of records that must stay in one split: a group, or equal records;
+- a *partial hash* is one that can survive a correction: of half of the inputs, or of a file's name.
 
 Rules kept here:
-- a record keeps its side, and so do new records of its group. Training wins where they differ;
-- a new record that has half of the inputs, or the file name, of one that is gone is that record,
-  corrected. The half must have belonged to no other record;
-- if records that were trained on are gone without such a successor, any new one may be one of them
-  in another form. New records are then trained on, as long as enough others are held out.
+- a record stays in its split, and a new record gets the split of its group. A unit with any
+  training record goes to training;
+- a new record counts as the corrected form of a deleted one if both have the same partial hash, and
+  no other record had that hash;
+- a deleted training record without a corrected form is *lost*. Any new record may then be that
+  record in another form. So new records go to training, as long as enough others are held out.
 """
 
 from __future__ import annotations
@@ -19,7 +28,7 @@ from learner.data.held_out.digests import Digests, Mask, Numbers, among
 from learner.data.held_out.history import HELD_OUT, TRAINING, History
 from learner.data.held_out.records import Records, Units
 
-DOUBT = (
+LEAK_WARNING = (
     "{lost:,} records that were trained on are gone, and {new:,} new ones are held out; if they are"
     " the same records in another form, the held-out figures are too good: then submit the job with"
     ' training.start = "fresh"'
@@ -28,42 +37,47 @@ DOUBT = (
 
 @dataclass(frozen=True, slots=True)
 class Recognised:
-    """Which records were `trained` on, and which were `held` out. Of those that the run has read
-    last, `lost` were trained on and are gone without a trace."""
+    """What the history says about the current records. New records are in neither mask."""
 
-    trained: Mask
-    held: Mask
-    lost: int
+    trained: Mask  # the run has trained on this record, or on its group
+    held: Mask  # the run has held out this record, or its group
+    lost: int  # the number of training records that were lost since the data were last read
 
 
 def recognised(records: Records, history: History) -> Recognised:
-    """See the module."""
+    """Find the history's records in the current ones: by key, by partial hash, and by group."""
+    # These masks and `is_deleted` are over the history's records, all others over the current ones.
     was_trained = history.sides == TRAINING
     was_held = history.sides == HELD_OUT
+    # Equal keys are numbered, because the owner may have corrected one of two copies.
+    is_deleted = ~among(digests.numbered(history.keys), digests.numbered(records.keys))
+
     trained = among(records.keys, trained_keys(history))
     held = among(records.keys, history.keys[was_held])
-    # Numbered, because one of two copies may have been corrected.
-    is_gone = ~among(digests.numbered(history.keys), digests.numbered(records.keys))
     is_new = ~(trained | held)
-    for before, now in _traces(records, history) if is_gone.any() and is_new.any() else ():
-        telling = is_gone & _is_of_one_record(before, history.keys)
-        trained |= is_new & among(now, before[telling & was_trained])
-        held |= is_new & among(now, before[telling & was_held])
-        is_gone &= ~(telling & among(before, now[is_new]))
+
+    if is_deleted.any() and is_new.any():
+        for old_hashes, new_hashes in _partial_hashes(records, history):
+            is_traceable = is_deleted & _identifies_one_record(old_hashes, history.keys)
+            trained |= is_new & among(new_hashes, old_hashes[is_traceable & was_trained])
+            held |= is_new & among(new_hashes, old_hashes[is_traceable & was_held])
+            was_corrected = is_traceable & among(old_hashes, new_hashes[is_new])
+            is_deleted &= ~was_corrected
+
     if records.groups is not None and len(history.groups):
         trained |= among(records.groups, trained_groups(history))
         held |= among(records.groups, history.groups[was_held])
-        is_gone &= ~among(history.groups, records.groups)
-    return Recognised(trained, held, int((is_gone & was_trained).sum()))
+        is_deleted &= ~among(history.groups, records.groups)
+    return Recognised(trained, held, lost=int((is_deleted & was_trained).sum()))
 
 
 def trained_keys(history: History) -> Digests:
-    """The keys of all records that the run has ever trained on."""
+    """Return the keys of all records that the run has ever trained on."""
     return numpy.concatenate([history.former_keys, history.keys[history.sides == TRAINING]])
 
 
 def trained_groups(history: History) -> Digests:
-    """The same for groups."""
+    """Return the hashes of all groups that the run has ever trained on."""
     groups = history.groups[history.sides == TRAINING] if len(history.groups) else history.groups
     return numpy.concatenate([history.former_groups, groups])
 
@@ -77,25 +91,35 @@ def held_out_now(
     share_before: float,
     is_private: bool = False,
 ) -> tuple[Mask, str]:
-    """Which units are held out, and a warning if some of them may have been trained on."""
+    """Split the changed data. Return the mask of the held-out units, and a warning or "".
+
+    `classes` has the class of each unit. `share` is the fraction that the job holds out now, and
+    `share_before` that of the history. The warning says that lost records may be held out now.
+    """
     trained = units.having(known.trained)
     held = units.having(known.held) & ~trained
     is_new = ~(trained | held)
     if share < share_before:  # the job asks for more training records
-        places = numpy.flatnonzero(held)
-        places = places[numpy.argsort(drawing.draws(units.keys[places]))]
-        held[places[max(1, round(len(places) * share / share_before)) :]] = False
-    if known.lost and held.sum() >= share * len(units) / 2:
-        return held, ""
-    found = drawing.by_digest(
+        indices = numpy.flatnonzero(held)
+        indices = indices[numpy.argsort(drawing.draws(units.keys[indices]))]
+        kept_count = max(1, round(len(indices) * share / share_before))
+        held[indices[kept_count:]] = False
+
+    has_enough_held_out = held.sum() >= share * len(units) / 2
+    if known.lost and has_enough_held_out:
+        return held, ""  # all new records go to training
+
+    held_now = drawing.by_digest(
         units.keys, classes, share, held=held, is_free=is_new, is_private=is_private
     )
-    new = int(units.for_records(found & is_new).sum())
-    return found, DOUBT.format(lost=known.lost, new=new) if known.lost and new else ""
+    new_count = int(units.for_records(held_now & is_new).sum())
+    if known.lost and new_count:
+        return held_now, LEAK_WARNING.format(lost=known.lost, new=new_count)
+    return held_now, ""
 
 
-def _traces(records: Records, history: History) -> list[tuple[Digests, Digests]]:
-    """What a corrected record may have kept: for the records before, and for those now."""
+def _partial_hashes(records: Records, history: History) -> list[tuple[Digests, Digests]]:
+    """Return a pair for each kind of partial hash: the history's hashes, and the current ones."""
     if records.names is not None and len(history.names):
         return [(history.names, records.names)]
     if not records.has_halves:
@@ -103,9 +127,12 @@ def _traces(records: Records, history: History) -> list[tuple[Digests, Digests]]
     return list(zip(digests.halves(history.keys), digests.halves(records.keys), strict=True))
 
 
-def _is_of_one_record(traces: Digests, keys: Digests) -> Mask:
-    """Which traces only equal records have."""
-    order = numpy.argsort(traces)
-    ordered = traces[order]
-    keys = keys[order]
-    return ~among(traces, ordered[1:][(ordered[1:] == ordered[:-1]) & (keys[1:] != keys[:-1])])
+def _identifies_one_record(hashes: Digests, keys: Digests) -> Mask:
+    """Return the mask of the partial hashes that no two records with different keys share."""
+    order = numpy.argsort(hashes)
+    sorted_hashes = hashes[order]
+    sorted_keys = keys[order]
+    has_same_hash = sorted_hashes[1:] == sorted_hashes[:-1]
+    has_other_key = sorted_keys[1:] != sorted_keys[:-1]
+    ambiguous = sorted_hashes[1:][has_same_hash & has_other_key]
+    return ~among(hashes, ambiguous)

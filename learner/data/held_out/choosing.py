@@ -1,6 +1,7 @@
-"""The half of the held-out records on which models may be chosen; the other half reports them.
+"""Splits the held-out records into a validation half and a test half.
 
-A record's half follows from its group alone, so it stays when the data grow or are sorted anew.
+Models are *chosen* on the first half, and their figures are reported on the second. A record's half
+depends only on its group, so it stays the same when the data grow or are sorted anew.
 """
 
 from __future__ import annotations
@@ -12,9 +13,9 @@ from torch import Tensor
 from gossipd.tasks import Task
 from learner.data.held_out import digests
 
-# In each half. An accuracy on 30 records has a standard error of up to 9 points, and a sensitivity
-# on 5 events one of up to 22. With fewer, the choice follows the noise, and what remains is too
-# little to report anything.
+# The minimum for each half. An accuracy on 30 records has a standard error of up to 9 points, and a
+# sensitivity on 5 events one of up to 22. With fewer, noise decides the choice, and the other half
+# is too small to report anything.
 MIN_GROUPS = 30
 MIN_EVENTS = 5
 TOO_FEW = (
@@ -26,7 +27,7 @@ SALT = 2  # independent of whether a record is held out
 
 
 def choosing(y: Tensor, groups: Tensor | None = None, task: Task | None = None) -> Tensor:
-    """On which held-out records models may be chosen, bool [n]: all False if they are too few.
+    """Return the mask of the validation half, bool [n]. It is all False if the records are too few.
 
     `y` are the targets; class numbers are whole and [n]. `groups`, int64 [n], are ids that stay
     the same when the data change. Without them, a record's position is its id.
@@ -36,17 +37,17 @@ def choosing(y: Tensor, groups: Tensor | None = None, task: Task | None = None) 
     classes = y.cpu().numpy() if y.ndim == 1 and not y.is_floating_point() else None
     events = task.strata(y).cpu().numpy() > 0 if task and task.has_events else None
     for half in (is_first, ~is_first):
-        if not _has(ids[half], MIN_GROUPS):
+        if not _has_distinct(ids[half], MIN_GROUPS):
             return torch.zeros(len(y), dtype=torch.bool)
-        if events is not None and not _has(ids[half & events], MIN_EVENTS):
+        if events is not None and not _has_distinct(ids[half & events], MIN_EVENTS):
             return torch.zeros(len(y), dtype=torch.bool)
         if classes is not None:
-            found, counts = numpy.unique(classes[half], return_counts=True)
-            if not _has(ids[half & (classes != found[counts.argmax()])], MIN_EVENTS):
+            labels, counts = numpy.unique(classes[half], return_counts=True)
+            if not _has_distinct(ids[half & (classes != labels[counts.argmax()])], MIN_EVENTS):
                 return torch.zeros(len(y), dtype=torch.bool)
     return torch.from_numpy(is_first)
 
 
-def _has(ids: digests.Numbers, least: int) -> bool:
-    """Whether so many ids are different. Mostly the first ones tell."""
-    return any(len(set(some.tolist())) >= least for some in (ids[: 100 * least], ids))
+def _has_distinct(ids: digests.Numbers, minimum: int) -> bool:
+    """Return whether `ids` has `minimum` distinct values. The first ids usually suffice."""
+    return any(len(set(some.tolist())) >= minimum for some in (ids[: 100 * minimum], ids))

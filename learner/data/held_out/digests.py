@@ -1,10 +1,11 @@
-"""Fast 64-bit digests of many records at once. They are not cryptographic.
+"""Fast 64-bit hashes (*digests*) of many records at once. They are not cryptographic.
 
 Rules kept here:
-- version 3 of the preparation splits by these digests, and runs store them: they never change;
-- a number counts as float32, so a record is the same in every file format;
-- a record's digest has two halves, each from every second of its inputs. After one cell is
-  corrected, the other half still tells which record it was.
+- these functions never change, because runs store the digests, and version 3 of the data
+  preparation splits the records by them;
+- a number is hashed as float32, so a record has the same digest in every file format;
+- a record's digest has two 32-bit halves, one from its even inputs and one from its odd inputs.
+  After one cell is corrected, the other half still identifies the record.
 
 Each half is a sum of the numbers' bits times random factors (Lemire and Kaser, "Strongly universal
 string hashing is fast", 2014), mixed as in SplitMix64.
@@ -31,7 +32,7 @@ BLOCK = 1 << 15  # numbers that are worked on at once: they stay in the processo
 
 
 def mixed(values: Any, salt: int = 0) -> Digests:
-    """Evenly spread digests of whole numbers. Different numbers get different ones."""
+    """Hash whole numbers with SplitMix64. Different numbers get different digests."""
     found = numpy.array(values).astype(numpy.uint64, copy=False)
     step = numpy.uint64((salt + 1) * 0x9E3779B97F4A7C15 % 2**64)
     for begin in range(0, len(found), BLOCK):
@@ -45,13 +46,13 @@ def mixed(values: Any, salt: int = 0) -> Digests:
 
 
 def of_bytes(items: Iterable[bytes]) -> Digests:
-    """A digest of each."""
+    """Return a digest of each byte string."""
     joined = b"".join(hashlib.blake2b(item, digest_size=8).digest() for item in items)
     return numpy.frombuffer(joined, "<u8").astype(numpy.uint64)
 
 
 def of_texts(texts: Iterable[str]) -> Digests:
-    """A digest of each."""
+    """Return a digest of each text."""
     return of_bytes(text.encode(errors="replace") for text in texts)
 
 
@@ -105,23 +106,23 @@ def of_columns(columns: Mapping[str, Any]) -> Digests:
 
 
 def joined(first: Digests, second: Digests) -> Digests:
-    """Digests with one half from each."""
+    """Return digests whose high half is from `first`, and whose low half is from `second`."""
     return (first << HALF) | (second & LOW_HALF)
 
 
 def halves(digests: Digests) -> tuple[Digests, Digests]:
-    """What `joined` has kept."""
+    """Split digests into their high and low halves."""
     return digests >> HALF, digests & LOW_HALF
 
 
 def total(digests: Digests) -> str:
-    """One digest of all, whatever their order."""
+    """Combine digests into one that does not depend on their order."""
     blocks = (digests[begin : begin + BLOCK] for begin in range(0, len(digests), BLOCK))
     return f"{sum(int(mixed(block, 1).sum()) for block in blocks) % 2**64:016x}"
 
 
 def among(digests: Digests, known: Digests) -> Mask:
-    """Which of the digests are `known`. Sorting both is much faster than searching at random."""
+    """Return the mask of the digests in `known`. Sorting both first makes the search faster."""
     found = numpy.zeros(len(digests), numpy.bool_)
     if len(known):
         order = numpy.argsort(digests)
@@ -132,7 +133,7 @@ def among(digests: Digests, known: Digests) -> Mask:
 
 
 def numbered(digests: Digests) -> Digests:
-    """Digests that tell equal ones apart: the first of them, the second, …"""
+    """Make equal digests different, by hashing each with the number of its occurrence."""
     counts = numpy.zeros(len(digests), numpy.uint64)
     if not are_different(digests):
         order = numpy.argsort(digests, kind="stable")
@@ -144,13 +145,13 @@ def numbered(digests: Digests) -> Digests:
 
 
 def different(digests: Any) -> Any:
-    """Each of them once, sorted. numpy's `unique` takes twenty times as long for millions."""
+    """Return the distinct digests, sorted. For millions, `numpy.unique` is twenty times slower."""
     ordered = numpy.sort(digests)
     return numpy.concatenate([ordered[:1], ordered[1:][ordered[1:] != ordered[:-1]]])
 
 
 def are_different(digests: Digests) -> bool:
-    """Whether none occurs twice."""
+    """Return whether all digests are distinct."""
     ordered = numpy.sort(digests)
     return not (ordered[1:] == ordered[:-1]).any()
 
@@ -159,6 +160,6 @@ def _bits(values: Any) -> Digests:
     with numpy.errstate(over="ignore"):
         numbers = values.astype(numpy.float32)
     numbers += 0.0  # -0.0 becomes 0.0
-    numbers[numpy.isnan(numbers)] = numpy.nan  # which has many forms
+    numbers[numpy.isnan(numbers)] = numpy.nan  # NaN has many bit patterns
     bits: Digests = numbers.view(numpy.uint32).astype(numpy.uint64)
     return bits

@@ -1,9 +1,15 @@
-"""What a run remembers of its records: which it has trained on, and which it holds out.
+"""Stores which records a run trains on and which it holds out, so that the split survives changes.
 
-The file lies beside the run's checkpoints, and is deleted with them. Trying all likely values
-reverses its digests, so it is a copy of the data (`daemon.storage.record_hashes`). A second file
-has the run's *summary*: the sides without the digests. After a restore or a deletion, it gives the
-history back if the records are still the same, in the same order.
+Terms:
+- a record's *side* is its part of the split: training, held out, or unused;
+- the *history* has the side and the hashes of each record. `changes` finds the records by these
+  hashes after the owner has changed the data;
+- the *summary* is the history without the records' hashes.
+
+Each has a file beside the run's checkpoints, and is deleted with them. The history counts as a copy
+of the data, because trying all likely values reverses a hash (`daemon.storage.record_hashes`). So a
+backup has only the summary. After a restore or a deletion, the history can be rebuilt from the
+summary if the records are still the same, in the same order.
 """
 
 from __future__ import annotations
@@ -44,47 +50,43 @@ UNREADABLE = (OSError, ValueError, TypeError, KeyError, EOFError, zipfile.BadZip
 ORDER_OF_BATCHES = "batches.0.order"  # in a checkpoint: a number for each training sample
 
 
-def _none() -> Digests:
+def _no_digests() -> Digests:
     return numpy.empty(0, numpy.uint64)
 
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """The data as they were last read: `sides`, and `keys`, `groups` and `names` as in `Records`
-    (empty for None). `former_keys` and `former_groups` were trained on before that.
+    """The split of the data as they were last read. The fields' names are the file's keys."""
 
-    `share` was to be held out. `is_counted`: equal rows were told apart. `is_shared`: other peers
-    have the same data set. `reading` is a digest of the records in their order and of the settings,
-    `fingerprint` one of the records and their sides. `shown_fingerprint` stands for that elsewhere,
-    and `held_out_by` is as in `Dataset`. `changed` says how the data last changed, after round
-    `since`; `doubt` why held-out records may have been trained on."""
-
+    # One entry for each record, as in `Records`. An array is empty where that has None.
     sides: Sides
-    keys: Digests
-    groups: Digests = field(default_factory=_none)
-    names: Digests = field(default_factory=_none)
-    former_keys: Digests = field(default_factory=_none)
-    former_groups: Digests = field(default_factory=_none)
-    share: float = 0.0
-    is_counted: bool = False
-    is_shared: bool = False
-    held_out_by: str = ""
-    reading: str = ""
-    fingerprint: str = ""
-    changed: str = ""
-    since: int = 0
-    doubt: str = ""
-    shown_fingerprint: str = ""
+    keys: Digests  # hashes of the inputs
+    groups: Digests = field(default_factory=_no_digests)  # hashes of the persons' ids
+    names: Digests = field(default_factory=_no_digests)  # hashes of the files' names
+    # The records and groups that the run has trained on in earlier versions of the data.
+    former_keys: Digests = field(default_factory=_no_digests)
+    former_groups: Digests = field(default_factory=_no_digests)
+
+    share: float = 0.0  # the fraction of the records that the job asked to hold out
+    is_counted: bool = False  # whether equal rows got different keys (`Records.counted`)
+    is_shared: bool = False  # whether other peers have the same data set
+    held_out_by: str = ""  # as in `Dataset`
+    reading: str = ""  # a hash of the records in their order, and of the settings
+    fingerprint: str = ""  # a hash of the records and their sides
+    changed: str = ""  # a sentence on the last change of the data
+    since: int = 0  # the round after which that change came
+    doubt: str = ""  # a warning, if the run may have trained on held-out records
+    shown_fingerprint: str = ""  # replaces `fingerprint` outside this file
 
     def summary(self) -> History:
-        """Return what a backup may have of it."""
+        """Return a copy without the hashes of records, which a backup may contain."""
         return replace(
             self,
-            keys=_none(),
-            groups=_none(),
-            names=_none(),
-            former_keys=_none(),
-            former_groups=_none(),
+            keys=_no_digests(),
+            groups=_no_digests(),
+            names=_no_digests(),
+            former_keys=_no_digests(),
+            former_groups=_no_digests(),
             reading=one_way(self.reading),
             fingerprint="",
         )
@@ -92,26 +94,23 @@ class History:
 
 @dataclass(frozen=True, slots=True)
 class ByPosition:
-    """How a run of an earlier release has split its data. `samples`: on how many it has trained,
-    0 if that is not known."""
+    """The split of a run from an earlier release, which chose held-out records by row number."""
 
     seed: int
     holdout: float
-    samples: int = 0
+    samples: int = 0  # the number of training records, or 0 if it is not known
 
 
 @dataclass(frozen=True, slots=True)
 class Past:
-    """What is known of the records that a model was trained on: a `history`, or `by_position`, or
-    nothing for a new model. `is_inherited`: it is that of an earlier run. `is_lost`: the file is
-    damaged or gone, and at most its `summary` is left."""
+    """All that a run's folder says about its split. For a new model, no split is set."""
 
-    is_shared: bool
+    is_shared: bool  # whether other peers have the same data set
     history: History | None = None
-    by_position: ByPosition | None = None
-    is_inherited: bool = False
-    is_lost: bool = False
-    summary: History | None = None
+    by_position: ByPosition | None = None  # in place of a history, for a run of an earlier release
+    is_inherited: bool = False  # whether the split comes from an earlier run
+    is_lost: bool = False  # whether the history's file is damaged or missing
+    summary: History | None = None  # may be left when the history is lost
 
     @property
     def is_new(self) -> bool:
@@ -120,8 +119,9 @@ class Past:
 
 
 def past_of(folder: Path, source_override: str) -> Past:
-    """What the run with this checkpoint folder has trained on. `source_override` is the data
-    source of this peer's configuration."""
+    """Read the split of the run with this checkpoint folder: from its history, else from its
+    summary, else from a checkpoint. `source_override` is the data source in this peer's
+    configuration."""
     try:
         history = _read(folder / FILE)
         return Past(history.is_shared, history)
@@ -134,19 +134,19 @@ def past_of(folder: Path, source_override: str) -> Past:
         return Past(summary.is_shared, is_lost=True, summary=summary)
     for path in checkpoint_files(folder):
         try:
-            facts = read_checkpoint_metadata(path)
+            metadata = read_checkpoint_metadata(path)
             meaning = read_meaning(path)
-            job = job_from_json(facts.job, source="the checkpoint", limit=MAX_WHOLE_JOB_BYTES)
-            samples = _samples_in(path)
+            job = job_from_json(metadata.job, source="the checkpoint", limit=MAX_WHOLE_JOB_BYTES)
+            samples = _training_record_count(path)
         except (OSError, NoCheckpoint, SchemaError, safetensors.SafetensorError):
             continue
         is_shared = job.partition.kind != "none" and not source_override
-        if not facts.trained or (job.data.source in BUILT_IN and not source_override):
+        if not metadata.trained or (job.data.source in BUILT_IN and not source_override):
             return Past(is_shared)
         if is_lost or meaning.get("preparation", 0) >= BY_RECORD:
             return Past(is_shared, is_lost=True)
-        known = ByPosition(job.seed, job.data.holdout, 0 if is_shared else samples)
-        return Past(is_shared, by_position=known)
+        split = ByPosition(job.seed, job.data.holdout, 0 if is_shared else samples)
+        return Past(is_shared, by_position=split)
     return Past(is_shared=False)
 
 
@@ -158,32 +158,35 @@ def write(folder: Path, history: History) -> None:
 
 
 def has_summary(folder: Path) -> bool:
-    """Whether a run has one. Releases up to 0.5.0 have written none."""
+    """Return whether the run has a summary file. Releases up to 0.5.0 wrote none."""
     return (folder / SPLIT).exists()
 
 
 def _write(path: Path, history: History) -> None:
-    given = {one.name: getattr(history, one.name) for one in fields(History)}
+    values = {entry.name: getattr(history, entry.name) for entry in fields(History)}
     arrays: dict[str, Any] = {
-        name: given.pop(name) for name in [*given] if isinstance(given[name], numpy.ndarray)
+        name: value for name, value in values.items() if isinstance(value, numpy.ndarray)
     }
+    scalars = {name: value for name, value in values.items() if name not in arrays}
     with whole_file(path, private=True, sync="contents") as file:
-        numpy.savez(file, facts=numpy.array(json.dumps(given)), **arrays)
+        numpy.savez(file, facts=numpy.array(json.dumps(scalars)), **arrays)
 
 
 def _read(path: Path) -> History:
     with path.open("rb") as file, numpy.load(file, allow_pickle=False) as archive:
-        found = {name: archive[name] for name in archive.files}
-    found |= json.loads(str(found.pop("facts")))
+        stored = {name: archive[name] for name in archive.files}
+    stored |= json.loads(str(stored.pop("facts")))
     # Releases up to 0.5.0 have shown the fingerprint itself, and their runs' results name it.
-    found.setdefault("shown_fingerprint", found["fingerprint"])
-    history = History(**{one.name: found[one.name] for one in fields(History)})
-    if {len(history.keys), len(history.groups), len(history.names)} - {0, len(history.sides)}:
+    stored.setdefault("shown_fingerprint", stored["fingerprint"])
+    history = History(**{entry.name: stored[entry.name] for entry in fields(History)})
+    arrays = (history.keys, history.groups, history.names)
+    if any(len(array) not in (0, len(history.sides)) for array in arrays):
         raise ValueError("its arrays have different lengths")
     return history
 
 
-def _samples_in(checkpoint: Path) -> int:
+def _training_record_count(checkpoint: Path) -> int:
+    """Return the number of training records according to a checkpoint, or 0."""
     with safetensors.safe_open(checkpoint, "numpy") as file:
         names = file.keys()
         return file.get_slice(ORDER_OF_BATCHES).get_shape()[0] if ORDER_OF_BATCHES in names else 0

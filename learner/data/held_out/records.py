@@ -1,12 +1,14 @@
-"""What tells records apart, and which of them must stay on one side of the split.
+"""Identifies records by hashes, and finds the *units*: the sets of records that must not be split
+between training and evaluation.
 
 Rules kept here:
-- a record is known by its inputs. Its target, its place, and columns that the model does not see
-  may change;
-- records with equal inputs stay together, as do those of one group, and groups that share a record;
-- where inputs have so few values that different people often have the same (age, sex, smoker),
-  equal rows are no copies. Keeping them together would hold out only combinations that the model
-  has never seen, which new records are not like. They are told apart by counting them.
+- a record is identified by its inputs. Its target, its row number, and columns that the model does
+  not see may change;
+- a unit has all records with equal inputs, all records of one group (one person), and all groups
+  that share a record;
+- exception: if the inputs have so few values that different people often have the same ones (age,
+  sex, smoker), equal rows are no copies, and get different keys. Otherwise the held-out records
+  would only have combinations that the model has never seen, unlike real new records.
 """
 
 from __future__ import annotations
@@ -31,7 +33,9 @@ MAX_SHARING = 5
 
 @dataclass(frozen=True)
 class Records:
-    """Digests [n]: `keys` of the inputs, `targets` of what is predicted, `groups` of the ids that
+    """The hashes of n records, [n] each.
+    
+    `keys` of the inputs, `targets` of what is predicted, `groups` of the ids that
     `grouped_by` names, and `names` of files, which stay when a picture is saved anew. `has_halves`:
     the keys are those of rows of numbers (`digests.of_rows`)."""
 
@@ -48,13 +52,13 @@ class Records:
     def __add__(self, other: Records) -> Records:
         """These records and then the others. A record without a group is its own."""
         both = (self, other)
-        groups = [one.keys if one.groups is None else one.groups for one in both]
+        groups = [part.keys if part.groups is None else part.groups for part in both]
         return replace(
             self,
             keys=numpy.concatenate([self.keys, other.keys]),
-            targets=_both(self.targets, other.targets),
+            targets=_concatenate_optional(self.targets, other.targets),
             groups=None if self.groups is None else numpy.concatenate(groups),
-            names=_both(self.names, other.names),
+            names=_concatenate_optional(self.names, other.names),
         )
 
     def only(self, rows: Any) -> Records:
@@ -70,10 +74,10 @@ class Records:
     @cached_property
     def contents(self) -> Digests:
         """A digest of all that is known of each record, except its file's name."""
-        found = self.keys
+        combined = self.keys
         for more in (self.targets, self.groups):
-            found = found if more is None else digests.mixed(found) + more
-        return found
+            combined = combined if more is None else digests.mixed(combined) + more
+        return combined
 
     def are_equal_by_chance(self) -> bool:
         """Whether different records often have the same inputs. The chance is estimated from how
@@ -109,7 +113,7 @@ class Units:
         return len(self.keys)
 
     def having(self, chosen: Mask) -> Mask:
-        """Which units have one of the `chosen` records."""
+        """Return the mask of the units that contain a `chosen` record."""
         if self.of_record is None:
             return chosen
         found = numpy.zeros(len(self), numpy.bool_)
@@ -117,7 +121,7 @@ class Units:
         return found
 
     def for_records(self, values: Any) -> Any:
-        """For each record the value of its unit."""
+        """Expand one value for each unit to one value for each record."""
         return values if self.of_record is None else values[self.of_record]
 
     def classes(self, labels: Numbers) -> Numbers:
@@ -132,7 +136,7 @@ class Units:
 
 
 def units_of(records: Records) -> Units:
-    """See the module."""
+    """Join equal records and the records of each group into units."""
     has_equals = not digests.are_different(records.keys)
     if records.groups is None:
         if not has_equals:
@@ -151,7 +155,8 @@ def with_groups(records: Records, groups: Digests, has_id: Mask, name: str) -> R
 
 
 def _first_linked(keys: Digests, group: Numbers, count: int) -> Numbers:
-    """For each of `count` groups the first one that equal records link it with."""
+    """Find connected groups, where equal records are the edges. Return for each of `count`
+    groups the lowest group number in its component."""
     key = numpy.unique(keys, return_inverse=True)[1]
     key, group = numpy.divmod(digests.different(key * count + group), count)
     sharing = numpy.bincount(key)[key]
@@ -176,5 +181,5 @@ def _chance_of_equal(values: Digests) -> float:
     return float((counts * (counts - 1)).sum()) / (len(values) * (len(values) - 1))
 
 
-def _both(first: Digests | None, second: Digests | None) -> Digests | None:
+def _concatenate_optional(first: Digests | None, second: Digests | None) -> Digests | None:
     return None if first is None or second is None else numpy.concatenate([first, second])
