@@ -8,8 +8,8 @@ may use torch.
 import importlib
 from types import ModuleType
 
-# Programs import these modules by their first names: `from learner import models`.
-_FIRST_NAMES = {
+# Programs import these modules by their old names: `from learner import models`.
+_OLD_NAMES = {
     "alone": "learner.lab.alone",
     "models": "learner.model.networks",
     "vision": "learner.imports",
@@ -17,6 +17,6 @@ _FIRST_NAMES = {
 
 
 def __getattr__(name: str) -> ModuleType:
-    if name not in _FIRST_NAMES:
+    if name not in _OLD_NAMES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return importlib.import_module(_FIRST_NAMES[name])
+    return importlib.import_module(_OLD_NAMES[name])

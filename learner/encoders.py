@@ -1,4 +1,4 @@
-"""Load the Encoder of a job's base."""
+"""Loads the *base* of a job: the pretrained encoder on whose features the job trains."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from learner.errors import Kind, LearnerError
 
 
 def new_encoder(base: Base, bases_dir: str) -> Encoder:
-    """On the CPU. `bases_dir`: a peer's folder of bases; '' for this user's, to which a base may be
-    downloaded. Raises LearnerError."""
+    """Load a base on the CPU. `bases_dir` is a peer's folder of bases. With '', this user's folder
+    is used, and a missing base is downloaded to it. Raises LearnerError."""
     own = Path(bases_dir) if bases_dir and os.path.isdir(bases_dir) else storage.user_bases_dir()
     try:
         return Encoder.of(storage.find(base, [own], may_download=not bases_dir))
@@ -28,5 +28,6 @@ def new_encoder(base: Base, bases_dir: str) -> Encoder:
 
 @functools.lru_cache(maxsize=1)
 def encoder_of(base: Base, bases_dir: str) -> Encoder:
-    """The same, loaded once for the data and all networks of a process. None may train its body."""
+    """Like `new_encoder`, but cached: the data and all networks of a process share the result. So
+    no caller may train it."""
     return new_encoder(base, bases_dir)

@@ -27,7 +27,7 @@ class LearnerError(Exception):
     training script."""
 
     def __init__(self, kind: Kind, message: Message | str, told: str = "") -> None:
-        """`told`: the reason for other peers (`learner.job.reasons`), '' for none."""
+        """`told` is the reason code for other peers (`learner.job.reasons`), '' for none."""
         super().__init__(message)
         self.kind: Kind = kind
         self.message = Message.of(message)
@@ -38,17 +38,20 @@ class LearnerError(Exception):
 
 
 def is_out_of_memory(error: BaseException | None) -> bool:
-    """Whether a GPU's lack of memory is this error, or has caused it."""
+    """Return whether this error, or its cause, says that a GPU is out of memory."""
     if error is None:
         return False
-    is_said = isinstance(error, RuntimeError) and any(words in str(error) for words in NO_MEMORY)
-    return is_said or is_out_of_memory(error.__cause__)
+    is_match = isinstance(error, RuntimeError) and any(words in str(error) for words in NO_MEMORY)
+    return is_match or is_out_of_memory(error.__cause__)
 
 
 @contextmanager
 def explaining_gpu_memory(remedy: str) -> Iterator[None]:
-    """Raises LearnerError (model) with the `remedy` if the block runs out of a GPU's memory. For
-    whole commands: a search or an experiment would take this kind for training that diverged."""
+    """Raise LearnerError (model) with the `remedy` if the block runs out of GPU memory.
+
+    Use it only around whole commands. Inside a search or an experiment, an error of this kind would
+    be taken for training that diverged.
+    """
     try:
         yield
     except Exception as error:

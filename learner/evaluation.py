@@ -1,4 +1,4 @@
-"""The first name of `learner.training.evaluation`, for programs that import it."""
+"""An alias of `learner.training.evaluation`, for programs that import it by its old name."""
 
 from learner.training.evaluation import Evaluation, evaluate
 

@@ -32,8 +32,9 @@ from learner.session import Session
 from learner.training.assembly import one_peer_on
 from learner.training.device import CHECK, CPU, choose
 
-# Of the change that training makes. A guess: TF32 and bfloat16 round each product by up to 0.4%,
-# which turns some ReLUs on or off, and a wrong kernel is off by about 100%.
+# The allowed difference from the CPU, relative to the change that training makes. A guess: TF32 and
+# bfloat16 round each product by up to 0.4%, which turns some ReLUs on or off, and a wrong kernel is
+# off by about 100%.
 TOLERANCE = 0.2
 LARGE = {"name": "mlp", "options": {"hidden": [1570] * 5}}  # 10 million parameters
 JOBS: dict[str, dict[str, Any]] = {
@@ -61,7 +62,10 @@ def answer(question: TryGpu) -> Checked:
         lines = _machine(device)
         trials = {name: partial(_in_laboratory, table) for name, table in JOBS.items()}
         trials["private step"] = _private_step
-        trials |= {f"large model, {one}": partial(_as_peer, one) for one in ("qg-dsgdm", "dpsgd")}
+        trials |= {
+            f"large model, {algorithm}": partial(_as_peer, algorithm)
+            for algorithm in ("qg-dsgdm", "dpsgd")
+        }
     works = True
     for name, trial in trials.items():
         try:
@@ -90,7 +94,7 @@ def _job(table: dict[str, Any]) -> Job:
 
 
 def _compare(on_gpu: Tensor, on_cpu: Tensor) -> str:
-    """Of two changes of a model. Raises WrongResult."""
+    """Compare a model's change on the GPU with that on the CPU. Raises WrongResult."""
     difference = float((on_gpu - on_cpu).norm() / on_cpu.norm())
     text = f"differs from the CPU by {difference:.2%}"
     if not difference <= TOLERANCE:
@@ -146,7 +150,10 @@ def _as_peer(algorithm: str, device: torch.device) -> str:
             session.evaluate(messages.Evaluate(), empty)
         session.save(messages.SaveCheckpoint(), empty)
         resumed = Session(configure(device="cpu"), lambda working: None)
-        saved, loaded = (one.hash_model(messages.HashModel(), empty) for one in (session, resumed))
+        saved, loaded = (
+            each_session.hash_model(messages.HashModel(), empty)
+            for each_session in (session, resumed)
+        )
     if saved != loaded:
         raise WrongResult("the checkpoint has another model")
     assert isinstance(done, messages.LocalDone)

@@ -1,4 +1,4 @@
-"""The first name of `learner.job.reading`, for programs that import it."""
+"""An alias of `learner.job.reading`, for programs that import it by its old name."""
 
 from learner.job.reading import (
     job_from_file,

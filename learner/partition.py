@@ -1,4 +1,4 @@
-"""The first name of `learner.data.partition`, for programs that import it."""
+"""An alias of `learner.data.partition`, for programs that import it by its old name."""
 
 from learner.data.partition import report, split
 

@@ -1,4 +1,7 @@
-"""Ask a question (`learner.questions`) of a child process, which may load PyTorch or a job's code.
+"""Runs one function in a child process, which may load PyTorch or a job's code.
+
+The function's argument is called a *question* (`learner.questions`), and its result the *answer*.
+The child is started as:
 
     python -m learner.programs MODULE:FUNCTION [NICE]
 
@@ -99,8 +102,8 @@ def answer_in(done: subprocess.CompletedProcess[bytes], question: Question[Answe
         match json.loads(done.stdout):
             case {"kind": str(kind), "message": message}:
                 raise ProgramFailed(kind, msgspec.convert(message, Message))
-            case {"answer": found}:
-                answer: Answer = msgspec.convert(found, get_args(base)[0])
+            case {"answer": raw_answer}:
+                answer: Answer = msgspec.convert(raw_answer, get_args(base)[0])
                 return answer
     except (ValueError, RecursionError, msgspec.ValidationError):
         pass  # reported below
@@ -116,7 +119,7 @@ def answer_in(done: subprocess.CompletedProcess[bytes], question: Question[Answe
 
 
 def _encoded(value: object) -> bytes:
-    """By `json`, which keeps NaN, infinity and the undecodable bytes of file names."""
+    """Encode with `json`, which keeps NaN, infinity and the undecodable bytes of file names."""
     return json.dumps(value, default=dataclasses.asdict).encode()
 
 
@@ -126,8 +129,8 @@ def _encoded(value: object) -> bytes:
 def function_named(name: str) -> Callable[[Any], object]:
     """The function MODULE:NAME, whose parameter is called `question`."""
     module, _, function = name.partition(":")
-    found: Callable[[Any], object] = getattr(importlib.import_module(module), function)
-    return found
+    function_object: Callable[[Any], object] = getattr(importlib.import_module(module), function)
+    return function_object
 
 
 def reply(function: Callable[[Any], object], asked: bytes) -> bytes:

@@ -1,4 +1,5 @@
-"""What the daemon and the command line ask of the learner's programs (`learner.programs`).
+"""The *questions*: requests that the daemon and the command line run in a child process
+(`learner.programs`), because they need PyTorch or a job's code.
 
 A new program is a question here, and a function that takes it and returns its answer. Questions and
 answers are written as JSON, so paths are texts, and a job is its canonical JSON. Answers that go

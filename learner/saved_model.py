@@ -44,8 +44,8 @@ def answer(question: SavedModel) -> dict[str, Any]:
     read."""
     job = job_from_json(question.job, source="the run's job", limit=MAX_WHOLE_JOB_BYTES)
     folder = Path(question.folder)
-    found, warnings = checkpoint.load_newest(folder)
-    if found is None:
+    saved, warnings = checkpoint.load_newest(folder)
+    if saved is None:
         reason = f": {warnings[0]}" if warnings else ""
         raise LearnerError("checkpoint", f"{folder} has no checkpoint that can be read{reason}")
     if job.trains_script and not question.export:
@@ -57,14 +57,14 @@ def answer(question: SavedModel) -> dict[str, Any]:
         _check_preparation(job, question)
     if question.export:
         if job.trains_script:
-            meaning = found.meaning
-            module = _script_model(folder, found)
+            meaning = saved.meaning
+            module = _script_model(folder, saved)
         else:
-            meaning = _meaning(job, found) or meaning_of(job, _data(job, question)) | origin(
-                job, run=folder.name, round=found.metadata.round, trained=found.metadata.trained,
+            meaning = _meaning(job, saved) or meaning_of(job, _data(job, question)) | origin(
+                job, run=folder.name, round=saved.metadata.round, trained=saved.metadata.trained,
                 figures={},
             )  # fmt: skip
-            module = _model(job, found, meaning, question.bases)
+            module = _model(job, saved, meaning, question.bases)
         meaning = {key: value for key, value in meaning.items() if key != FREEZING}
         columns = {"columns": job.data.columns} if job.data.columns else {}
         if "run" in meaning or not meaning:  # earlier releases did not say it
@@ -72,28 +72,28 @@ def answer(question: SavedModel) -> dict[str, Any]:
         size = checkpoint.export(Path(question.export), module, {**meaning, **columns})
         return {"path": question.export, "size_bytes": size}
     held_out = _data(job, question)
-    module = _model(job, found, meaning_of(job, held_out), question.bases)
-    at_site(module, found.meaning.get("figures_at", ""))
+    module = _model(job, saved, meaning_of(job, held_out), question.bases)
+    at_site(module, saved.meaning.get("figures_at", ""))
     if not len(held_out.y_test):
         raise LearnerError("data", "there are no held-out records to evaluate the model on")
     objective = Objective.of(job)
     began = time.perf_counter()
-    seen = evaluate(module, held_out.x_test, held_out.y_test, objective=objective, keeps=True)
-    seen = scored(seen, scoring_of(job, held_out), held_out)
-    chosen_on = last_chosen_on(seen, job.training)
+    evaluation = evaluate(module, held_out.x_test, held_out.y_test, objective=objective, keeps=True)
+    evaluation = scored(evaluation, scoring_of(job, held_out), held_out)
+    chosen_on = last_chosen_on(evaluation, job.training)
     return {
-        "round": found.metadata.round, "accuracy": seen.accuracy, "test_loss": seen.loss,
-        "samples": seen.samples, "seconds": time.perf_counter() - began, "figures": seen.figures,
-        "scores": seen.scores and dataclasses.asdict(seen.scores),
-        "last": figures_of(seen, found.metadata.round, chosen_on, is_script=False),
-        "not_chosen": why_not_chosen(seen, job.training.best_by),
+        "round": saved.metadata.round, "accuracy": evaluation.accuracy, "test_loss": evaluation.loss,
+        "samples": evaluation.samples, "seconds": time.perf_counter() - began, "figures": evaluation.figures,
+        "scores": evaluation.scores and dataclasses.asdict(evaluation.scores),
+        "last": figures_of(evaluation, saved.metadata.round, chosen_on, is_script=False),
+        "not_chosen": why_not_chosen(evaluation, job.training.best_by),
         "fingerprint": held_out.fingerprint,
     }  # fmt: skip
 
 
 def _check_preparation(job: Job, question: SavedModel) -> None:
-    """Raises LearnerError with the question to the owner if its answer matters. A model whose data
-    are gone is taken as its checkpoint describes it."""
+    """Raise LearnerError with the question to the owner, if the version of the preparation matters
+    for these data. If the data are gone, the checkpoint's description is trusted."""
     try:
         depends = _data(job, question).depends_on_preparation
     except LearnerError:
@@ -102,12 +102,12 @@ def _check_preparation(job: Job, question: SavedModel) -> None:
         raise LearnerError("job", question.unknown_preparation)
 
 
-def _meaning(job: Job, found: Checkpoint) -> dict[str, Any]:
-    """What a checkpoint says of its model. One release saved the models of the release before it
-    as if they had its own preparation."""
-    if found.meaning and job.data.preparation == AS_STORED:
-        return found.meaning | {"preparation": AS_STORED, "have_pixels": False}
-    return found.meaning
+def _meaning(job: Job, saved: Checkpoint) -> dict[str, Any]:
+    """Return the checkpoint's description of its model's inputs and outputs. One release saved
+    older models as if they had its own preparation, which is corrected here."""
+    if saved.meaning and job.data.preparation == AS_STORED:
+        return saved.meaning | {"preparation": AS_STORED, "have_pixels": False}
+    return saved.meaning
 
 
 def _data(job: Job, question: SavedModel) -> Dataset:
@@ -118,16 +118,16 @@ def _data(job: Job, question: SavedModel) -> Dataset:
     )
 
 
-def _model(job: Job, found: Checkpoint, meaning: dict[str, Any], bases_dir: str) -> nn.Module:
+def _model(job: Job, saved: Checkpoint, meaning: dict[str, Any], bases_dir: str) -> nn.Module:
     """The module with the checkpoint's weights. Raises LearnerError."""
     shape = tuple(meaning.get("shape", ()))
     outputs = meaning.get("outputs", 0)
-    job = job.frozen_by(found.meaning.get(FREEZING, AS_RELEASED))
+    job = job.frozen_by(saved.meaning.get(FREEZING, AS_RELEASED))
     model = networks.build(
         job.model, shape, outputs, job.seed, columns=job.data.columns, bases_dir=bases_dir
     )
     layout = networks.layout_of(model, job.model, shape)
-    if layout.digest != found.metadata.layout:
+    if layout.digest != saved.metadata.layout:
         raise LearnerError(
             "checkpoint",
             Message(
@@ -135,15 +135,15 @@ def _model(job: Job, found: Checkpoint, meaning: dict[str, Any], bases_dir: str)
                 "put back those with which the run was trained",
             ),
         )
-    layout.assign(model, found.tensors["x"][0])
-    layout.put_kept(model, model_file.kept_in(found.tensors, model, layout))
+    layout.assign(model, saved.tensors["x"][0])
+    layout.put_kept(model, model_file.kept_in(saved.tensors, model, layout))
     return model
 
 
-def _script_model(folder: Path, found: Checkpoint) -> nn.Module:
+def _script_model(folder: Path, saved: Checkpoint) -> nn.Module:
     """The tensors of a training script under its own names. Raises LearnerError."""
-    if (layout := stored_layout(folder)) is None or layout.dimension != found.tensors["x"].shape[1]:
+    if (layout := stored_layout(folder)) is None or layout.dimension != saved.tensors["x"].shape[1]:
         raise LearnerError("checkpoint", f"{folder} does not have the layout of the script's model")
     shared = SharedModel(layout, has_delay=False)
-    shared.x.copy_(found.tensors["x"])
+    shared.x.copy_(saved.tensors["x"])
     return NamedTensors(shared)

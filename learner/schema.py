@@ -55,7 +55,8 @@ class SchemaError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Declared:
-    """What `setting` says of a key's history. `section` is '' for a key at the top."""
+    """A setting's place, default and protocol versions (see `setting`). `section` is '' for a key
+    at the top."""
 
     section: str
     key: str
@@ -105,7 +106,7 @@ def setting(
 
 
 def found(default: T) -> T:
-    """A field that follows from where the table was found, and that no table can set."""
+    """Declare a field that no table can set, because it depends on where the table was found."""
     return dataclasses.field(default=default, compare=False, metadata={"is_found": True})
 
 
@@ -146,26 +147,26 @@ def as_table(value: Any) -> dict[str, Any]:
 @functools.cache
 def declared(cls: type[Any], section: str = "") -> tuple[Declared, ...]:
     """All settings of a dataclass and of its sections."""
-    found: list[Declared] = []
+    settings: list[Declared] = []
     for field in settable(cls):
         if _is_section(cls, field):
-            found += declared(_hints(cls)[field.name], field.name)
+            settings += declared(_hints(cls)[field.name], field.name)
         else:
             history = (field.metadata[key] for key in ("since", "values_since", "continues"))
-            found.append(Declared(section, field.name, default_of(field), *history))
-    return tuple(found)
+            settings.append(Declared(section, field.name, default_of(field), *history))
+    return tuple(settings)
 
 
 def table_without(settings: Any, is_left_out: Callable[[Declared, Any], bool]) -> dict[str, Any]:
     """`as_table` without some settings, and without the sections that become empty."""
     table = as_table(settings)
     cls = settings.__class__
-    for one in declared(cls):
-        if is_left_out(one, one.value_in(settings)):
-            part = table[one.section] if one.section else table
-            del part[one.key]
+    for entry in declared(cls):
+        if is_left_out(entry, entry.value_in(settings)):
+            part = table[entry.section] if entry.section else table
+            del part[entry.key]
             if not part:
-                del table[one.section]
+                del table[entry.section]
     return table
 
 
@@ -332,8 +333,8 @@ def _check_bounds(
 
 def flat(table: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
     """The settings of nested tables by dotted key."""
-    found: dict[str, Any] = {}
+    settings: dict[str, Any] = {}
     for key, value in table.items():
         name = prefix + key
-        found |= flat(value, f"{name}.") if isinstance(value, dict) else {name: value}
-    return found
+        settings |= flat(value, f"{name}.") if isinstance(value, dict) else {name: value}
+    return settings

@@ -1,4 +1,4 @@
-"""The one place where a learner finds the study package.
+"""Loads the study package into a learner. No other module of the learner imports it.
 
 A learner loads it at the first command about totals, so other jobs do not pay for it.
 """

@@ -1,4 +1,7 @@
-"""What ByzFL's aggregators and pre-aggregators have in common."""
+"""The base class of the robust aggregators and pre-aggregators that follow the library ByzFL.
+
+Their parameter f is the number of input vectors that may be Byzantine.
+"""
 
 from __future__ import annotations
 
@@ -27,8 +30,8 @@ class TooFew(LearnerError):
 
 @dataclass(frozen=True)
 class Aggregator:
-    """A rule for finite vectors, float32 [n, d]. An aggregator makes one of them, [d]; a
-    pre-aggregator transforms them, [m, d].
+    """A rule for finite vectors, float32 [n, d]. An aggregator combines them into one vector, [d].
+    A pre-aggregator transforms them, [m, d].
 
     The fields of a subclass are ByzFL's parameters. It has no state; its result is a new tensor.
     """

@@ -60,11 +60,11 @@ def gram(vectors: Tensor, *, point: Tensor | None = None) -> Gram:
 
 def projections(vectors: Tensor, direction: Tensor, reference: int) -> Tensor:
     """⟨x_i − x_reference, direction⟩ for every i: float64 [n]."""
-    found = torch.zeros(len(vectors), dtype=torch.float64)
+    products = torch.zeros(len(vectors), dtype=torch.float64)
     with one_thread():
         for columns, chunk in _doubles(vectors, None, reference):
-            found += chunk @ direction[columns].double()
-    return found
+            products += chunk @ direction[columns].double()
+    return products
 
 
 def exact_norm(vector: Tensor, point: Tensor | None = None) -> float:
@@ -84,7 +84,7 @@ def norms(vectors: Tensor, point: Tensor | None = None) -> Tensor:
     Computed in float32; again in float64 where squares overflow or underflow.
     """
     if point is None:
-        found: Tensor = torch.linalg.vector_norm(vectors, dim=1).double()
+        lengths: Tensor = torch.linalg.vector_norm(vectors, dim=1).double()
     else:
         squares = torch.zeros(len(vectors), dtype=torch.float64)
         buffer = torch.empty(len(vectors), min(FLOAT32_COLUMNS, len(point)))
@@ -94,13 +94,13 @@ def norms(vectors: Tensor, point: Tensor | None = None) -> Tensor:
                 away = buffer[:, : len(point) - start]
                 torch.sub(vectors[:, columns], point[columns], out=away)
                 squares += torch.linalg.vector_norm(away, dim=1).double().square_()
-        found = squares.sqrt_()
+        lengths = squares.sqrt_()
     # Squares in float32 must lie between 1e-38 and 1e38.
-    doubtful = ~((found > 1e-15) & (found < 1e18))
+    doubtful = ~((lengths > 1e-15) & (lengths < 1e18))
     for index in doubtful.nonzero().flatten().tolist():
         if point is None or not torch.equal(vectors[index], point):
-            found[index] = exact_norm(vectors[index], point)
-    return found
+            lengths[index] = exact_norm(vectors[index], point)
+    return lengths
 
 
 def squares_from(products: Tensor, weights: Tensor) -> Tensor:
@@ -140,12 +140,12 @@ def one_thread() -> Iterator[None]:
 
 
 def _products(vectors: Tensor, point: Tensor | None, reference: int) -> Tensor:
-    rows = len(vectors) + (point is not None)
-    found = torch.zeros(rows, rows, dtype=torch.float64)
+    rows = len(vectors) if point is None else len(vectors) + 1
+    products = torch.zeros(rows, rows, dtype=torch.float64)
     with one_thread():
         for _, chunk in _doubles(vectors, point, reference):
-            found.addmm_(chunk, chunk.T)
-    return found
+            products.addmm_(chunk, chunk.T)
+    return products
 
 
 def _squares(products: Tensor) -> Tensor:
@@ -164,7 +164,7 @@ def _doubles(
     rows = len(vectors)
     values = vectors.shape[1]
     step = min(values, CHUNK_COLUMNS)
-    buffer = torch.empty(rows + (point is not None), step, dtype=torch.float64)
+    buffer = torch.empty(rows if point is None else rows + 1, step, dtype=torch.float64)
     for start in range(0, values, max(1, step)):
         columns = slice(start, min(start + step, values))
         chunk = buffer[:, : columns.stop - start]

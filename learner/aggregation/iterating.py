@@ -49,9 +49,9 @@ class GeometricMedian(Aggregator):
         weights = torch.zeros(len(vectors), dtype=torch.float64)
         if not self.T:
             return combine(weights, vectors)
-        found = gram(vectors, point=torch.zeros(1).expand(vectors.shape[1]))
-        squares = found.squares[:-1, -1]
-        products = found.products[:-1, :-1]
+        matrix = gram(vectors, point=torch.zeros(1).expand(vectors.shape[1]))
+        squares = matrix.squares[:-1, -1]
+        products = matrix.products[:-1, :-1]
         for _ in range(self.T):
             weights = 1 / squares.sqrt().clamp(min=max(self.nu, MIN_DISTANCE))
             weights /= weights.sum()
@@ -128,14 +128,14 @@ class CAF(Aggregator):
         trust = torch.ones(len(vectors), dtype=torch.float64)
         chosen = trust / len(vectors)
         if self.f:
-            found = gram(vectors)
+            matrix = gram(vectors)
             smallest = math.inf
             steps = 0
             generator = torch.Generator().manual_seed(self.seed)
             while float(trust.sum()) > len(vectors) - 2 * self.f:
                 direction = torch.randn(vectors.shape[1], generator=generator)
                 weights = trust / trust.sum()
-                eigenvalue, lengths = _power_step(vectors, found, weights, direction)
+                eigenvalue, lengths = _power_step(vectors, matrix, weights, direction)
                 if eigenvalue < smallest:
                     smallest = eigenvalue
                     chosen = weights
@@ -153,16 +153,16 @@ def _less_trust(trust: Tensor, lengths: Tensor, *, over_all: bool) -> Tensor:
 
 
 def _power_step(
-    rows: Tensor, found: Gram, weights: Tensor, direction: Tensor
+    rows: Tensor, matrix: Gram, weights: Tensor, direction: Tensor
 ) -> tuple[float, Tensor]:
     """(the estimated eigenvalue, every row's τ) of the covariance under weights [n] that sum to 1.
 
     With u = Σ w_i (x_i − μ) ⟨x_i − μ, direction⟩: ‖u‖, and ⟨x_i − μ, u/‖u‖⟩².
     """
-    along = projections(rows, direction, found.reference) / exact_norm(direction)
+    along = projections(rows, direction, matrix.reference) / exact_norm(direction)
     shares = weights * (along - weights @ along)
-    towards = found.products @ weights
-    centred = found.products - towards[:, None] - towards + weights @ towards
+    towards = matrix.products @ weights
+    centred = matrix.products - towards[:, None] - towards + weights @ towards
     onto = centred @ shares
     square = float(shares @ onto)
     if square <= 0:

@@ -97,8 +97,8 @@ def finite_rows(received: Tensor) -> list[bool]:
 
 
 def _rough_sum(values: Tensor) -> float:
-    """PyTorch would wake its threads for more than a piece, and they would then wait actively for
-    longer than the sum takes."""
+    """Sum quickly, for a test of finiteness. Large tensors use numpy: PyTorch would wake its
+    threads, which then spin for longer than the sum takes."""
     is_large = values.numel() > PIECE_VALUES
     if is_large and values.device.type == "cpu" and values.dtype == torch.float32:
         return float(numpy.einsum(values.detach().numpy(), range(values.dim()), ()))

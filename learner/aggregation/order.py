@@ -46,17 +46,17 @@ def ordered(chunk: Tensor, first: int, last: int) -> list[Tensor]:
     rows = list(chunk.clone())
     spare = torch.empty_like(rows[0])
     for low, high, want_low, want_high in network(len(chunk), first, last):
-        one = rows[low]
-        other = rows[high]
+        lower = rows[low]
+        upper = rows[high]
         if not want_high:
-            torch.minimum(one, other, out=one)
+            torch.minimum(lower, upper, out=lower)
         elif not want_low:
-            torch.maximum(one, other, out=other)
+            torch.maximum(lower, upper, out=upper)
         else:
-            torch.minimum(one, other, out=spare)
-            torch.maximum(one, other, out=other)
+            torch.minimum(lower, upper, out=spare)
+            torch.maximum(lower, upper, out=upper)
             rows[low] = spare
-            spare = one
+            spare = lower
     return rows[first:last]
 
 

@@ -27,7 +27,7 @@ class Neighbourhood:
 
     @property
     def liars(self) -> int:
-        """b."""
+        """b, the maximum number of Byzantine neighbours."""
         return self.settings.liars
 
     @property
@@ -45,74 +45,74 @@ class Neighbourhood:
 Reweighing = Callable[[Neighbourhood], list[float]]
 
 
-def nearest(seen: Neighbourhood) -> list[float]:
+def nearest(neighbours: Neighbourhood) -> list[float]:
     """Nearest-neighbour averaging: the b farthest neighbours get weight 0 (Farhadkhani,
     Guerraoui, Gupta, Hoang, Pinot & Stephan, "Robust collaborative learning with linear gradient
     overhead", ICML 2023, with W's weights; the geometric trimmed sum of Gaucher, Dieuleveut &
     Hendrikx, "Unified breakdown analysis for Byzantine robust gossip", ICML 2025)."""
-    near = set(seen.near)
-    return [weight if j in near else 0.0 for j, weight in enumerate(seen.weights)]
+    near = set(neighbours.near)
+    return [weight if j in near else 0.0 for j, weight in enumerate(neighbours.weights)]
 
 
-def monna(seen: Neighbourhood) -> list[float]:
+def monna(neighbours: Neighbourhood) -> list[float]:
     """Nearest-neighbour averaging in its authors' form: the unweighted mean of the own model and
     the nearest ones, independent of W (Farhadkhani et al., ICML 2023, Algorithm 1)."""
-    near = set(seen.near)
-    return [1 / (1 + len(near)) if j in near else 0.0 for j in range(len(seen.weights))]
+    near = set(neighbours.near)
+    return [1 / (1 + len(near)) if j in near else 0.0 for j in range(len(neighbours.weights))]
 
 
-def clipped_gossip(seen: Neighbourhood) -> list[float]:
+def clipped_gossip(neighbours: Neighbourhood) -> list[float]:
     """ClippedGossip: each difference x_j − x_i is clipped to norm τ (He, Karimireddy & Jaggi,
     "Byzantine-robust decentralized learning via ClippedGossip", 2022, Algorithm 1), where
     τ² = Σ_{j near} w_j d_j² / δ and δ is the total weight of the b farthest. This is the
     paper's adaptive radius, with the nearest neighbours in place of the honest ones, as in the
     experiments of Gaucher et al. (2025)."""
-    return _clipped(seen, _radius(seen), range(len(seen.weights)))
+    return _clipped(neighbours, _radius(neighbours), range(len(neighbours.weights)))
 
 
-def clipped_sum(seen: Neighbourhood) -> list[float]:
+def clipped_sum(neighbours: Neighbourhood) -> list[float]:
     """Clipped summation, CS+: differences are clipped to the (2b + 1)-th largest distance, which
     shortens 2b of them (Gaucher, Dieuleveut & Hendrikx, ICML 2025). With 2b neighbours or fewer all
     weights are 0."""
-    order = seen.by_distance
-    kept = len(order) - 2 * seen.liars
-    radius = seen.distances[order[kept - 1]] if kept > 0 else 0.0
-    return _clipped(seen, radius, range(len(order)))
+    order = neighbours.by_distance
+    kept = len(order) - 2 * neighbours.liars
+    radius = neighbours.distances[order[kept - 1]] if kept > 0 else 0.0
+    return _clipped(neighbours, radius, range(len(order)))
 
 
-def remove_then_clip(seen: Neighbourhood) -> list[float]:
+def remove_then_clip(neighbours: Neighbourhood) -> list[float]:
     """Remove the b farthest neighbours and clip the others to ClippedGossip's τ (Yang & Ghaderi,
     "Byzantine-robust decentralized learning via remove-then-clip aggregation", AAAI 2024)."""
-    return _clipped(seen, _radius(seen), seen.near)
+    return _clipped(neighbours, _radius(neighbours), neighbours.near)
 
 
-def balance(seen: Neighbourhood) -> list[float]:
+def balance(neighbours: Neighbourhood) -> list[float]:
     """BALANCE: accept neighbours with ‖x_j − x_i‖ ≤ γ·exp(−κ·t/T)·‖x_i‖ and give them the total
     weight 1 − α, independent of W; without any, the own model is kept (Fang, Zhang, Hairi,
     Khanduri, Liu, Lu, Liu & Gong, "Byzantine-robust decentralized federated learning", CCS 2024). b
     is not used."""
-    chosen = seen.settings
-    bound = chosen.gamma * math.exp(-chosen.kappa * seen.progress) * seen.own_norm
-    accepted = [distance <= bound for distance in seen.distances]
+    chosen = neighbours.settings
+    bound = chosen.gamma * math.exp(-chosen.kappa * neighbours.progress) * neighbours.own_norm
+    accepted = [distance <= bound for distance in neighbours.distances]
     share = (1 - chosen.alpha) / max(1, sum(accepted))
     return [share if taken else 0.0 for taken in accepted]
 
 
-def _radius(seen: Neighbourhood) -> float:
+def _radius(neighbours: Neighbourhood) -> float:
     """τ of `clipped_gossip`; 0 with b neighbours or fewer."""
-    near = seen.near
+    near = neighbours.near
     if not near:
         return 0.0
-    delta = math.fsum(seen.weights) - math.fsum(seen.weights[j] for j in near)
-    spread = math.fsum(seen.weights[j] * seen.distances[j] ** 2 for j in near)
+    delta = math.fsum(neighbours.weights) - math.fsum(neighbours.weights[j] for j in near)
+    spread = math.fsum(neighbours.weights[j] * neighbours.distances[j] ** 2 for j in near)
     return math.sqrt(spread / delta) if delta > 0 else math.inf
 
 
-def _clipped(seen: Neighbourhood, radius: float, chosen: Sequence[int]) -> list[float]:
-    clipped = [0.0] * len(seen.weights)
+def _clipped(neighbours: Neighbourhood, radius: float, chosen: Sequence[int]) -> list[float]:
+    clipped = [0.0] * len(neighbours.weights)
     for j in chosen:
-        if math.isinf(seen.distances[j]):
+        if math.isinf(neighbours.distances[j]):
             continue
-        far = seen.distances[j] > radius
-        clipped[j] = seen.weights[j] * (radius / seen.distances[j] if far else 1.0)
+        far = neighbours.distances[j] > radius
+        clipped[j] = neighbours.weights[j] * (radius / neighbours.distances[j] if far else 1.0)
     return clipped

@@ -94,9 +94,15 @@ def average_of(
 
 
 def _from_outside(settings: Robust) -> Rule:
-    """A function of own [m], received [k, m], k ≥ 1, and the weights, float32 [k], that gives a new
-    message [m]. Or a class whose objects are such functions, or take all messages at once, [k + 1,
-    m] with the own one first, as ByzFL's do. Its object may have state."""
+    """Load a user's rule. It has one of three forms:
+    - a function of own [m], received [k, m] with k ≥ 1, and the weights, float32 [k], that returns
+      a new message [m];
+    - a class whose objects are such functions;
+    - a class whose objects take all messages at once, [k + 1, m] with the own one first, as in
+      ByzFL.
+
+    An object may have state.
+    """
     reference = settings.rule
     code = load(reference, kind="job")
     takes_all = False
@@ -137,8 +143,8 @@ def _by_distance(reweigh: Reweighing, settings: Robust, rounds: int) -> Rule:
     def rule(own: Tensor, received: Tensor, weights: Sequence[float], round: int) -> Mixture:
         distances = _distances(own, received)
         progress = min(1.0, round / rounds)
-        seen = Neighbourhood(distances, weights, exact_norm(own), progress, settings)
-        return mean(own, received, reweigh(seen), round)
+        neighbours = Neighbourhood(distances, weights, exact_norm(own), progress, settings)
+        return mean(own, received, reweigh(neighbours), round)
 
     return rule
 

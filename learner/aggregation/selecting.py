@@ -131,8 +131,8 @@ class SMEA(Aggregator):
                     "lower f, or use MDA or MultiKrum",
                 ),
             )
-        found = gram(vectors)
-        return mean_of(least_spread(found.products, found.squares, self.f), vectors)
+        matrix = gram(vectors)
+        return mean_of(least_spread(matrix.products, matrix.squares, self.f), vectors)
 
 
 def _krum_scores(vectors: Tensor, f: int) -> Tensor:
@@ -164,9 +164,8 @@ def coverable(far: list[int], alive: int, budget: int) -> bool:
     apart."""
     degrees = [(far[row] & alive).bit_count() for row in _members(alive)]
     most = max(degrees, default=0)
-    if (
-        most <= 1 or sum(degrees) > 2 * budget * most
-    ):  # removing a row resolves at most `most` pairs
+    # Removing a row resolves at most `most` pairs.
+    if most <= 1 or sum(degrees) > 2 * budget * most:
         return sum(degrees) <= 2 * budget
     row = next(row for row in _members(alive) if (far[row] & alive).bit_count() == most)
     if coverable(far, alive & ~(1 << row), budget - 1):

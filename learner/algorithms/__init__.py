@@ -62,6 +62,7 @@ def round_of(algorithm: Algorithm) -> Round:
 
 
 def _check(loaded: object, settings: job.Job) -> None:
+    """Check that a user's class is an `Algorithm` with the traits that the job states."""
     name = settings.algorithm.name
     if not (isinstance(loaded, type) and issubclass(loaded, Algorithm)):
         raise LearnerError(

@@ -52,16 +52,17 @@ class Algorithm(abc.ABC):
     scalars: tuple[str, ...] = ()
     # Whether `weigh` computes the mixing weights from the scalars.
     reweighs = False
-    # Whether `mix` takes over the mixed model, the first vector. Then async peers can exchange the
-    # difference of models that were sent earlier, which preserves their sum. Other messages are
-    # averaged as they were sent.
+    # Whether `mix` replaces the model by the mixed one, the first vector. Then async peers can
+    # exchange the difference of models that were sent earlier, which preserves their sum. Other
+    # messages are averaged as they were sent.
     takes_over = False
     # Whether `local` changes the models only by `trainer.run`, and `mix` gets and changes only the
     # part that was exchanged. Other algorithms get whole messages.
     only_averages = False
-    # With `training.round_s`, whoever runs the rounds gives one. Else a round has the job's steps.
+    # The caller sets this if the job has `training.round_s`. Else a round has a fixed number of
+    # steps.
     clock: RoundClock | None = None
-    _trains = True  # else `local` does not change the models
+    _trains = True  # False if `local` does not change the models
 
     def __init__(self, trainer: LocalTraining, settings: job.Job) -> None:
         self.trainer = trainer
@@ -69,28 +70,29 @@ class Algorithm(abc.ABC):
         self.memory: Memory = {}
         self.traits = settings.traits
         self._round = 1  # the round of the last message
-        self.__message: Tensor | None = None  # which gives the values that were not exchanged
+        self.__message: Tensor | None = None  # supplies the values that were not exchanged
 
     @abc.abstractmethod
     def local(self, round: int) -> Tensor:
         """Do the work of round `round` (from 1) before the exchange. Returns messages [n, m]."""
 
     def message(self, round: int, *, copy: bool = True) -> Tensor:
-        """What the round exchanges of `local`'s message, on the CPU; without `copy` this may be the
-        models themselves. Raises LearnerError (job) for a message of another shape or type."""
+        """Call `local`, and return the part of its message that this round exchanges, on the CPU.
+        Without `copy`, this may be the models themselves. Raises LearnerError (job) for a message
+        of a wrong shape or type."""
         message = self.local(round)
         part = self.part(round)
         self._round = round
-        who = f"{type(self).__name__}.local"
+        method_name = f"{type(self).__name__}.local"
         dtype = str(self.x.dtype)
-        check_tensor(message, (len(self.x), part.size), who, dtype)
+        check_tensor(message, (len(self.x), part.size), method_name, dtype)
         mixes_part = self.only_averages and part.values < part.size
-        self.__message = None if part.is_whole or mixes_part else self.__apart(message)
+        self.__message = None if part.is_whole or mixes_part else self.__unshared(message)
         taken = message.cpu() if part.is_whole else take_to_cpu(message, part.ranges)
-        return self.__apart(taken) if copy else taken
+        return self.__unshared(taken) if copy else taken
 
-    def __apart(self, message: Tensor) -> Tensor:
-        """A message that does not change with the models."""
+    def __unshared(self, message: Tensor) -> Tensor:
+        """Copy the message if it shares its memory with the models."""
         return message.clone() if message.data_ptr() == self.x.data_ptr() else message
 
     @abc.abstractmethod
@@ -98,7 +100,7 @@ class Algorithm(abc.ABC):
         """Update the models from W @ messages, float32 [n, m]."""
 
     def receive(self, mixed: Tensor) -> None:
-        """`mix` for the exchanged part of W @ messages, on the CPU."""
+        """Call `mix` with the exchanged part of W @ messages, which is on the CPU."""
         mixed = mixed.to(mixing_device(self))
         if self.__message is not None:
             mixed = self.part(self._round).put(self.__message.to(mixed.device), mixed)
@@ -116,8 +118,8 @@ class Algorithm(abc.ABC):
         self.meet_by(0.5, mine, theirs)
 
     def meet_by(self, share: float | Tensor, mine: Tensor, theirs: Tensor) -> None:
-        """`meet` with another share than a half, one for all peers or [n, 1]: where records are
-        weighted, it is the neighbour's share of the records of both."""
+        """Like `meet`, with the weight `share` in place of 1/2: a number, or [n, 1]. If peers are
+        weighted by their records, it is the neighbour's fraction of the records of both."""
         device = mixing_device(self)
         if isinstance(share, Tensor):
             share = share.to(device)
@@ -154,7 +156,7 @@ class Algorithm(abc.ABC):
         return messages[:, : self.dimension]
 
     def _take_steps(self) -> None:
-        """The optimizer steps of a round."""
+        """Take the optimizer steps of a round."""
         if self.clock is None:
             self.trainer.run(self.trainer.steps_left)
             return
@@ -175,7 +177,7 @@ class Algorithm(abc.ABC):
         return self.part(1).values
 
     def part(self, round: int) -> Part:
-        """What a round exchanges of a message."""
+        """Describe the part of a message that this round exchanges."""
         fields = [Field(name, Kind.ROUND) for name in self.exchanged]
         if self.takes_over and not self.settings.accelerates:
             fields[0] = Field(fields[0].name, Kind.STATE)
@@ -200,7 +202,8 @@ class Algorithm(abc.ABC):
         )
 
     def take_fragment(self, round: int) -> Tensor:
-        """The models as the result of `local`, float32 [n, d]; `message` takes the round's part.
+        """Return the models as the result of `local`, float32 [n, d]. `message` cuts out the
+        round's part later.
 
         A class from outside gets a copy, which it may keep or change. The built-in ones do neither,
         and save the memory of a model."""
@@ -211,7 +214,8 @@ class Algorithm(abc.ABC):
         return self.x if is_built_in(self) else self.x.clone()
 
     def put_fragment(self, mixed: Tensor) -> None:
-        """Take over the models that `mix` got: whole ones, or the part that was exchanged."""
+        """Replace the models by those that `mix` got: whole ones,
+        or the part that was exchanged."""
         is_part = mixed.shape[1] == self.fragments.values
         self.trainer.put(mixed, self.exchanged_ranges if is_part else None)
 
@@ -222,7 +226,7 @@ class Algorithm(abc.ABC):
 
     @property
     def shared_ranges(self) -> Ranges:
-        """The values of a model without the layers that stay at home."""
+        """The ranges of a model without its personal layers, which are never exchanged."""
         fragments = self.fragments
         return fragments.ranges(1) if fragments.personal else (slice(0, self.dimension),)
 
@@ -270,8 +274,8 @@ class Algorithm(abc.ABC):
         return {**self.trainer.state(copy=copy), **kept}
 
     def savepoint(self, *, mixes: bool) -> Callable[[], None]:
-        """A function that undoes the next `mix`, or else the next `local`. It holds a copy of no
-        more than these change."""
+        """Return a function that undoes the next `mix` if `mixes`, else the next `local`. It copies
+        only what that call can change."""
         memory = dict(self.memory)
         is_kept = self.trainer.fails_unchanged or not self._trains
         if not self.only_averages or not (mixes or is_kept):
@@ -301,5 +305,5 @@ def mixing_device(algorithm: Algorithm) -> torch.device:
 
 
 def is_built_in(algorithm: Algorithm) -> bool:
-    """A class from outside may keep or change the tensors that it gets, so it gets copies."""
+    """Return False for a user's class. That may keep or change tensors, so it gets copies."""
     return type(algorithm).__module__.startswith("learner.")

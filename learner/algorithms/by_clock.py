@@ -1,5 +1,7 @@
-"""The local steps of a round by the clock (`training.round_s`), and the scaling of their change
-(`learner.job.pace`). For one peer.
+"""Rounds of a fixed duration (`training.round_s`), for one peer.
+
+A fast peer takes more local steps in that time than a slow one. So each peer scales the change of
+its model, as if all had taken the same *effective* number of steps (`learner.job.pace`).
 
 Rules kept here:
 - a round has at least one step, and a further one if that is expected to end in time;
@@ -24,9 +26,12 @@ from learner.training.trainer import Trainer
 
 
 class RoundClock:
-    """Ends a round's steps and scales them. The caller sets `effective` before each round, 0 if no
-    pace is known: then nothing is scaled. Afterwards `counted` are the steps as which the round
-    counts, and `scale` is the whole factor that was needed for that."""
+    """Ends a round's steps when its time is over, and scales the change of the model.
+
+    The caller sets `effective` before each round. It is 0 if the peers' speeds are not known, and
+    then nothing is scaled. After the round, `counted` is the number of steps that the round counts
+    as, and `scale` is the total factor that was applied.
+    """
 
     def __init__(self, trainer: LocalTraining, job: Job, worked_s: Callable[[], float]) -> None:
         """`worked_s` gives the seconds of training since the round began or was resumed."""
@@ -35,7 +40,8 @@ class RoundClock:
         self._job = job
         self._worked_s = worked_s
         self._start: Tensor | None = None  # the model before the steps, until they are scaled
-        self._seconds, self._share = 0.0, 1.0  # of the round so far, and of its learning rate
+        self._seconds = 0.0  # the duration of the round so far
+        self._share = 1.0  # the factor of the round's learning rate
         self._recent: deque[int] = deque(maxlen=pace.RECENT)  # the steps of the last rounds
         self.effective = self.counted = 0
         self.scale = 1.0
@@ -67,8 +73,11 @@ class RoundClock:
                 return
 
     def normalise(self, momentum: Tensor | None = None) -> None:
-        """Scale the change by the steps. `momentum`, float32 [1, d]: that with which they began, if
-        it begins anew in each round. Its part of the change is the same at all sites."""
+        """Scale the round's change to the effective number of steps.
+
+        If the momentum is reset in each round, pass its first value as `momentum`, float32 [1, d].
+        Its part of the change is the same at all sites.
+        """
         trainer = self._trainer
         beta = self._job.restarted_momentum
         start = self._start
@@ -90,7 +99,7 @@ class RoundClock:
         trainer.put(scaled[:, :trained], (slice(0, trained),))
 
     def state(self) -> State:
-        """What a round in progress needs to go on. These tensors are never changed."""
+        """Return the state that a round in progress needs to resume. These tensors never change."""
         if self._start is None:
             return {}
         place = torch.tensor([self._seconds, self._share], dtype=torch.float64)

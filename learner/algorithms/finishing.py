@@ -1,4 +1,4 @@
-"""The call after the last round, for algorithms from outside.
+"""An optional hook for users' algorithms, which is called after the last round.
 
 Rules kept here, in a daemon and in the laboratory:
 - only a class that derives from `Finishes` gets the call. Older classes may have a method `finish`
@@ -32,8 +32,8 @@ class Finishes(abc.ABC):
 
 
 def finish(algorithm: Algorithm, round: int) -> bool:
-    """Give an algorithm its call after the last round, if it wants one. Returns whether it did.
-    After an error, the models and the memory are as before."""
+    """Call the algorithm's `finish` hook if it has one, and return whether it has. After an error,
+    the models and the memory are as before."""
     if not isinstance(algorithm, Finishes):
         return False
     with on_error(partial(algorithm.restore, algorithm.state())):

@@ -49,8 +49,9 @@ from learner.algorithms.scaffold_evidence import (
 )
 
 START = "start"
-# λ with changes. Most values of a tracker are not sent in a round, and their corrections would fade
-# meanwhile at the usual λ. It stays below 1, to forget a member that has left.
+# The decay λ of the correction when changes are compressed. Most values of a tracker are not sent
+# in a round, and with the usual λ their corrections would fade meanwhile. It stays below 1, to
+# forget a member that has left.
 KEPT_WITH_CHANGES = 0.98
 # What `scaffold` remembers of its own gradients. The rest of its memory is the same at all members.
 OWN = ("correction", "gain", "capped", "norm")
@@ -91,7 +92,7 @@ class JointRound(Round):
         return self.algorithm.memory[START][0, part]
 
     def apply_joint(self, mean: GroupMean, round: int) -> None:
-        """Take in the group's mean of a round."""
+        """Update the joint model and the own model from the group's mean of a round."""
         start = self._writable_start()
         with torch.inference_mode():
             for place, x in self._weight_pieces(mean):

@@ -71,7 +71,9 @@ class QGDSGDm(Algorithm):
         sent = self.x.to(device, copy=True)
         start = memory["momentum" if self.fragments.count == 1 else "local"]
         self.memory = {**memory, "local": start.clone()}  # a checkpoint has no tensor twice
-        lr_sum, in_local, in_x = 0.0, 1.0, 0.0  # the last two are the factors of `start`
+        lr_sum = 0.0
+        in_local = 1.0  # the factor of `start` in m̂
+        in_x = 0.0  # the factor of `start` in x
         for _ in range(steps):
             lr = self._step()
             lr_sum = lr_sum + lr
@@ -85,7 +87,7 @@ class QGDSGDm(Algorithm):
         }
 
     def _pop_ahead(self) -> Memory:
-        """Take what `steps_ahead` has left out of the memory."""
+        """Remove the entries that `steps_ahead` has written from the memory, and return them."""
         ahead = {key: kept for key, kept in self.memory.items() if key.startswith("ahead.")}
         self.memory = {key: kept for key, kept in self.memory.items() if key not in ahead}
         return ahead
@@ -109,7 +111,7 @@ class QGDSGDm(Algorithm):
         memory = self.memory
         ranges = self.exchanged_ranges
         self.put_fragment(mixed)
-        if self.fragments.personal:  # layers that stay at home have a momentum as well
+        if self.fragments.personal:  # personal layers have a momentum as well
             mixed = self.x.to(mixed.device)
             ranges = (slice(0, self.dimension),)
         number = (self._round - 1) % self.fragments.count

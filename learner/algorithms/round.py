@@ -1,11 +1,12 @@
-"""The two verbs of a round, for a peer in the network and for the laboratory.
+"""Runs one round of an algorithm, for a peer in the network and for the laboratory.
 
-`snapshot` takes the round's steps and returns the message. `apply` takes in what the exchange has
-brought. With `training.delay`, the first steps of the next round come between the two, and their
-change is added to the mixed model. Waiting for the exchange is a delay of zero steps.
+A round has two calls. `snapshot` takes the local steps and returns the message. `apply` updates the
+model with the result of the exchange. With `training.delay`, the first steps of the next round come
+between the two, and their change is added to the mixed model. Waiting for the exchange is a delay
+of zero steps.
 
-`Round` carries out the verbs with the methods of `Algorithm`, which users may have overridden and
-which need whole tensors. `learner.algorithms.scaffold.ScaffoldRound` works piece by piece instead.
+`Round` uses the methods of `Algorithm`, which users may have overridden and which need whole
+tensors. `learner.algorithms.scaffold.ScaffoldRound` works piece by piece instead.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ class Round:
         """Take the steps of a round, and return the messages [n, m], which are valid until `apply`.
         Without `copy` they may be the models themselves. The steps may be those of a `span` of
         rounds, of which `round` is the last."""
-        if copy or not is_built_in(self.algorithm):  # a class from outside may not know `copy`
+        if copy or not is_built_in(self.algorithm):  # a user's class may not know `copy`
             return self.algorithm.message(round)
         return self.algorithm.message(round, copy=False)
 
@@ -55,15 +56,17 @@ class Round:
             self._take_steps_ahead(steps)
 
     def apply(self, mixed: Vector) -> None:
-        """Take in W @ messages. If these are the model, they are computed over it."""
+        """Update the models from W @ messages. If a message is just the model, write the result
+        directly into the model's memory."""
         algorithm = self.algorithm
         if self._writes_over_model and not isinstance(mixed, Tensor):
             mixed = write(mixed, algorithm.x[0])
         algorithm.receive(self._whole(mixed))
 
     def apply_late(self, share: float | Tensor, sent: Vector, received: Vector) -> None:
-        """Take in an exchange with one neighbour that took several rounds (`Algorithm.meet_by`)."""
-        pair = self._whole(sent).clone(), self._whole(received).clone()  # a class may keep them
+        """Apply an exchange with one neighbour that took several rounds (`Algorithm.meet_by`)."""
+        # A user's class may keep them.
+        pair = self._whole(sent).clone(), self._whole(received).clone()
         if weighs_records(self.algorithm.settings) or is_built_in(self.algorithm):
             self.algorithm.meet_by(share, *pair)
         else:

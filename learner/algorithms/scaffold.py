@@ -69,10 +69,11 @@ ALONE = 2**-8
 SHARE_ERROR = 1e-4  # of a sum of mixing weights
 TINY = torch.finfo(torch.float32).tiny
 
-# The memory has these for the w exchanged weights, bfloat16 [n, w], with these first values.
-# Besides, `capped` is what the steps add to their gradients, [n, trained].
+# The state for each of the w exchanged weights, bfloat16 [n, w], with its initial value. The memory
+# also has `capped`, [n, trained], which the steps add to their gradients.
 HISTORY = {"correction": 0.0, "gain": RISE, "momentum": 0.0, "beta": 0.0}
-# It has these only from `snapshot` to `apply`. Checkpoints of 0.5.0 may have a `tracker`.
+# The memory has these entries only from `snapshot` to `apply`. Checkpoints of 0.5.0 may have a
+# `tracker`.
 OF_THE_MESSAGE = ("gradient", "has_tracker", "tracker")
 
 
@@ -114,7 +115,7 @@ class Scaffold(Algorithm):
 
     def restore(self, state: dict[str, Tensor]) -> None:
         super().restore(state)
-        # They will be changed in place, and may be views of a checkpoint's file.
+        # The tensors will be changed in place, and may be views of a checkpoint's file.
         self.memory = {name: tensor.clone() for name, tensor in self.memory.items()}
 
     def savepoint(self, *, mixes: bool) -> Callable[[], None]:
@@ -225,7 +226,8 @@ class ScaffoldRound(Round):
         )
 
     def _take_steps_ahead(self, steps: int) -> None:
-        """They keep the old correction, and count for the next round's gradient and change."""
+        """Take steps with the old correction.
+        They count for the next round's gradient and change."""
         sent = self._copy_weights()
         self._corrected.correct_by(self._correction())
         self.algorithm.trainer.run(steps)
@@ -332,15 +334,15 @@ class ScaffoldRound(Round):
             cap = gradient.abs().mul_(CAP)
             history["capped"][:, place.in_model] = next_correction.clamp_(-cap, cap).mul_(gain)
 
-    def apply_late(self, share: float | Tensor, sent_message: Vector, received: Vector) -> None:
+    def apply_late(self, share: float | Tensor, sent: Vector, received: Vector) -> None:
         """Only the models are exchanged. In the laboratory, the other peers' `share` is 0."""
         for place, x in edit_pieces(self.algorithm.trainer, self._ranges):
             part = place.in_message
             is_buffer = part.start >= self._weight_count
-            x.add_(share * (read(received, part) - (x if is_buffer else read(sent_message, part))))
+            x.add_(share * (read(received, part) - (x if is_buffer else read(sent, part))))
 
     def savepoint(self, sent: Vector) -> Callable[[], None]:
-        """There is no copy of the memory, so after a failed `apply` it begins anew."""
+        """Return an undo function. It resets the memory, of which there is no copy."""
 
         def undo() -> None:
             self.algorithm.memory = {}

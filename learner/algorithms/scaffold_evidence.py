@@ -1,7 +1,6 @@
-"""How much of its correction c and its momentum each weight gets in `scaffold`.
+"""Adapts the strength of `scaffold`'s gradient correction c and outer momentum, for each weight.
 
-Both are a round old, so both can harm. Each weight has its own share of them, which follows the
-evidence:
+Both are a round old, so both can harm. Each weight has its own factor for each of them:
 - the `gain` of c rises while the weight still drifts away from the partners'. It falls when c has
   pushed the weight beyond them, and begins anew when c changes its sign;
 - the momentum's factor `beta` rises while the mean gradient says that the loss still falls along

@@ -1,4 +1,4 @@
-"""An attack from outside, which is named as `package.module:name`."""
+"""Wraps a user's own attack, which a job names as `package.module:name`."""
 
 from __future__ import annotations
 
@@ -15,8 +15,11 @@ from learner.job.references import call, calling, check_tensor, load
 
 
 class OutsideAttack:
-    """A class with the method `forge` of `Attack`; or one whose objects are called with the honest
-    messages and return one for all victims, as ByzFL's; or a function of these."""
+    """A user's attack, in one of three forms:
+    - a class with the method `forge` of `Attack`;
+    - a class whose objects are called with the honest messages, and return one message for all
+      victims, as in ByzFL;
+    - a function that does the same."""
 
     varies: ClassVar[bool] = True  # nothing is known about it
 

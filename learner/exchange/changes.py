@@ -1,13 +1,14 @@
-"""How the largest changes of a message are written (`top_k`): their places, which are
-in order, and the differences there.
+"""Two encodings for the largest changes of a message (`top_k`). A change is a *place*, which is an
+index into the message, and the difference there. Places are sorted.
 
 With `topk`, a change takes 32 bits: the number of changes in each block of 65,536 values, and then
 for each change its place in the block (uint16) and the difference (bfloat16).
 
 With `sparse`, it takes about 6 bits if a tenth of the values is sent, and 10 with a hundredth. The
-places are written as by Elias and Fano: the lower bits of each one, and the others as the number of
-changes in each block, in unary. Of a difference remains its sign; the size is the mean of GROUP
-changes, which is sent as a bfloat16. What is lost is still missing in the copy, and is sent later.
+places have the Elias-Fano code: the lower bits of each one, and the higher bits as the number of
+changes in each block, in unary. Only the sign of a difference is sent. Its magnitude is the mean
+over GROUP changes, a bfloat16. The rounding error is still missing in the neighbours' copy, so it
+is sent later.
 """
 
 from __future__ import annotations
@@ -26,10 +27,11 @@ GROUP = 256  # changes that share their size in sparse
 class Form(Protocol):
     """A way to write `count` changes among `values` values."""
 
-    words: int  # the size
+    words: int  # the size of the encoding, in 32-bit words
 
     def write(self, places: Tensor, differences: Tensor) -> Tensor:
-        """Places in order, int64 [count], and float32 [count], as int32 [words]."""
+        """Encode sorted places, int64 [count], and differences, float32 [count],
+        as int32 [words]."""
         ...
 
     def read(self, words: Tensor) -> tuple[Tensor, Tensor] | None:
@@ -100,10 +102,10 @@ class Signs:
         sizes = data[:start].view(torch.bfloat16).float().repeat_interleave(GROUP)[: self._count]
         bits = np.unpackbits(data[start:].numpy(), count=sum(self._parts[1:]), bitorder="little")
         ends, low, is_negative = torch.split(torch.from_numpy(bits), self._parts[1:])
-        found = ends.nonzero()[:, 0]
-        if len(found) != self._count:
+        one_bits = ends.nonzero()[:, 0]
+        if len(one_bits) != self._count:
             return None
-        blocks = found - torch.arange(self._count)
+        blocks = one_bits - torch.arange(self._count)
         lower = low.view(self._count, -1).long() << torch.arange(self._low_bits)
         places = (blocks << self._low_bits) + lower.sum(1)
         return _checked(places, sizes * (1 - 2 * is_negative.float()), self._values)

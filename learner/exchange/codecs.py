@@ -1,4 +1,4 @@
-"""How the values of a field become bytes, piece by piece, and values again."""
+"""Encodes the values of a message as fp32, bf16 or int8, and decodes them, piece by piece."""
 
 from __future__ import annotations
 

@@ -1,14 +1,16 @@
-"""The public copies that a peer holds with `gossip.wire = "topk"` or `"sparse"`: its own and its
-neighbours'.
+"""Stores the *public copies* for `gossip.wire = "topk"` or `"sparse"`.
+
+A public copy is a peer's message as its neighbours know it. The peer sends only changes of that
+copy (`top_k`). Each peer holds its own copy, and those of its neighbours.
 
 Rules kept here:
 - all holders of a copy add the same changes in the same order, so their copies are equal in every
   bit. Therefore the mean of all models stays the same;
-- the daemon says what arrived: a whole copy, or the changes of the last rounds. Changes that were
-  added before, in a round that is repeated, are not added again;
-- with `sparse`, copies begin as the initial model, which every peer has. So nobody sends a whole
-  copy before a model was replaced;
-- what no honest peer sends becomes a message with NaN, which is left out like any other.
+- the daemon says what arrived: a whole copy, or the changes of the last rounds. If a round is
+  repeated, its changes are not added again;
+- with `sparse`, all copies begin as the initial model, which every peer has. So a whole copy is
+  sent only after a model was replaced;
+- an invalid message is replaced by NaN, so the mixing leaves it out.
 """
 
 from __future__ import annotations
@@ -53,11 +55,11 @@ class Copies:
 
     @property
     def start_digest(self) -> str:
-        """The name of the copies' beginning, '' without one."""
+        """A hash of the model at which the copies begin, or '' if there is none."""
         return "" if self._start is None else _digest(self._start)
 
     def on_model_replaced(self) -> None:
-        """The next message is a first one."""
+        """Drop the own copy, so that the next message is sent whole."""
         self._own = None
 
     def send(self, message: Tensor, round: int) -> tuple[memoryview, Tensor]:
@@ -77,7 +79,7 @@ class Copies:
         return self._sent_round, self._top_k.encode(self._own, self._sent)
 
     def receive(self, command: Mix, payload: Received) -> list[Tensor]:
-        """The senders' messages, float32 [m] each, after what arrived from them."""
+        """Update the senders' copies from the payload, and return them, float32 [m] each."""
         if len(command.sizes) != len(command.senders):
             raise LearnerError("job", f"{command.sizes} are not the sizes of {command.senders}")
         parts = split(payload, command.sizes)
@@ -101,16 +103,18 @@ class Copies:
         for row in mean.rejected:
             del self._theirs[senders[row]]
         weights = zip(senders, mean.weights, strict=True)
-        theirs = [(weight, self._theirs[peer][1]) for peer, weight in weights if weight]
+        neighbours = [(weight, self._theirs[peer][1]) for peer, weight in weights if weight]
         values = dense(mean.vector, self._values)
-        return replace(mean, vector=self._top_k.mix(values, self._own, theirs))
+        return replace(mean, vector=self._top_k.mix(values, self._own, neighbours))
 
     def meet(self, command: Meet, payload: Received) -> Tensor:
-        """The values of two whole copies, float32 [2, m]: this peer's, and a neighbour's, which is
-        kept."""
-        mine, theirs = map(_words, split(payload, [self._top_k.copy_bytes] * 2))
-        values = torch.stack([mine[: self._values], theirs[: self._values]]).view(torch.float32)
-        if not self._hold(command.peer, command.round, theirs):
+        """Decode two whole copies, float32 [2, m]: this peer's and a neighbour's.
+        Keep the latter."""
+        own_words, neighbour_words = map(_words, split(payload, [self._top_k.copy_bytes] * 2))
+        values = torch.stack([own_words[: self._values], neighbour_words[: self._values]]).view(
+            torch.float32
+        )
+        if not self._hold(command.peer, command.round, neighbour_words):
             values[1] = math.nan
         return values
 
@@ -128,9 +132,12 @@ class Copies:
             self._theirs[peer] = 0, Copy(self._start.clone(), NO_PLACES)
         if peer not in self._theirs:
             return False
-        held, copy = self._theirs[peer]
-        added = held - (round - len(changes))
-        if added < 0 or not all(self._top_k.add(one, copy) for one in changes[added:]):
+        copy_round, copy = self._theirs[peer]
+        start_round = round - len(changes)
+        already_applied = copy_round - start_round
+        if already_applied < 0:
+            return False
+        if not all(self._top_k.add(change, copy) for change in changes[already_applied:]):
             return False
         self._theirs[peer] = round, copy
         return True

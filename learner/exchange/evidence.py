@@ -1,4 +1,7 @@
-"""When gains that are measured again and again, on the same records, are more than chance.
+"""Statistical tests of whether a neighbour's model helps or harms, for `influence`.
+
+A *gain* is how much better a held-out record is predicted with the neighbour's model than without.
+It is measured in many rounds, always on the same records.
 
 Theory of operation. Gains [rounds, records] have two sources of chance: which records are held out,
 which no further round averages out, and what happened in each round. Each has a standard error, by
@@ -19,7 +22,7 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor
 
-# Half of what is promised to the owner: means of few skewed gains are not quite normal.
+# Half of the rate that is promised to the owner: means of few skewed gains are not quite normal.
 ERROR_RATE = 0.01
 
 
@@ -32,8 +35,8 @@ class Mean:
 
     @classmethod
     def of(cls, gains: Tensor, groups: Tensor | None) -> Mean:
-        """The mean of gains [rounds, n]. `groups` int64 [n] has the group of each record; None if
-        the gains are of no single records, and the mean is only about the records at hand."""
+        """Compute the mean of gains [rounds, n]. `groups`, int64 [n], has the group of each record.
+        With None, the gains are not by record, and the mean holds only for the records at hand."""
         rounds = torch.arange(len(gains))
         errors = [_error(gains.mean(1), rounds)]
         if groups is not None:
@@ -41,7 +44,8 @@ class Mean:
         return cls(float(gains.mean()), tuple(errors))
 
     def bound(self, tail: float) -> float:
-        """How far the mean lies above the truth (or below), except with the probability `tail`."""
+        """Return the one-sided confidence margin,
+        which chance exceeds with the probability `tail`."""
         if not all(freedom for _, freedom in self.errors):
             return math.inf
         return math.hypot(*(error * student(tail, freedom) for error, freedom in self.errors))
@@ -78,8 +82,8 @@ def _within(angle: float, freedom: int) -> float:
 
 
 def _error(values: Tensor, groups: Tensor) -> tuple[float, int]:
-    """The standard error of the mean of values [n] in independent groups, and its degrees of
-    freedom. Leaves out one group at a time, which also holds if one group is much larger."""
+    """Return the standard error of the mean of values [n] in independent groups, and its degrees of
+    freedom. This is the jackknife over groups, which also holds if one group is much larger."""
     _, place, sizes = torch.unique(groups, return_inverse=True, return_counts=True)
     if (count := len(sizes)) < 2:
         return math.inf, 0

@@ -1,4 +1,4 @@
-"""What a neighbour's model does to this peer's model on its own held-out samples.
+"""Measures whether a neighbour's model helps or harms this peer, on its held-out samples.
 
 After a mixing, the mixed model is compared with the same mixture without the neighbour's message:
 x + w / (1 − w) · (x − m), where w is the weight of the message m.
@@ -44,10 +44,11 @@ KEPT_ROUNDS = 20  # of each neighbour
 MIN_ROUNDS = 3  # before a gain is shown
 TEST_EVERY = 5  # comparisons of a neighbour; each test uses up some of the run's error rate
 MIN_SAMPLES = 4  # of a class
-# That of the shown 95 % interval. It is enough for help, also in a class: an error blames no peer.
+# The tail of the 95 % interval that is shown. It also suffices for the verdict "helps", even in one
+# class, because a mistake there blames no peer.
 TAIL = 0.025
-# A script that gives only its mean loss does not show how much of a difference is the chance of its
-# held-out records. A relative difference below this one is put down to it.
+# If a script gives only its mean loss, the sampling error of its held-out records is unknown. A
+# relative difference below this one then counts as chance.
 MIN_OF_MEAN_LOSS = 0.05
 
 
@@ -67,7 +68,7 @@ class Losses:
         return all(a is b if a is None or b is None else a.equal(b) for a, b in pairs)
 
     def mean(self) -> Losses:
-        """Without the single records."""
+        """Return only the mean loss, without the records."""
         return Losses(self.values.mean()[None])
 
 
@@ -87,12 +88,13 @@ class Verdicts:
         self._tests = 0
 
     def add(self, peer: str, without: Losses, with_it: Losses) -> Judged:
-        """Take a comparison of the model without and with a neighbour's share."""
+        """Add a comparison of the model without and with a neighbour's share, and judge the
+        neighbour."""
         known = self._neighbours[peer]
         known.pairs.append((without, with_it))
         known.comparisons += 1
         pairs = list(known.pairs)
-        if not all(with_it.pairs_with(one) for pair in pairs for one in pair):
+        if not all(with_it.pairs_with(earlier) for pair in pairs for earlier in pair):
             pairs = [(a.mean(), b.mean()) for a, b in pairs]  # a script that shuffles its records
         records = pairs[-1][1]
         before, after = (torch.stack([pair[side].values for pair in pairs]) for side in (0, 1))
@@ -123,7 +125,8 @@ class Influence:
         self._next: tuple[str, Tensor, float] | None = None
 
     def keep(self, peer: str, share: Share | None) -> None:
-        """A neighbour's share in the mixture that has just become the model."""
+        """Remember a neighbour's share in the mixture that has just become the model,
+        for `judge`."""
         algorithm = self._algorithm
         is_known = self._job.trains_script or len(self._rows) > 0
         is_one = len(algorithm.exchanged) == 1 or algorithm.part(1).is_whole
@@ -131,22 +134,25 @@ class Influence:
         is_mixed = share is not None and 0 < share.weight < 1
         self._next = None
         if share and is_mixed and has_model and is_known:
-            theirs = stacked([share.message], algorithm.fragments.values)
-            self._next = peer, theirs, share.weight
+            neighbour_model = stacked([share.message], algorithm.fragments.values)
+            self._next = peer, neighbour_model, share.weight
 
     def judge(self) -> Judged:
         """Compare the model with and without the share that was kept."""
         kept = self._next
         self._next = None
         began = time.perf_counter()
-        if kept is None or (pair := self._losses(*kept[1:])) is None:
+        if kept is None:
             return Judged()
-        found = self._verdicts.add(kept[0], *pair)
-        return replace(found, seconds=time.perf_counter() - began)
+        peer, model, weight = kept
+        if (pair := self._losses(model, weight)) is None:
+            return Judged()
+        judged = self._verdicts.add(peer, *pair)
+        return replace(judged, seconds=time.perf_counter() - began)
 
     def _losses(self, model: Tensor, weight: float) -> tuple[Losses, Losses] | None:
-        """The losses without and with the share of a neighbour's `model`, float32 [1, …]. That is
-        used up: it holds this peer's model meanwhile."""
+        """Compute the losses without and with the share of a neighbour's `model`, float32 [1, …].
+        That tensor is overwritten: it holds this peer's model meanwhile."""
         trainer = self._algorithm.trainer
         ranges = self._algorithm.exchanged_ranges
         if (with_it := self._evaluate()) is None:
@@ -171,32 +177,34 @@ class Influence:
         x = select(data.x_test, rows)
         y = data.y_test[rows]
         portion = portion_size(x, SAMPLES)
-        found = losses(trainer.module(), x, y, objective=self._objective, portion=portion)
+        record_losses = losses(trainer.module(), x, y, objective=self._objective, portion=portion)
         groups = rows if data.test_groups is None else data.test_groups[rows]
-        return _of_records(found, self._objective.task, y, groups)
+        return _of_records(record_losses, self._objective.task, y, groups)
 
     def _of_script(self, seen: Evaluation) -> Losses | None:
-        """By records if it gives its outputs, else its mean loss."""
+        """Return a script's loss for each record if it gives its outputs, else its mean loss."""
         if seen.predictions is None:
             return None if seen.loss is None else Losses(torch.tensor([seen.loss]).double())
         rows = self._compared(len(seen.predictions))
         task = self._objective.task
-        found = seen.predictions.only(rows)
-        groups = rows if found.groups is None else found.groups
-        return _of_records(task.losses(found.outputs, found.y), task, found.y, groups)
+        predictions = seen.predictions.only(rows)
+        groups = rows if predictions.groups is None else predictions.groups
+        return _of_records(
+            task.losses(predictions.outputs, predictions.y), task, predictions.y, groups
+        )
 
     def _compared(self, count: int) -> Tensor:
-        """Which of so many held-out records are compared, always the same."""
+        """Choose which of `count` held-out records are compared. The choice is always the same."""
         chosen = torch.randperm(count, generator=torch.Generator().manual_seed(self._job.seed))
         return chosen[:SAMPLES].sort().values
 
 
 def _of_records(values: Tensor, task: Task, y: Tensor, groups: Tensor) -> Losses | None:
-    """Of a time to an event only the events have a loss, and so only they count as evidence. None
-    if there are none."""
+    """Build `Losses`, or None if no record counts. In survival analysis, only records with an event
+    have a loss, so only they count."""
     counted = task.strata(y) > 0 if task.has_events else slice(None)
-    found = Losses(values[counted].double(), task, y[counted], groups[counted])
-    return found if len(found.values) else None
+    counted_losses = Losses(values[counted].double(), task, y[counted], groups[counted])
+    return counted_losses if len(counted_losses.values) else None
 
 
 def _gains(without: Tensor, with_it: Tensor, task: Task | None) -> Tensor:
@@ -217,7 +225,7 @@ def _verdict(gains: Tensor, mean: Mean, records: Losses, tail: float) -> str:
 
 
 def _improved(gains: Tensor, records: Losses) -> Iterator[bool]:
-    """For each class whether the neighbour's model is good for it."""
+    """Yield for each class whether the neighbour's model improves it."""
     task = records.task
     y = records.y
     groups = records.groups

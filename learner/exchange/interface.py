@@ -1,9 +1,10 @@
-"""What a session needs of an exchange: `peer.GossipExchange` mixes the neighbours' messages, and
-`learner.sums.exchange.SumExchange` gets only their masked sum.
+"""The interface by which a learner exchanges models. It has two implementations:
+`peer.GossipExchange` mixes the neighbours' messages, and `learner.sums.exchange.SumExchange` gets
+only their masked sum.
 
-A round is `forget`, `begin_round`, `snapshot`, `hand_over`, the exchange's own commands, `apply`.
-The exchange also decides which model the other commands see (`serving`), and what of the training
-is stored (`state`). So no command has to know what may leave this peer.
+A round calls `forget`, `begin_round`, `snapshot`, `hand_over`, the exchange's own commands, and
+`apply`. The exchange also decides which model the other commands see (`serving`), and which
+training state is stored (`state`). So no command has to know what may leave this peer.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class Exchange(Protocol):
     """The exchanges of one peer. Its methods raise LearnerError."""
 
     copies: Copies | None
-    """What neighbours hold of this peer's messages and it of theirs, if changes are sent."""
+    """The public copies of this peer's and its neighbours' messages, if only changes are sent."""
 
     @property
     def message_bytes(self) -> int:
@@ -57,16 +58,17 @@ class Exchange(Protocol):
     # A round.
 
     def forget(self) -> None:
-        """The round is complete, or begins anew."""
+        """Drop the round's message, because the round is complete or begins anew."""
 
     def begin_round(self) -> Callable[[], None]:
-        """The local work begins. Returns what to call if it fails."""
+        """Prepare for the local steps. Return a function to call if they fail."""
 
     def snapshot(self, round: int) -> Vector:
         """Do the algorithm's local work. Its message, float32 [1, m], may be the model itself."""
 
     def hand_over(self, message: Vector, command: RunLocal, steps: int) -> memoryview:
-        """Take the message, which so many `steps` have made. Returns the payload of LocalDone."""
+        """Prepare the message of `steps` local steps for sending.
+        Return the payload of LocalDone."""
 
     def answer(self, command: SumCommand, payload: Received, done_rounds: int) -> Answer:
         """Carry out a command that only this kind of exchange has."""
@@ -75,15 +77,15 @@ class Exchange(Protocol):
         """Give the algorithm the round's result."""
 
     def apply_late(self, command: Meet, payload: Received) -> bool:
-        """Take in an exchange over several rounds. Returns False if a message is not finite."""
+        """Apply an exchange that took several rounds. Return False if a message is not finite."""
 
     # The model outside the rounds.
 
     def serving(self, command: Message) -> AbstractContextManager[None]:
-        """Every command runs in this block, with the model that it may see in the trainer."""
+        """Return a context in which the trainer has the model that this command may see."""
 
     def on_model_replaced(self) -> None:
-        """Earlier messages do not belong to the new model."""
+        """Drop earlier messages, which do not belong to the new model."""
 
     def state(self) -> State:
         """The tensors of a checkpoint, without a copy."""

@@ -1,14 +1,17 @@
-"""The mean of a group's messages, which is its one joint model (`learner.algorithms.joint`).
+"""Averages the messages of a group whose members keep one *joint* model
+(`learner.algorithms.joint`).
 
-A message has *changes* of the base if all members have the same one, which they see by its digest.
-Otherwise all send their whole messages once, and so get a new joint model. That is the only repair,
-after a join, a restart, a split, or a message that has reached only some members.
+The *base* is the point that all members compute from the joint model. If all have the same base,
+which they check by its digest, a message has only compressed *changes* of it. Otherwise all send
+their whole messages once, and so get a new joint model. That is the only repair after a join, a
+restart, a network split, or a message that has reached only some members.
 
 Rules kept here:
 - all members add the same messages in the same order, and so get the same bits;
 - a weight that no member has changed stays as it is, and one that is zero at all becomes zero;
-- after the run's *last* changes, each member has the joint model itself, within the smallest and
-  largest value that any member has in each tensor. So the bounds hold that scripts clamp to.
+- after the run's last changes, each member has the joint model itself. Each tensor is clamped to
+  the smallest and largest value that any member has in it, so the bounds that scripts clamp to
+  still hold.
 """
 
 from __future__ import annotations
@@ -48,14 +51,14 @@ class JointModel:
         self._digest: tuple[Tensor | None, str] = None, ""  # with the `start` that it is of
 
     def keep_start(self) -> None:
-        """Before a round's steps: take the model for the joint one, if there is none."""
+        """Before a round's steps: if there is no joint model, make the own model the joint one."""
         algorithm = self._algorithm
         if START not in algorithm.memory:
             start = take_to_cpu(algorithm.x, algorithm.exchanged_ranges)[:, : self._count]
             algorithm.memory = algorithm.memory | {START: start}
 
     def drop_start(self) -> None:
-        """The model has changed in another way, so there is no joint one."""
+        """Drop the joint model, because the model has changed outside the joint rounds."""
         memory = self._algorithm.memory
         self._algorithm.memory = {name: memory[name] for name in memory if name != START}
         self._digest = None, ""
@@ -67,7 +70,8 @@ class JointModel:
 
     @property
     def digest(self) -> str:
-        """The name of the base; '' without one. It is no protection against a malicious member."""
+        """A checksum of the base, or '' without one. It is no protection against a Byzantine
+        member."""
         if (start := self._algorithm.memory.get(START)) is None:
             return ""
         if start is not self._digest[0]:
@@ -78,7 +82,7 @@ class JointModel:
         return self._digest[1]
 
     def encode(self, message: Vector, bits: float, *, is_last: bool = False) -> bytes:
-        """Encode the changes of one peer's message, with about so many bits a weight in all."""
+        """Encode the changes of one peer's message, with about `bits` bits for each weight."""
         return self.code.encode(message, self.round.base, bits, is_last=is_last)
 
     def apply(
@@ -91,8 +95,9 @@ class JointModel:
         are_changes: bool,
         judged: int | None = None,
     ) -> Completed:
-        """Take in the mean of all members' messages, which each gives in the same order. `own` and
-        `judged` are indices. The result's `weights` and `rejected` are of all these messages."""
+        """Apply the mean of all members' messages. Every member passes them in the same order.
+        `own` and `judged` are indices into them, and the result's `weights` and `rejected` cover
+        all of them."""
         messages = [self.code.read(payload, are_changes=are_changes) for payload in payloads]
         mean = _JointMean(messages, weights, own=own, code=self.code.sparse)
         models = [self._model_of(message) for message in messages if message is not None]
@@ -111,8 +116,8 @@ class JointModel:
         return message.weights
 
     def _beside_own_model(self, message: Message, mean: _JointMean) -> Vector:
-        """Return a model that is as far from this peer's new one as the message from the mean. So
-        what this peer has not sent yet is not held against the sender."""
+        """Return the sender's model for `influence`: this peer's new model plus (message − mean).
+        So changes that this peer has not sent yet do not count against the sender."""
         if not mean.is_of_changes:
             return message.weights
         algorithm = self._algorithm

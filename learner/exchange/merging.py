@@ -1,4 +1,7 @@
-"""The learner's part in the merge at the end of a job (`learner.job.merging`).
+"""The learner's part in the *merge*, which makes the peers' models equal after the last round
+(`learner.job.merging`).
+
+A *sketch* is four random projections of a model, by which peers estimate their distance cheaply.
 
 Rules kept here:
 - only the models are averaged: momentum, trackers and masses stay as they are, so every algorithm
@@ -28,8 +31,8 @@ from learner.protocol.messages import Merge, Merged, MergeOffered, Mix, OfferMer
 from learner.protocol.shared_memory import Pool
 from learner.training.local_training import LocalTraining
 
-# The angles between two successive values of a sketch's waves. None is a fraction of a turn, so no
-# wave repeats.
+# A sketch projects the model on cosine waves. These are their frequencies, in radians for each
+# value. They are irrational multiples of 2π, so no wave repeats.
 TURNS = tuple(2 * math.pi * math.modf(math.sqrt(prime))[0] for prime in (2, 3, 5, 7))
 PIECE_VALUES = 1 << 16
 WAVE_VALUES = 1 << 13  # eight waves of this length stay in the processor's cache
@@ -72,7 +75,7 @@ class Merging:
         return self._algorithm.shared_ranges
 
     def shared_sha256(self) -> str:
-        """Hash these values. A GPU's model is copied in pieces."""
+        """Hash the values that a merge makes equal. A GPU's model is copied in pieces."""
         digest = hashlib.sha256()
         for part in self.shared_ranges:
             for piece in torch.split(self._algorithm.x[0, part].detach(), PIECE_VALUES):
@@ -80,7 +83,7 @@ class Merging:
         return digest.hexdigest()
 
     def offer(self, command: OfferMerge) -> tuple[MergeOffered, memoryview]:
-        """What the model is compared by, and the message for the others."""
+        """Return the model's sketch and digest, and the message for the other peers."""
         message = dense(self._exchange.snapshot(command.step), self._algorithm.message_values)
         payload = self._exchange.send(message, command.step, command.lie_to)
         digest = ""
@@ -110,8 +113,8 @@ class Merging:
 
 
 def sketch(model: Tensor) -> tuple[float, ...]:
-    """Four numbers for a model [d]. Those of two models differ about as much as the models,
-    relative to their length: each is the sum of the values times a wave."""
+    """Project a model [d] on four cosine waves, and divide by its norm. The sketches of two models
+    differ about as much as the models do, relative to their norm."""
     length = exact_norm(model)
     if not length:
         return (0.0,) * len(TURNS)

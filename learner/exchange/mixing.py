@@ -1,8 +1,9 @@
-"""How a peer moves towards its neighbours: own + Σ_j w_j (theirs_j − mine_j), with both messages as
-they were sent. The neighbour adds the opposite, so the mean of all models stays the same.
+"""Mixes a peer's message with its neighbours': own + Σ_j w_j (theirs_j − mine_j), where `mine` and
+`theirs` are as they were sent. Each neighbour adds the opposite, so the mean of all models stays
+the same.
 
 Rules kept here:
-- what a message has lost on its way, by rounding, stays with its sender;
+- the rounding error of an encoded message stays in its sender's model;
 - a robust rule or the algorithm may choose other weights;
 - messages with NaN or infinity are left out. Their weight is added to this peer's own weight; with
   push-sum it is lost;
@@ -55,8 +56,8 @@ class Difference:
 
 
 def as_if_current(theirs: Vector, *, mine: Vector, own: Vector, not_additive: Ranges) -> Vector:
-    """Move a message that was exchanged for the earlier message `mine`, as if it had been exchanged
-    for `own`."""
+    """Shift a neighbour's message by the progress of this peer's model, from the earlier message
+    `mine` to the current one, `own`."""
     return WeightedSum([(1.0, Difference(own, mine, not_additive)), (1.0, theirs)])
 
 
@@ -105,8 +106,10 @@ class Mixer:
                 scalars = torch.stack([message[last] for message in (own, *received)])
                 row = torch.tensor([[own_weight, *weights]], dtype=torch.float64)
                 own_weight, *weights = algorithm.weigh(row, scalars)[0].tolist()
-            mine = [(own_weight, own)] if seen is None else [(1.0, own), (own_weight - 1, seen)]
-            mixed = WeightedSum([*mine, *zip(weights, received, strict=True)])
+            own_terms = (
+                [(own_weight, own)] if seen is None else [(1.0, own), (own_weight - 1, seen)]
+            )
+            mixed = WeightedSum([*own_terms, *zip(weights, received, strict=True)])
         used = iter(weights)
         return Mixture(mixed, tuple(next(used) if is_kept else 0.0 for is_kept in finite), rejected)
 

@@ -2,7 +2,7 @@
 
 Theory of operation. A peer and all its neighbours keep a *copy* of its weights. Its message has
 compressed changes of that copy, or is whole and replaces it. Then the peer adds the mean of the
-copies to its model, less its own copy (CHOCO-SGD, Koloskova et al., 2019). So what compression has
+copies to its model, minus its own copy (CHOCO-SGD, Koloskova et al., 2019). So what compression has
 left out is sent later, and the mean of all models stays. The rest of the round is that of a joint
 model (`learner.algorithms.joint`), with the mean of the copies in its place.
 
@@ -33,8 +33,8 @@ from learner.protocol.rounds import OWN_COPY
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """A `sender`'s message, and its `weight`. It has changes of the copy named `base`, or is whole
-    for ''."""
+    """A `sender`'s message and its mixing `weight`. The payload has changes of the copy named
+    `base`, or the whole message if `base` is ''."""
 
     sender: str
     payload: Buffer
@@ -79,8 +79,8 @@ class NeighbourCopies:
     def apply(
         self, sent: Sequence[Sent], *, round: int, joint_base: str, judged: int | None = None
     ) -> Completed:
-        """Take in a round's messages, of which the first is this peer's. `judged` is an index.
-        Changes of a copy that is not here get no weight."""
+        """Apply a round's messages, of which the first is this peer's. `judged` is an index into
+        them. Changes of a copy that this peer does not have get no weight."""
         messages: list[Message | None] = []
         weights: list[float] = []
         models: list[Tensor | None] = []

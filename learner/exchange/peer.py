@@ -1,4 +1,4 @@
-"""What a peer sends in a round, and how it mixes the messages that arrive.
+"""Encodes a peer's message in each round of gossip, and mixes it with the neighbours' messages.
 
 A round copies its message once: it is encoded into the memory that the daemon sends it from. The
 neighbours' messages are read where the daemon has received them, and mixed as `apply` reads them.
@@ -47,8 +47,8 @@ logger = logging.getLogger("learner")
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """A round's message, float32 [m], and the same as its receivers see it: None if they see the
-    values themselves."""
+    """A round's `message`, float32 [m]. `seen` is the message as its receivers decode it, or None
+    if the encoding is exact."""
 
     round: int
     message: Vector
@@ -57,7 +57,8 @@ class Sent:
 
     @property
     def lasting(self) -> Vector:
-        """The message in a form that `apply` leaves as it is. A computed one reads the model."""
+        """The message in a form that `apply` does not change. A lazily computed one reads the
+        model, and so would change."""
         return self.message if self.seen is None or isinstance(self.message, Tensor) else self.seen
 
 
@@ -114,11 +115,11 @@ class GossipExchange:
         return self._wire.size_bytes if self.copies is None else self.copies.changes_bytes
 
     def forget(self) -> None:
-        """The round is complete, or begins anew."""
+        """Drop the round's message, because the round is complete or begins anew."""
         self._sent = None
 
     def on_model_replaced(self) -> None:
-        """Earlier messages do not belong to the new model."""
+        """Drop earlier messages, which do not belong to the new model."""
         self._sent = None
         if self.copies is not None:
             self.copies.on_model_replaced()
@@ -128,7 +129,7 @@ class GossipExchange:
         return nullcontext()
 
     def state(self) -> State:
-        """All of the training, so that a resumed run has the same bits."""
+        """Return the whole training state, so that a resumed run has the same bits."""
         return self._algorithm.state(copy=False)
 
     def restore(self, state: State) -> None:
@@ -136,7 +137,7 @@ class GossipExchange:
         self._algorithm.restore(state)
 
     def may_start_from(self, state: State) -> bool:
-        """From any model."""
+        """Return True: gossip may continue from any model."""
         return True
 
     def begin_round(self) -> Callable[[], None]:
@@ -156,11 +157,11 @@ class GossipExchange:
         return NO_PAYLOAD
 
     def answer(self, command: SumCommand, payload: Received, done_rounds: int) -> Answer:
-        """Raises LearnerError (job): it has no commands of its own."""
+        """Raise LearnerError (job): gossip has no commands of its own."""
         raise LearnerError("job", f"{type(command).__name__} needs privacy.secure_aggregation")
 
     def send(self, message: Vector, round: int, lie_to: tuple[str, ...]) -> memoryview:
-        """The payload of a round's message, float32 [1, m], and of the forged ones for `lie_to`."""
+        """Encode a round's message, float32 [1, m], followed by the forged ones for `lie_to`."""
         own = first_row(message)
         if self.copies is not None:
             payload, copy = self.copies.send(dense(message, self._size), round)
@@ -199,22 +200,22 @@ class GossipExchange:
 
     def apply_late(self, command: Meet, payload: Received) -> bool:
         """See `Exchange`."""
-        mine: Vector
-        theirs: Vector
+        own_message: Vector
+        neighbour_message: Vector
         if self.copies is None:
-            mine, theirs = self._wire.messages(payload, 2)
+            own_message, neighbour_message = self._wire.messages(payload, 2)
         else:
-            mine, theirs = self.copies.meet(command, payload)
-        if not (is_finite(mine, self._size) and is_finite(theirs, self._size)):
+            own_message, neighbour_message = self.copies.meet(command, payload)
+        if not (is_finite(own_message, self._size) and is_finite(neighbour_message, self._size)):
             return False
         with on_error(self._algorithm.savepoint(mixes=True)):
-            self._round.apply_late(command.share, mine, theirs)
+            self._round.apply_late(command.share, own_message, neighbour_message)
             self._algorithm.trainer.check()
         return True
 
     def _mix(self, sent: Sent, command: Mix, payload: Received) -> Outcome:
         """Check the messages, and choose their weights. This does not change the model."""
-        averaged = len(command.weights) - self._compared(command)
+        averaged = len(command.weights) - self._idle_sender_count(command)
         row_weights = command.weights[:averaged]
         check_weights(command.own_weight, row_weights, push=self._algorithm.traits.pushes)
         own = sent.message
@@ -226,8 +227,8 @@ class GossipExchange:
         if self.copies is None:
             mixture = mix(own, received[:averaged], seen=seen)
             idle = zip(command.weights[averaged:], received[averaged:], earlier, strict=True)
-            for weight, theirs, mine in idle:
-                difference = Difference(theirs, mine, self._not_additive)
+            for weight, idle_message, own_earlier in idle:
+                difference = Difference(idle_message, own_earlier, self._not_additive)
                 mixture = with_sender(mixture, difference, weight, self._size)
         else:
             assert seen is not None
@@ -253,14 +254,15 @@ class GossipExchange:
             and (row := command.senders.index(command.judged)) in rows
         ):
             judged = Share(received[row], weights[row])
-        if self._job.robust.active:  # a model that the rule has left out may be made up
+        if self._job.robust.active:  # a model that the rule has left out may be forged
             rows = [row for row in rows if weights[row] > 0]
         compared = [own if seen is None else seen, *(received[row] for row in rows)]
         return Outcome(mixture, self._distance(compared), judged)
 
-    def _compared(self, command: Mix) -> int:
-        """Count the last senders of a sync round whose messages are compared with earlier ones of
-        this peer. These follow the senders' in the payload and in `sizes`."""
+    def _idle_sender_count(self, command: Mix) -> int:
+        """Count the idle senders of a sync round. They come last, and their messages are compared
+        with earlier ones of this peer. Those follow the senders' messages in the payload and in
+        `sizes`."""
         return 0 if self.is_async else len(command.sizes[len(command.weights) :])
 
     def _decode(
@@ -271,14 +273,14 @@ class GossipExchange:
         if self.copies is not None:
             return self.copies.receive(command, payload), (), ()
         count = len(command.weights)
-        end = 2 * count if self.is_async else count + self._compared(command)
+        end = 2 * count if self.is_async else count + self._idle_sender_count(command)
         vectors = self._wire.messages(payload, end + command.added)
         received = vectors[:count]
         if self.is_async:
             pairs = zip(received, vectors[count:end], strict=True)
             received = [
-                as_if_current(theirs, mine=mine, own=own, not_additive=self._not_additive)
-                for theirs, mine in pairs
+                as_if_current(message, mine=own_earlier, own=own, not_additive=self._not_additive)
+                for message, own_earlier in pairs
             ]
             return received, (), vectors[end:]
         return received, vectors[count:end], vectors[end:]
@@ -289,5 +291,5 @@ class GossipExchange:
         part = self._algorithm.part(1)
         if algorithm.only_averages or not part.is_whole:  # they begin with their models
             return consensus_distance(messages, part.lead)
-        models = [algorithm.models(one[slice(0, part.size)][None])[0] for one in messages]
+        models = [algorithm.models(message[slice(0, part.size)][None])[0] for message in messages]
         return consensus_distance(models, len(models[0]))

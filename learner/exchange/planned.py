@@ -1,5 +1,9 @@
 """The learner's exchange in a job that may have a plan (`learner.job.planning`).
 
+A *plan* is the compression and overlap that gossipd chooses for slow lines. With it, a message may
+have only changes of a *base* that the receivers have too: the joint model (`joint_model`), or their
+copy of this peer's weights (`neighbour_copies`).
+
 A planned round keeps its message until the members have agreed on its form:
 
     RunLocal(is_planned), Encode, Mix
@@ -33,11 +37,11 @@ class PlannedExchange(GossipExchange):
 
     _span = 1
     _message: Vector | None = None  # from the round's steps until `encode`
-    _payload = NO_PAYLOAD  # from then until the mixing
-    _sent_base = ""  # of the changes in it
+    _payload = NO_PAYLOAD  # from `encode` until the mixing
+    _sent_base = ""  # the base of the changes in the payload
     _is_last = False  # whether it is the run's last message
-    _is_model_new = True  # it may be the same at all members, as the first weights are
-    _may_be_joint = False  # else its digest would be computed in vain
+    _is_model_new = True  # a new model may be the same at all members
+    _may_be_joint = False  # if False, the base's digest is not computed
 
     @cached_property
     def _joint(self) -> JointModel:
@@ -58,7 +62,7 @@ class PlannedExchange(GossipExchange):
         return self._joint.digest if self._may_be_joint else ""
 
     def prepare(self, command: RunLocal) -> None:
-        """A round is about to take its steps."""
+        """Prepare for the local steps of a round."""
         self._span = command.span
         if command.is_planned and self._is_model_new:
             self._joint.keep_start()
@@ -67,8 +71,9 @@ class PlannedExchange(GossipExchange):
 
     @property
     def weights_before_turn(self) -> Tensor | None:
-        """The weights of the last exchange while a turn is not mixed, float32 [1, k]. A joiner that
-        got this peer's own would count that turn's steps a second time."""
+        """The weights after the last exchange, float32 [1, k], while this peer's newer steps are
+        not mixed yet. A joining peer must get these, or the group would count the newer steps
+        twice."""
         is_unmixed = self._message is not None or bool(self._payload)
         return self._algorithm.memory.get(START) if is_unmixed else None
 
@@ -137,7 +142,8 @@ class PlannedExchange(GossipExchange):
         judged = None
         if command.judged in command.senders:
             judged = command.senders.index(command.judged)
-            judged += judged >= own
+            if judged >= own:  # the own message is inserted before it
+                judged += 1
         if command.bases is None:
             self._copies.clear()
             completed = self._joint.apply(

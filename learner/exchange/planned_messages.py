@@ -81,7 +81,8 @@ class MessageCode:
     def encode(
         self, message: Vector, base: Callable[[slice], Tensor], bits: float, *, is_last: bool
     ) -> bytes:
-        """Encode how a message differs from a base, with about so many bits a weight in all."""
+        """Encode how a message differs from a base,
+        with about `bits` bits for each weight in all."""
 
         def new_zeros(part: slice, change: Floats) -> Integers:
             places = numpy.flatnonzero(message[part].numpy() == 0)
@@ -99,7 +100,7 @@ class MessageCode:
         return msgspec.msgpack.encode(Changes(exact.numpy().tobytes(), weights, tracker, bounds))
 
     def read(self, payload: Buffer, *, are_changes: bool) -> Message | None:
-        """Return None for a payload that no honest peer sends."""
+        """Decode a payload. Return None if it is invalid."""
         return self._read_changes(payload) if are_changes else self._read_whole(payload)
 
     def _read_whole(self, payload: Buffer) -> Message | None:
@@ -133,8 +134,11 @@ class MessageCode:
 
 
 class Mean:
-    """A `GroupMean` of messages, except for their weights. `shares` has a number for each message,
-    `terms` those that count, and `rejected` the indices of the unreadable ones."""
+    """The part of a `GroupMean` that does not concern the model's weights: buffers and trackers.
+
+    `shares` has the normalised mixing weight of each message, `terms` the pairs (share, message)
+    that count, and `rejected` the indices of invalid messages.
+    """
 
     def __init__(
         self, messages: Sequence[Message | None], weights: Sequence[float], *, own: int

@@ -131,7 +131,7 @@ class SparseCode:
         )
 
     def decode(self, coded: Coded) -> Decoded:
-        """Raises ValueError for what no honest peer sends."""
+        """Decode a vector lazily. Raises ValueError for an invalid message."""
         units = numpy.frombuffer(coded.units, dtype="<f4")
         counts = numpy.frombuffer(coded.counts, dtype="<u4").astype(numpy.int64)
         if len(units) != len(self._sizes) or len(counts) != len(self._pieces):
@@ -245,8 +245,8 @@ def _cut(sizes: Integers) -> Iterator[_Piece]:
 
 
 def _bits_of(in_steps: NDArray[numpy.float64]) -> float:
-    """Estimate the bits a value from a sample of magnitudes. A Huffman code takes at least one bit
-    for a gap, and wastes a little on a level."""
+    """Estimate the bits for each value from a sample of magnitudes. A Huffman code takes at least
+    one bit for a gap, and wastes a little on a level."""
     counts = numpy.bincount((in_steps + 1 - ROUND_UP[: len(in_steps)]).astype(numpy.intp))[1:]
     counts = counts[counts > 0]
     if not (sent := int(counts.sum())):
@@ -270,7 +270,8 @@ def _with_gaps(
 
 
 def _deflate(arrays: Sequence[NDArray[numpy.generic]]) -> bytes:
-    """Looking for repeats would take ten times as long, and find few."""
+    """Compress with Huffman codes only. Looking for repeats takes ten times as long,
+    and finds few."""
     stream = zlib.compressobj(wbits=-15, memLevel=9, strategy=zlib.Z_HUFFMAN_ONLY)
     return b"".join([*(stream.compress(array.data) for array in arrays), stream.flush()])
 

@@ -1,4 +1,5 @@
-"""The largest changes of a message since the last one (`gossip.wire = "topk"` and `"sparse"`).
+"""Top-k compression: send only the largest changes of a message (`gossip.wire = "topk"` and
+`"sparse"`).
 
 Theory of operation. Every peer has a public copy of its message, which its neighbours hold too. In
 a round it sends the k values that differ most from the copy, and all holders add the differences to
@@ -84,10 +85,10 @@ class TopK:
         not finite."""
         exact, words = torch.split(changes, self._sizes)
         exact = exact.contiguous().view(torch.float32)
-        found = self._form.read(words)
-        if found is None or not bool(exact.isfinite().all()):
+        decoded = self._form.read(words)
+        if decoded is None or not bool(exact.isfinite().all()):
             return False
-        places, differences = found
+        places, differences = decoded
         copy.values[places] += differences
         copy.values[self.compared :] = exact
         copy.places = places
@@ -98,7 +99,7 @@ class TopK:
         return torch.cat([copy.values.view(torch.int32), changes])
 
     def decode(self, whole: Tensor) -> Copy | None:
-        """The inverse of `encode`, None for what no honest peer sends."""
+        """The inverse of `encode`. Return None for an invalid copy."""
         values = whole[: self._values]
         changes = whole[self._values :]
         copy = Copy(torch.zeros(self._values), NO_PLACES)
@@ -106,15 +107,15 @@ class TopK:
         copy.values = values.clone().view(torch.float32)
         return copy if is_valid else None
 
-    def mix(self, mean: Tensor, own: Copy, theirs: Iterable[tuple[float, Copy]]) -> Tensor:
+    def mix(self, mean: Tensor, own: Copy, neighbours: Iterable[tuple[float, Copy]]) -> Tensor:
         """The mixed copy, float32 [m]. `mean` is the weighted mean of all copies, float32 [m],
-        `theirs` the neighbours' copies with their weights."""
+        `neighbours` their copies with their weights."""
         mixed = own.values.lerp(mean, self._old_step)
         mixed[self.compared :] = mean[self.compared :]
         mixed[own.places] = mean[own.places]
         is_mixed = torch.zeros(self._values, dtype=torch.bool)
         is_mixed[own.places] = True
-        for weight, copy in theirs:
+        for weight, copy in neighbours:
             places = copy.places[~is_mixed[copy.places]]
             difference = copy.values[places] - own.values[places]
             mixed[places] += (1 - self._old_step) * weight * difference

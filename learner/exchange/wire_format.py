@@ -72,7 +72,7 @@ class WireFormat:
         return [self._message(data) for data in split(payload, [self.size_bytes] * count)]
 
     def decode(self, payload: Received, count: int) -> Tensor:
-        """The same as a copy, float32 [count, m]."""
+        """Decode the `count` messages in a payload at once, into float32 [count, m]."""
         return stacked(self.messages(payload, count), self._values)
 
     def _message(self, data: Buffer) -> Vector:

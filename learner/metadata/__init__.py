@@ -1,1 +1,1 @@
-"""What checkpoints and evaluations say of a model, without its tensors. Free of torch."""
+"""Metadata of models and checkpoints, which the daemon can read without importing torch."""

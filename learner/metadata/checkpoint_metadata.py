@@ -16,8 +16,9 @@ from typing import Any
 MAX_HEADER_BYTES = 100_000_000
 PREFIX_BYTES = 8
 MAX_ROUNDS = 2**52  # more than a peer can send to its neighbours
-# In a checkpoint's metadata: what an exported file says of its model, without the columns, which
-# the job has. With it, an earlier run's model is exported without its data.
+# The key of a checkpoint's *meaning*: the description of the model's inputs and outputs that an
+# exported file has. The columns are left out, because the job has them. With it, an earlier run's
+# model can be exported without its data.
 MEANING = "gossipd.meaning"
 # Beside a run's checkpoints: which records it holds out (`learner.data.held_out.history`).
 RECORDS = "records.npz"

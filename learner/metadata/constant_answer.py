@@ -1,4 +1,7 @@
-"""Whether a model beats the constant answer, and if not, the likely cause and what to change.
+"""Decides whether a model beats the *constant answer*, and if not, names the likely cause and fix.
+
+The constant answer is the baseline that predicts the class frequencies, or the mean, for every
+record. A model's *lead* is its advantage over it, in standard errors.
 
 A model is ahead if its outputs follow the targets more closely than chance explains, and its
 answers are better too: a network that is nearly dead can rank records and still give all the
@@ -17,18 +20,18 @@ if TYPE_CHECKING:
     from learner.job.settings import Job
     from learner.protocol.messages import Scores
 
-# Standard errors. A model that knows nothing gets this far in one of 1,000 evaluations: a run has
-# many, and none of them should say that coin tosses go well.
+# The lead from which a model is ahead. A useless model reaches it in one of 1,000 evaluations. It
+# is so strict because a run has many evaluations.
 LEAD = 3.09
-LIKELY = 1.96  # from here on, the 95 % interval of one comparison may show that it is better
-# A loss counts as lower or higher than the constant answer's from this share on.
+LIKELY = 1.96  # from this lead on, a single 95 % interval may show that the model is better
+# Relative differences from the constant answer's loss: a noticeable one, and a large one.
 LOWER = 0.01
 FAR = 0.1
-DEAD = 0.9  # of a layer's units; in healthy networks up to half are never active
+DEAD = 0.9  # the fraction of inactive units in a dead layer; healthy ones have up to half
 # With fewer held-out records, even an AUROC of 0.8 mostly stays below LEAD.
 FEW = 35
 FEW_EVENTS = 15  # the same for a C-index of 0.75
-STEP = 4  # by which a change of optimizer.penalty or privacy.clip shows
+STEP = 4  # the factor by which the advice changes optimizer.penalty or privacy.clip
 MOSTLY_ONE_CLASS = 0.8  # the constant answer's accuracy, if the other classes are rare
 NO_SIGNAL = "the inputs may say nothing about the target"
 LESS_NOISE = "the study needs more records, or a larger ε"
@@ -37,9 +40,11 @@ LESS_NOISE = "the study needs more records, or a larger ε"
 def is_ahead(scores: Scores) -> bool:
     """Whether the model is better than the constant answer, beyond chance."""
     is_more_right = scores.all.get("accuracy", 0.0) > scores.constant.get("accuracy", 0.0)
-    # Cox's loss grows with the number of records, and what a model takes off it does not.
+    # Cox's loss grows with the number of records, but a model's improvement of it does not.
     lower = LOWER / math.log(2 + scores.groups) if "c_index" in scores.all else LOWER
-    return scores.lead >= LEAD and (_over(scores.all.get("loss"), scores) < -lower or is_more_right)
+    return scores.lead >= LEAD and (
+        _excess_loss(scores.all.get("loss"), scores) < -lower or is_more_right
+    )
 
 
 def shortfall(
@@ -83,7 +88,7 @@ def _because(cause: str, change: str, *, page: str = "tell the study's founder")
 
 def is_unclear(scores: Scores) -> bool:
     """Whether more held-out records could well show that the model is ahead."""
-    is_lower = _over(scores.all.get("loss"), scores) < -LOWER
+    is_lower = _excess_loss(scores.all.get("loss"), scores) < -LOWER
     if "c_index" in scores.all and scores.counts["all"][-1] < FEW_EVENTS:
         return scores.dead < DEAD
     return scores.dead < DEAD and "loss" in scores.all and (scores.groups < FEW or is_lower)
@@ -91,9 +96,9 @@ def is_unclear(scores: Scores) -> bool:
 
 def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
     """Find the most likely reason why the model is not ahead."""
-    held_out = _over(scores.all.get("loss"), scores)
-    training = _over(training_loss, scores)
-    rate, decay, more = _lines(job)
+    held_out = _excess_loss(scores.all.get("loss"), scores)
+    training = _excess_loss(training_loss, scores)
+    rate, decay, more = _advice(job)
     more_on_page = "add records"
     if job.study.evaluation != "none":
         more = more_on_page = (
@@ -151,8 +156,8 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
     return _because("it has learnt hardly anything", change, page=NO_SIGNAL)
 
 
-def _lines(job: Job) -> tuple[str, str, str]:
-    """How the owner lowers the rate, adds weight decay, and holds out more records."""
+def _advice(job: Job) -> tuple[str, str, str]:
+    """Return three pieces of advice: lower the rate, add weight decay, hold out more records."""
     if job.trains_script:
         return (
             "divide the script's rate by 10",
@@ -169,7 +174,7 @@ def _lines(job: Job) -> tuple[str, str, str]:
     )
 
 
-def _over(loss: float | None, scores: Scores) -> float:
-    """By which share a loss is above that of the constant answer; NaN if one is not known."""
+def _excess_loss(loss: float | None, scores: Scores) -> float:
+    """Return the relative excess of a loss over the constant answer's; NaN if one is unknown."""
     constant = scores.constant.get("loss")
     return (loss - constant) / abs(constant) if loss is not None and constant else math.nan

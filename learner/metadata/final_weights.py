@@ -26,7 +26,7 @@ WEIGHTS_KEY = "x"  # in a checkpoint
 VALUE_BYTES = 4
 PIECE_BYTES = 1 << 20
 
-Ranges = Sequence[tuple[int, int]]  # of the values
+Ranges = Sequence[tuple[int, int]]  # (start, stop) indices into the values
 
 
 def read_final_weights(folder: Path) -> tuple[CheckpointMetadata, bytes]:

@@ -6,5 +6,6 @@ import hashlib
 
 
 def one_way(digest: str) -> str:
-    """Hash a digest. It is a sum over the records, so two of them can give one record's hash."""
+    """Hash a digest with SHA-256. The digest is a sum over the records, so the difference of two
+    digests could reveal the hash of one record."""
     return hashlib.sha256(digest.encode()).hexdigest()[:16]

@@ -1,12 +1,11 @@
-"""A model's figures as the owner gets them, and what an exported file says of them. No torch.
+"""Formats a model's metrics (*figures*) for its owner, and for an exported file. No torch.
 
 A model that was chosen by its figures looks too good on the records that chose it. So the figures
-of each model say on which records it was chosen (`chosen_on`):
-
+say on which records the model was chosen (`chosen_on`):
 - "": it was not chosen, and the figures are of all held-out records;
-- OTHER: on one half of them, and the figures are of the other half;
-- SAME: on the records of the figures. That is left for a script's own numbers, which gossipd cannot
-  halve, and for best models of earlier releases.
+- OTHER: it was chosen on one half of them, and the figures are of the other half;
+- SAME: it was chosen on the records of the figures. This happens only with a script's own numbers,
+  which gossipd cannot split in halves, and with best models of earlier releases.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ OTHER = "other records"
 SAME = "same records"
 LAST = "last"
 BEST = "best"
-EXPORTED = "gossipd.inputs"  # the key of an exported file's facts, as `gossipd.load` reads them
+EXPORTED = "gossipd.inputs"  # the key of an exported file's metadata, as `gossipd.load` reads it
 TOO_GOOD = "it was chosen on the records that report it, so its figures are too good"
 
 # `round`; `figures`, and those of the `constant` answer, by name; the name of the `main` one; how
@@ -37,10 +36,10 @@ Figures = dict[str, Any]
 
 
 def model_figures(round: int, figures: Mapping[str, float | None], **more: Any) -> Figures:
-    """Figures with all their keys. `more` has those that are known."""
+    """Build `Figures` with all keys. `more` has the values of the keys that are known."""
     known = {name: value for name, value in figures.items() if value is not None}
     main = next((name for name in (more.pop("main", ""), "accuracy", "loss") if name in known), "")
-    found = {
+    result = {
         "round": round,
         "figures": known,
         "constant": {},
@@ -52,49 +51,49 @@ def model_figures(round: int, figures: Mapping[str, float | None], **more: Any) 
         "unit": "",
         **more,
     }
-    return found | {"title": title_of(found["main"], found["event"]), "text": _text(found)}
+    return result | {"title": title_of(result["main"], result["event"]), "text": _text(result)}
 
 
-def _text(found: Figures) -> str:
+def _text(model: Figures) -> str:
     """'AUROC 0.871 (constant answer 0.500), accuracy 81.0 % (54.0 %) on 61 held-out records'."""
-    figures = found["figures"]
-    constant = found["constant"]
-    unit = found["unit"]
+    figures = model["figures"]
+    constant = model["constant"]
+    unit = model["unit"]
     words: list[str] = []
-    for name in dict.fromkeys(name for name in (found["main"], "accuracy") if name in figures):
-        word = f"{title_of(name, found['event'])} {shown(name, figures[name], unit)}"
+    for name in dict.fromkeys(name for name in (model["main"], "accuracy") if name in figures):
+        word = f"{title_of(name, model['event'])} {shown(name, figures[name], unit)}"
         if name in constant:
             word += f" ({'' if words else 'constant answer '}{shown(name, constant[name], unit)})"
         words.append(word)
-    records = f"{found['records'] or 'the'} held-out record"
-    if found["records"] != 1:
+    records = f"{model['records'] or 'the'} held-out record"
+    if model["records"] != 1:
         records += "s"
-    if found["groups"] < found["records"]:
-        records += f" in {found['groups']} group"
-        if found["groups"] != 1:
+    if model["groups"] < model["records"]:
+        records += f" in {model['groups']} group"
+        if model["groups"] != 1:
             records += "s"
-    how = {OTHER: " that did not choose it", SAME: f"; {TOO_GOOD}"}.get(found["chosen_on"], "")
+    how = {OTHER: " that did not choose it", SAME: f"; {TOO_GOOD}"}.get(model["chosen_on"], "")
     return f"{', '.join(words)} on {records}{how}".lstrip()
 
 
 def about_export(path: Path, *, wanted: str, not_chosen: str = "") -> ExportNotes:
-    """`which` model an exported file has, and a `note` if its owner has to know more. `wanted` is
-    LAST or BEST; `not_chosen` says why the run has no best model, if that is known."""
+    """Read from an exported file `which` model it has, and add a `note` for its owner if needed.
+    `wanted` is LAST or BEST; `not_chosen` says why the run has no best model, if that is known."""
     try:
         if path.is_file():
-            facts = {**json.loads(read_metadata(path)[EXPORTED])}
+            metadata = {**json.loads(read_metadata(path)[EXPORTED])}
         else:  # a pipe cannot be read again
-            facts = {"which": LAST if not_chosen else wanted, "chosen_on": ""}
-    except (OSError, ValueError, KeyError, TypeError):  # of the first release
-        facts = {}
-    model = facts.get("which", wanted)
+            metadata = {"which": LAST if not_chosen else wanted, "chosen_on": ""}
+    except (OSError, ValueError, KeyError, TypeError):  # a file of the first release
+        metadata = {}
+    model = metadata.get("which", wanted)
     notes = []
     if model != wanted:
         reason = not_chosen or "no best model was kept in this run"
         notes.append(f"this is the last model: {reason}")
-    elif facts.get("chosen_on", SAME if model == BEST else "") == SAME:
+    elif metadata.get("chosen_on", SAME if model == BEST else "") == SAME:
         notes.append(TOO_GOOD)
-    if withheld := facts.get("withheld"):
+    if withheld := metadata.get("withheld"):
         names = ", ".join(title_of(str(name)) for name in withheld)
         notes.append(f"the file leaves out figures of fewer records than {SETTING}: {names}")
     about: ExportNotes = {"which": model}

@@ -1,4 +1,4 @@
-"""The hash that names a model: of its tensors, whatever else its file says. No torch."""
+"""Computes the hash that identifies a model. It covers the tensors, not the metadata. No torch."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Which jobs have totals over their sites, and what those reveal to the other sites.
+"""The texts that tell an owner what a study's *totals* reveal to the other sites.
 
-The study package computes totals. Their description is in the core, because it is part of the text
-that an owner approves (docs/totals.md). No numpy.
+A total is an exact sum over all sites, from which a study's statistics are computed. The study
+package computes totals. These texts are in the core, because they are part of what an owner
+approves (docs/totals.md). No numpy.
 """
 
 from __future__ import annotations
@@ -9,7 +10,8 @@ from __future__ import annotations
 from learner.job.analysis import Analysis, why_too_many_terms
 from learner.job.settings import Job
 
-# A site names no arm of fewer patients: a value of one or two could be a remark about them.
+# A site does not name a treatment arm with fewer patients. Such a rare value could be a free-text
+# remark about them.
 MIN_IN_NAMED_ARM = 3
 
 MASKED = "Your part of each total is masked. All other sites together could work it out."
@@ -161,7 +163,8 @@ def revealed_by_evaluation(job: Job) -> list[str]:
 
 
 def why_none_left_out(job: Job, sites: int) -> str:
-    """Why the job forbids sums over all but one of so many sites; '' if it does not."""
+    """Return why the job forbids a sum that leaves out one of its `sites`,
+    or '' if it allows that."""
     least = max(3, job.training.min_peers)
     if job.privacy.secure_aggregation and sites <= least:
         return f"secure aggregation allows no sum of fewer than {least} sites"

@@ -6,7 +6,7 @@ Rules kept here:
 - tensors go to disk from where they are, without a copy of the model in memory; those of another
   device are copied to the CPU, so that a checkpoint does not depend on devices;
 - the two newest checkpoints are kept; a damaged one (its header or a checksum does not fit) is
-  passed over for the older, and that is said;
+  skipped with a warning, and the older one is used;
 - nothing is ever unpickled: numbers are JSON in the metadata, tensors raw bytes.
 """
 
@@ -113,13 +113,13 @@ def load_newest(
     return None, warnings
 
 
-def export(path: Path, model: nn.Module, facts: Mapping[str, Any] | None = None) -> int:
+def export(path: Path, model: nn.Module, description: Mapping[str, Any] | None = None) -> int:
     """Write the model's state_dict as a safetensors file, atomically. Returns its size in bytes.
-    `facts` say what its inputs and outputs mean (`gossipd.load`).
+    `description` says what its inputs and outputs mean (`gossipd.load`).
 
     Tied tensors are written under each of their names. Raises LearnerError (disk).
     """
-    return export_tensors(path, own_state(model), facts)
+    return export_tensors(path, own_state(model), description)
 
 
 def sha256(model: nn.Module) -> str:
@@ -133,12 +133,14 @@ def sha256(model: nn.Module) -> str:
     return model_sha256({name: (t.shape, values(t)) for name, t in state if isinstance(t, Tensor)})
 
 
-def export_tensors(path: Path, state: Mapping[str, Any], facts: Mapping[str, Any] | None) -> int:
+def export_tensors(
+    path: Path, state: Mapping[str, Any], description: Mapping[str, Any] | None
+) -> int:
     """As `export`, of a state_dict."""
     tensors = {name: tensor for name, tensor in state.items() if isinstance(tensor, Tensor)}
     try:
-        said = {METADATA: json.dumps(facts)} if facts else {}
-        return _write(path, tensors, {"format": "pt", **said}, private=False)
+        metadata = {METADATA: json.dumps(description)} if description else {}
+        return _write(path, tensors, {"format": "pt", **metadata}, private=False)
     except OSError as error:
         raise LearnerError("disk", f"model not written to {path}: {_reason(error)}") from error
 
@@ -224,8 +226,8 @@ def _write(
 
 
 def _without_overlaps(tensors: dict[str, Tensor]) -> dict[str, Tensor]:
-    """safetensors refuses tensors that overlap, such as tied ones, so these are copied. Separate
-    parts of one vector are not."""
+    """Copy the tensors that overlap, such as tied ones, because safetensors refuses them. Separate
+    parts of one vector are not copied."""
     separate = {name: tensor.cpu().contiguous() for name, tensor in tensors.items()}
     end = 0
     for name, tensor in sorted(separate.items(), key=lambda item: item[1].data_ptr()):
@@ -248,7 +250,8 @@ def _save_file(tensors: dict[str, Tensor], path: Path, metadata: dict[str, str])
 
 
 def _sort_metadata(path: Path) -> None:
-    """safetensors writes them in a random order, but equal models are to give equal files."""
+    """Sort the header's metadata, so that equal models give equal files. safetensors writes them in
+    a random order."""
     with path.open("r+b") as file:
         size = int.from_bytes(file.read(PREFIX_BYTES), "little")
         text = file.read(size).decode()

@@ -1,12 +1,14 @@
 """The part of a model that a round exchanges (`gossip.fragments`).
 
+A large model can be cut into F *fragments*, of which each round exchanges one.
+
 Rules kept here:
 - round r exchanges fragment number (r − 1) mod F, so every value is exchanged in F rounds;
 - a fragment is a range of the trained values and a range of the averaged buffers behind them. So
   each message ends with the same number of buffers, which are sent exactly (`wire_format`);
 - all fragments have the same size. To reach it, the last ones begin earlier and overlap;
 - frozen values are in none, if they are `fixed`: all peers have the same;
-- `personal` values are in none either: they stay at home. Such a model has one fragment.
+- `personal` values are in none either: they are never sent. Such a model has one fragment.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ class Fragments:
     def exact(self) -> int:
         """The number of buffers in a fragment; they are its last values."""
         if self.personal:
-            return _length(self._but_personal(self.trained + self.fixed, self.buffers))
+            return _length(self._without_personal(self.trained + self.fixed, self.buffers))
         return -(-self.buffers // self.count)
 
     @property
@@ -56,8 +58,8 @@ class Fragments:
     def ranges(self, round: int) -> Ranges:
         """The values of the vector that round `round` (from 1) exchanges."""
         if self.personal:
-            buffers = self._but_personal(self.trained + self.fixed, self.buffers)
-            return *self._but_personal(0, self.trained), *buffers
+            buffers = self._without_personal(self.trained + self.fixed, self.buffers)
+            return *self._without_personal(0, self.trained), *buffers
         number = (round - 1) % self.count
         exact = self.exact
         start = _start(self.trained, self.values - exact, number)
@@ -67,15 +69,15 @@ class Fragments:
         start = self.trained + self.fixed + _start(self.buffers, exact, number)
         return first, slice(start, start + exact)
 
-    def _but_personal(self, start: int, count: int) -> Ranges:
-        """The other ones of `count` values from `start` on."""
-        found = []
+    def _without_personal(self, start: int, count: int) -> Ranges:
+        """Return the ranges of `count` values from `start` on, without the personal ones."""
+        shared = []
         end = start + count
         for piece in self.personal:
             if start <= piece.start < end:
-                found.append(slice(start, piece.start))
+                shared.append(slice(start, piece.start))
                 start = piece.stop
-        return tuple(piece for piece in (*found, slice(start, end)) if piece.start < piece.stop)
+        return tuple(piece for piece in (*shared, slice(start, end)) if piece.start < piece.stop)
 
 
 def take(vectors: Tensor, ranges: Ranges) -> Tensor:

@@ -1,7 +1,7 @@
-"""Find the head of a model: the weights that give its outputs.
+"""Finds the *head* of a model: the weights that compute its outputs.
 
-The order in which a model's code assigns its layers says nothing of that, so a forward pass is
-watched. The head is the last layer with a weight matrix on each way to the outputs, and the weights
+The order in which a model's code assigns its layers does not show that, so a forward pass is
+traced. The head is the last layer with a weight matrix on each path to the outputs, and the weights
 that follow it, such as a norm or a temperature.
 """
 
@@ -22,12 +22,12 @@ BY_ELEMENT = ("add", "sub", "mul", "div", "true_divide")
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """Where a tensor comes from: from the model's inputs or from weights alone, and the `weights`
-    that were applied since the last matrix, this included."""
+    """How a tensor was computed."""
 
-    has_inputs: bool
+    has_inputs: bool  # whether it depends on the model's inputs, and not only on weights
+    # The last weight matrix that was applied, and the weights after it.
     weights: frozenset[str] = frozenset()
-    has_matrix: bool = False
+    has_matrix: bool = False  # whether `weights` contains a matrix
 
 
 class _Watch(TorchFunctionMode):
@@ -44,15 +44,17 @@ class _Watch(TorchFunctionMode):
         self, func: Callable[..., Any], types: Any, args: Sequence[Any] = (), kwargs: Any = None
     ) -> Any:
         result = func(*args, **(kwargs or {}))
-        given = [self.origins[one] for one in _tensors([args, kwargs]) if one in self.origins]
-        applied = [one for one in given if not one.has_inputs]
+        arguments = [
+            self.origins[tensor] for tensor in _tensors([args, kwargs]) if tensor in self.origins
+        ]
+        applied = [source for source in arguments if not source.has_inputs]
         is_by_element = getattr(func, "__name__", "").strip("_") in BY_ELEMENT
-        if is_by_element or not any(one.has_matrix for one in applied):
-            applied = given
+        if is_by_element or not any(source.has_matrix for source in applied):
+            applied = arguments
         origin = Origin(
-            any(one.has_inputs for one in given),
-            frozenset().union(*(one.weights for one in applied)),
-            any(one.has_matrix for one in applied),
+            any(source.has_inputs for source in arguments),
+            frozenset().union(*(source.weights for source in applied)),
+            any(source.has_matrix for source in applied),
         )
         for one in _tensors(args[0] if func is Tensor.__setitem__ else result):
             if not isinstance(one, nn.Parameter):
@@ -60,12 +62,12 @@ class _Watch(TorchFunctionMode):
         return result
 
 
-def _tensors(given: Any) -> Iterator[Tensor]:
-    if isinstance(given, Tensor):
-        yield given
-    elif isinstance(given, list | tuple | Mapping):
-        for one in given.values() if isinstance(given, Mapping) else given:
-            yield from _tensors(one)
+def _tensors(nested: Any) -> Iterator[Tensor]:
+    if isinstance(nested, Tensor):
+        yield nested
+    elif isinstance(nested, list | tuple | Mapping):
+        for element in nested.values() if isinstance(nested, Mapping) else nested:
+            yield from _tensors(element)
 
 
 def head_of(model: nn.Module, x: Tensor) -> frozenset[str]:
@@ -75,5 +77,5 @@ def head_of(model: nn.Module, x: Tensor) -> frozenset[str]:
     watch = _Watch(model, x)
     with torch.no_grad(), watch:
         outputs = model(x)
-    found: frozenset[str] = watch.origins.get(outputs, Origin(has_inputs=True)).weights
-    return found
+    head: frozenset[str] = watch.origins.get(outputs, Origin(has_inputs=True)).weights
+    return head

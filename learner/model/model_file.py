@@ -96,7 +96,7 @@ def _own_state(path: Path, model: nn.Module, layout: Layout) -> dict[str, Tensor
         return load(path, {name: own[name] for name in layout.names}, may_have_more=True)
     if own.keys() != effective.keys() and not has_base_with_adapters(model):
         with _reading(path) as file:
-            names = _header(_head(file, path), path).keys()
+            names = _parse_header(_read_header_bytes(file, path), path).keys()
         if len(names_in_file(names, effective)) == len(effective):
             return from_effective(model, load(path, effective))
     return load(path, own)
@@ -118,20 +118,20 @@ def load(
     that are not finite), layout (it is another model's).
     """
     with _reading(path) as file:
-        header = _header(_head(file, path), path)
+        header = _parse_header(_read_header_bytes(file, path), path)
         start = file.tell()
         header.pop("__metadata__", None)
-        forms = {name: _told(entry) for name, entry in header.items()}
+        forms = {name: _form_in_header(entry) for name, entry in header.items()}
         names = names_in_file(forms, expected)
-        found = {name: forms[there] for name, there in names.items()}
+        file_forms = {name: forms[there] for name, there in names.items()}
         if not may_have_more:
             others = forms.keys() - {*names.values(), COUNTER}
-            found |= {name: forms[name] for name in forms if name in others}
-        _refuse_mismatches(path, found, expected, any_float=True)
+            file_forms |= {name: forms[name] for name in forms if name in others}
+        _refuse_mismatches(path, file_forms, expected, any_float=True)
         _refuse_gaps(path, header, os.fstat(file.fileno()).st_size - start)
         tensors = {}
         for name, like in expected.items():
-            stored = torch.empty(like.shape, dtype=_TYPES[str(found[name][0])], device="meta")
+            stored = torch.empty(like.shape, dtype=_TYPES[str(file_forms[name][0])], device="meta")
             offsets = header[names[name]].get("data_offsets")
             read = _tensor(file, path, start, offsets, stored, _no_safetensors)
             tensors[name] = read.to(like.dtype)
@@ -143,7 +143,7 @@ def checkpoint_metadata(path: Path) -> CheckpointMetadata | None:
     """The checkpoint's metadata, or None if the file is not a checkpoint of gossipd.
     Raises LearnerError as `load` does."""
     with _reading(path) as file:
-        metadata = _header(_head(file, path), path).get("__metadata__")
+        metadata = _parse_header(_read_header_bytes(file, path), path).get("__metadata__")
     if not isinstance(metadata, dict) or "gossipd" not in metadata:
         return None
     try:
@@ -156,7 +156,7 @@ def is_without_privacy(path: Path) -> bool:
     """Whether the file says that a job without privacy has trained its model. Raises LearnerError
     as `load` does."""
     with _reading(path) as file:
-        metadata: Any = _header(_head(file, path), path).get("__metadata__")
+        metadata: Any = _parse_header(_read_header_bytes(file, path), path).get("__metadata__")
     try:
         if CHECKPOINT in metadata:
             job = json.loads(parse_checkpoint_metadata(metadata).job)
@@ -170,7 +170,7 @@ def is_without_privacy(path: Path) -> bool:
 def base_in(path: Path) -> Base | None:
     """The base that the file names, if any. Raises LearnerError as `load` does."""
     with _reading(path) as file:
-        metadata: Any = _header(_head(file, path), path).get("__metadata__")
+        metadata: Any = _parse_header(_read_header_bytes(file, path), path).get("__metadata__")
     try:
         return Base.read(json.loads(metadata.get(METADATA) or metadata[MEANING])["base"])
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
@@ -184,7 +184,7 @@ def load_checkpoint(
     layout must have the digest `layout`. Raises LearnerError as `load` does."""
     stored_metadata = checkpoint_metadata(path)
     if stored_metadata is None or stored_metadata.layout != layout:
-        found = (
+        file_kind = (
             "no checkpoint"
             if stored_metadata is None
             else f"a checkpoint of layout {stored_metadata.layout}"
@@ -192,13 +192,13 @@ def load_checkpoint(
         raise LearnerError(
             "layout",
             Message(
-                f"{path} is {found}, the job's model has layout {layout}",
+                f"{path} is {file_kind}, the job's model has layout {layout}",
                 "submit the job that the checkpoint is of, or import a model of this one",
             ),
         )
     with _reading(path) as file:
-        header = _header(_head(file, path), path)
-        forms = {name: _told(header[name]) for name in expected if name in header}
+        header = _parse_header(_read_header_bytes(file, path), path)
+        forms = {name: _form_in_header(header[name]) for name in expected if name in header}
         _refuse_mismatches(path, forms, expected, any_float=False)
         start = file.tell()
         tensors = {
@@ -291,7 +291,7 @@ def _refuse_gaps(path: Path, header: Mapping[str, Any], size: int) -> None:
         raise _no_safetensors(path, f"it holds {size} bytes of values, not {end}")
 
 
-def _head(file: IO[bytes], path: Path) -> bytes:
+def _read_header_bytes(file: IO[bytes], path: Path) -> bytes:
     """The header's JSON; the values come next in the file."""
     size = os.fstat(file.fileno()).st_size
     prefix = file.read(PREFIX_BYTES)
@@ -303,7 +303,7 @@ def _head(file: IO[bytes], path: Path) -> bytes:
     return file.read(claimed)
 
 
-def _header(head: bytes, path: Path) -> dict[str, Any]:
+def _parse_header(head: bytes, path: Path) -> dict[str, Any]:
     try:
         table = json.loads(head)
     except (ValueError, RecursionError):
@@ -313,7 +313,7 @@ def _header(head: bytes, path: Path) -> dict[str, Any]:
     return table
 
 
-def _told(entry: Any) -> Form:
+def _form_in_header(entry: Any) -> Form:
     if not isinstance(entry, dict):
         return None, None
     shape = entry.get("shape")
@@ -324,21 +324,21 @@ def _form(tensor: Tensor) -> Form:
     return _CODES.get(tensor.dtype, str(tensor.dtype)), tuple(tensor.shape)
 
 
-def _fits(found: Form, wanted: Form, any_float: bool) -> bool:
-    is_float = any_float and found[0] in _FLOATS and wanted[0] in _FLOATS
-    return found == wanted or (is_float and found[1] == wanted[1])
+def _fits(stored: Form, wanted: Form, any_float: bool) -> bool:
+    is_float = any_float and stored[0] in _FLOATS and wanted[0] in _FLOATS
+    return stored == wanted or (is_float and stored[1] == wanted[1])
 
 
 def _refuse_mismatches(
-    path: Path, found: Mapping[str, Form], expected: Mapping[str, Tensor], *, any_float: bool
+    path: Path, stored: Mapping[str, Form], expected: Mapping[str, Tensor], *, any_float: bool
 ) -> None:
     wanted = {name: _form(tensor) for name, tensor in expected.items()}
-    wrong = [f"{name} is missing" for name in wanted if name not in found]
-    wrong += [f"{name!r:.100} is not in this model" for name in found if name not in wanted]
+    wrong = [f"{name} is missing" for name in wanted if name not in stored]
+    wrong += [f"{name!r:.100} is not in this model" for name in stored if name not in wanted]
     wrong += [
-        f"{name} is {_shown(found[name])}, here {_shown(form)}"
+        f"{name} is {_format_form(stored[name])}, here {_format_form(form)}"
         for name, form in wanted.items()
-        if name in found and not _fits(found[name], form, any_float)
+        if name in stored and not _fits(stored[name], form, any_float)
     ]
     if not wrong:
         return
@@ -348,7 +348,7 @@ def _refuse_mismatches(
     )
 
 
-def _shown(form: Form) -> str:
+def _format_form(form: Form) -> str:
     code, shape = form
     sizes = ", ".join(map(str, shape)) if isinstance(shape, tuple) else "?"
     return f"{code!s:.20} [{sizes:.100}]"
@@ -357,8 +357,9 @@ def _shown(form: Form) -> str:
 def _refuse_values(
     path: Path, tensors: Mapping[str, Tensor], expected: Mapping[str, Tensor]
 ) -> None:
-    """What is summed up with the neighbours' models must be finite, and in float32. The model's own
-    constants, such as masks, need not be."""
+    """Refuse values that are not finite in float32, because they would spoil the neighbours'
+    models. The model's own constants, such as masks, may be infinite. Also refuse tied tensors that
+    differ in the file."""
     floats = {name: tensor for name, tensor in tensors.items() if tensor.is_floating_point()}
     infinite = [name for name, t in floats.items() if not bool(torch.isfinite(t.float()).all())]
     broken = [name for name in infinite if not torch.equal(floats[name], expected[name].cpu())]

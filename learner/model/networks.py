@@ -97,7 +97,7 @@ def build(
     make = _with_base(model, columns, bases_dir) if model.base else _factory(model, columns)
     with torch.random.fork_rng(devices=[]):
         torch.default_generator.manual_seed(seeds.integer(seed, seeds.SHARED, "initial weights"))
-        module = _made(make, model, input_shape, classes)
+        module = _build_module(make, model, input_shape, classes)
         if model.name in BUILT_IN and columns:
             _begin_at_typical_amounts(module, columns)
         if model.tunes_base:
@@ -105,10 +105,13 @@ def build(
         elif model.freezes:
             head: Collection[str] = ()
             if not model.freezes_as_released:
-                with torch.random.fork_rng(devices=[]):  # the additions are drawn as they ever were
+                # Keep the random numbers of the adapters as in earlier releases.
+                with torch.random.fork_rng(devices=[]):
                     _try_out(module, model.name, input_shape, classes)
                     head = head_of(module, torch.zeros(2, *input_shape))
-                    _refuse_random(module, _made(make, model, input_shape, classes), model, head)
+                    _refuse_random(
+                        module, _build_module(make, model, input_shape, classes), model, head
+                    )
             freeze(module, model.trained, head)
         _try_out(module, model.name, input_shape, classes)
     return module.train()
@@ -135,7 +138,8 @@ def layout_of(module: nn.Module, model: job.Model, input_shape: Shape) -> Layout
 
 
 def _begin_at_typical_amounts(module: nn.Module, columns: Columns) -> None:
-    """Amounts are not centred. From a bias of 0, the other weights would make up for their mean."""
+    """Start the output biases of amounts at their typical values. Amounts are not centred, so from
+    a bias of 0 the other weights would have to make up for their mean."""
     typical = [
         max(KNEE, column.get("typical", 0.0) / column.get("spread", 1.0)) - KNEE
         for _, column in sorted(columns.items())
@@ -164,13 +168,18 @@ def _with_base(model: job.Model, columns: Columns | None, bases_dir: str) -> Cal
 
 
 def _freeze_base(module: nn.Module, model: job.Model) -> None:
-    """All that is not of the base is the head. Embeddings get no adapters: those of a vocabulary
-    would be most of a message."""
+    """Freeze a pretrained base as `model.trained` says; all other layers are the head. Embeddings
+    get no adapters, because those of a vocabulary would be most of a message."""
     if not (body := of_base(module)):
         message = f"{model.name} must put base.body into its module, so that the base is trained"
         raise LearnerError("model", Message(message, 'or set model.trained = "head"'))
     head = [name for name, _ in module.named_parameters() if name not in body]
-    freeze(module, model.trained, head, tuple(one for one in EXTENDED if one is not nn.Embedding))
+    freeze(
+        module,
+        model.trained,
+        head,
+        tuple(layer_type for layer_type in EXTENDED if layer_type is not nn.Embedding),
+    )
     if model.trained == "adapters" and not has_base_with_adapters(module):
         message = f"{model.base} has no linear layers or convolutions that adapters could extend"
         raise LearnerError("model", Message(message, 'set model.trained = "head" or "all"'))
@@ -179,13 +188,15 @@ def _freeze_base(module: nn.Module, model: job.Model) -> None:
 def _refuse_random(
     module: nn.Module, again: nn.Module, model: job.Model, head: Collection[str]
 ) -> None:
-    """Raises LearnerError (model) if most weights outside the head are others in the module that
-    was made `again`, with other random numbers. Code that sets its own seed passes."""
+    """Raise LearnerError (model) if most frozen weights are random: they differ in `again`, the
+    same module built with other random numbers. Code that sets its own seed passes."""
     others = dict(again.named_parameters())
     weights = dict(module.named_parameters())
-    body = {name: one for name, one in weights.items() if name not in head and head}
-    drawn = [n for n, one in body.items() if n in others and not torch.equal(one, others[n])]
-    if 2 * sum(body[name].numel() for name in drawn) > sum(one.numel() for one in body.values()):
+    body = {name: weight for name, weight in weights.items() if name not in head and head}
+    drawn = [n for n, weight in body.items() if n in others and not torch.equal(weight, others[n])]
+    if 2 * sum(body[name].numel() for name in drawn) > sum(
+        weight.numel() for weight in body.values()
+    ):
         raise LearnerError("model", model.random_body(f" ({drawn[0]} changes with the seed)"))
     if drawn:
         logger.warning(
@@ -231,7 +242,7 @@ def _factory(model: job.Model, columns: Columns | None) -> Callable[..., Any]:
     raise LearnerError("model", f"{name!r} is no model ({suggestion(name, BUILT_IN)})")
 
 
-def _made(
+def _build_module(
     make: Callable[..., Any], model: job.Model, input_shape: Shape, classes: int
 ) -> nn.Module:
     try:

@@ -1,4 +1,4 @@
-"""Where a model comes from, as its file says: for whoever finds the file later.
+"""Builds the metadata that say where an exported model comes from: its job, run and versions.
 
 Rules kept here:
 - the section `data` of the job is left out: it can name files of an owner;
@@ -33,9 +33,9 @@ def origin(
     which: str = LAST,
     chosen_on: str = "",
 ) -> dict[str, Any]:
-    """The facts about a model after `round` rounds of `run`, and `trained` with those of earlier
-    runs; {} if `run` is no run of a network. `figures` are the facts about those on this
-    peer's held-out records; `which` and `chosen_on` as in `learner.metadata.model_figures`."""
+    """Describe a model after `round` rounds of `run`, and `trained` rounds with those of earlier
+    runs. Return {} if `run` is no run of a network. `figures` has the model's metrics on this
+    peer's held-out records; `which` and `chosen_on` are as in `learner.metadata.model_figures`."""
     if RUN.fullmatch(run) is None:
         return {}
     settings = json.loads(job.to_json())

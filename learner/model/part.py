@@ -1,5 +1,8 @@
-"""Which values of a message travel in a round, and to which field (`learner.job.fields`) each
-belongs. They are all values, a fragment of each vector, or only the trained weights.
+"""Selects the *part* of a message that a round sends: all values, a fragment of each vector, or
+only the trained weights.
+
+The part is a sequence of *fields* (`learner.job.fields`), such as the model or a scalar. A field's
+kind decides how it is encoded.
 
 Rules kept here:
 - `Algorithm.local` and `mix` make and read whole messages, and know nothing of parts;
@@ -96,14 +99,15 @@ class Part:
 
     @property
     def not_additive(self) -> Ranges:
-        """The values that travel and are no state, so that a late difference means nothing."""
+        """The sent values that are no state, so that a delayed difference of them
+        is meaningless."""
         return _joined([span for field, span in self.spans() if field.kind is not Kind.STATE])
 
     momentary = not_additive  # its name up to 0.5.0, for derived algorithms
 
     @property
     def coarse(self) -> int:
-        """How many values a message ends with that travel in few bits in every job."""
+        """How many values at the end of a message are sent with few bits in every job."""
         return sum(count for field, count in self.fields if field == MEAN_GRADIENT)
 
     @property

@@ -1,7 +1,8 @@
-"""Find a model's tensors in a file that has them under other names.
+"""Matches a model's tensors with those in a file, whose names may have extra prefixes.
 
-A file has no types, so here the text of a name must do: `module.` and others come from wrappers
-around the model that was saved (DistributedDataParallel, torch.compile).
+Prefixes such as `module.` come from wrappers around the model that was saved
+(DistributedDataParallel, torch.compile). A file does not record these wrappers, so only the names
+can show them.
 """
 
 from __future__ import annotations
@@ -16,10 +17,10 @@ PREFIXES = (*WRAPPERS, "_module.", "_forward_module.")
 COUNTER = "n_averaged"
 
 
-def names_in_file(found: Collection[str], wanted: Collection[str]) -> dict[str, str]:
+def names_in_file(stored: Collection[str], wanted: Collection[str]) -> dict[str, str]:
     """The name in the file for each wanted tensor that it has."""
     best: dict[str, str] = {}
-    for known in _readings(found, wanted):
+    for known in _readings(stored, wanted):
         names = {name: known[name] for name in wanted if name in known}
         if len(names) > len(best) or not best:
             best = names
@@ -28,9 +29,9 @@ def names_in_file(found: Collection[str], wanted: Collection[str]) -> dict[str, 
     return best
 
 
-def _readings(found: Collection[str], wanted: Collection[str]) -> Iterator[Mapping[str, str]]:
-    """Names in the file by what they may mean, the most literal reading first."""
-    known = {name: name for name in found if name != COUNTER}
+def _readings(stored: Collection[str], wanted: Collection[str]) -> Iterator[Mapping[str, str]]:
+    """Yield mappings from a possible model name to the name in the file, the most literal first."""
+    known = {name: name for name in stored if name != COUNTER}
     yield known
     while prefix := next((p for p in PREFIXES if all(n.startswith(p) for n in known)), None):
         if not known:
@@ -38,7 +39,7 @@ def _readings(found: Collection[str], wanted: Collection[str]) -> Iterator[Mappi
         known = {name.removeprefix(prefix): there for name, there in known.items()}
         yield known
     # Wrapped layers inside the model, and exports of scripts with earlier releases.
-    short = {compared_name(name): name for name in found}
+    short = {compared_name(name): name for name in stored}
     own = {compared_name(name) for name in wanted}
-    if len(short) == len(found) and len(own) == len(wanted):
+    if len(short) == len(stored) and len(own) == len(wanted):
         yield {name: short[compared_name(name)] for name in wanted if compared_name(name) in short}

@@ -1,12 +1,14 @@
-"""Which weights of a model are trained (`model.trained`): all, the last layer, or small additions;
-and which of its layers stay at home (`model.personal`).
+"""Freezes the weights that a job does not train (`model.trained`), and finds its personal layers.
+
+A job trains all weights, only the head, or small *additions* to frozen weights (LoRA adapters).
+*Personal* layers (`model.personal`) are trained, but never sent. A *base* is a pretrained encoder.
 
 Rules kept here:
-- the other weights are frozen: they stay as the model's code makes them;
-- the head is what `learner.model.head` has found. Without that, as in runs of earlier releases
+- frozen weights stay as the model's code makes them;
+- the head is what `learner.model.head` has found. In runs of earlier releases
   (`model.freezing = 1`), it is the layer that was assigned last;
-- a model with additions is written and read like the one without them: what they add is then part
-  of the weights. Not so a base's: its files have the additions, and none of its frozen weights.
+- a file has the additions merged into the weights, so it fits the model without them. The exception
+  is a model with a base: its file has the additions, and none of the frozen weights.
 """
 
 from __future__ import annotations
@@ -29,7 +31,8 @@ from learner.errors import LearnerError
 HEAD = "head"
 EXTENDED = (nn.Linear, nn.Conv1d, nn.Conv2d, nn.Conv3d, nn.Embedding)
 OVER_BATCH = (nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d, nn.SyncBatchNorm)
-# How often a layer computes its weight until it is the one that was put into it, and how near.
+# A parametrized layer may need several forward passes to reproduce a weight that was assigned to
+# it. These are their number, and the relative error that may remain.
 SETTLING_STEPS = 100
 TOLERANCE = 0.01
 
@@ -68,7 +71,7 @@ def personal_tensors(
     weights = [*model.named_parameters(remove_duplicate=False)]
     tensors = [*weights, *model.named_buffers()]
     layers = [*dict.fromkeys(_layer(name) for name, _ in weights)]
-    found: set[str] = set()
+    personal: set[str] = set()
     for pattern in wanted:
         chosen = _below(pattern, tensors)
         if not chosen and pattern == HEAD:
@@ -84,10 +87,10 @@ def personal_tensors(
                     " outputs",
                 ),
             )
-        found |= chosen
-    shared = {id(tensor): name for name, tensor in tensors if name not in found}
+        personal |= chosen
+    shared = {id(tensor): name for name, tensor in tensors if name not in personal}
     for name, tensor in tensors:
-        if name in found and id(tensor) in shared:
+        if name in personal and id(tensor) in shared:
             raise LearnerError(
                 "model",
                 Message(
@@ -96,12 +99,12 @@ def personal_tensors(
                     "name both layers, or neither",
                 ),
             )
-    if not any(weight.requires_grad for name, weight in weights if name not in found):
+    if not any(weight.requires_grad for name, weight in weights if name not in personal):
         raise LearnerError(
             "model",
             Message("model.personal: no layer that is trained would be sent", "name fewer layers"),
         )
-    return frozenset(found)
+    return frozenset(personal)
 
 
 def _layer(name: str) -> str:
@@ -124,13 +127,17 @@ def _joined(path: str, name: str) -> str:
 def of_base(model: nn.Module) -> frozenset[str]:
     """The names of the parameters of a pretrained base in the model, its adapters included."""
     bodies = (layer for layer in model.modules() if isinstance(layer, Body))
-    found = {id(weight) for body in bodies for weight in body.parameters()}
-    return frozenset(name for name, weight in model.named_parameters() if id(weight) in found)
+    base_ids = {id(weight) for body in bodies for weight in body.parameters()}
+    return frozenset(name for name, weight in model.named_parameters() if id(weight) in base_ids)
 
 
 def pinned_weights(model: nn.Module) -> frozenset[str]:
     """The names of a base's frozen parameters. Every peer has them in the base's files."""
-    frozen = {id(one) for one in map(model.get_parameter, of_base(model)) if not one.requires_grad}
+    frozen = {
+        id(weight)
+        for weight in map(model.get_parameter, of_base(model))
+        if not weight.requires_grad
+    }
     weights = model.named_parameters(remove_duplicate=False)
     return frozenset(name for name, weight in weights if id(weight) in frozen)
 
@@ -141,17 +148,17 @@ def has_base_with_adapters(model: nn.Module) -> bool:
 
 
 def still_layers(model: nn.Module) -> list[nn.Module]:
-    """The layers whose weights are all frozen. They do not learn statistics of the data either.
-    Nor does the BatchNorm of a base: a few hundred records of some classes give worse statistics
-    than it has, and other ones at each peer."""
-    found = []
+    """Return the layers that must not learn statistics of the data: those whose weights are all
+    frozen, and the BatchNorm layers of a base. A few hundred records of some classes would give a
+    base worse statistics than it has, and different ones at each peer."""
+    layers = []
     for module in model.modules():
         weights = list(module.parameters())
         if weights and not any(weight.requires_grad for weight in weights):
-            found.append(module)
+            layers.append(module)
         if isinstance(module, Body):
-            found += (layer for layer in module.modules() if isinstance(layer, OVER_BATCH))
-    return found
+            layers += (layer for layer in module.modules() if isinstance(layer, OVER_BATCH))
+    return layers
 
 
 def still_buffers(model: nn.Module) -> frozenset[str]:
@@ -214,8 +221,8 @@ def from_effective(model: nn.Module, effective: Mapping[str, Tensor]) -> dict[st
 def _parametrized(model: nn.Module) -> list[tuple[str, Any]]:
     """The layers whose weight is computed from other tensors, with the prefix of their tensors."""
     modules = model.named_modules()
-    found = [(name, m) for name, m in modules if parametrize.is_parametrized(m, "weight")]
-    return [(f"{name}." if name else "", module) for name, module in found]
+    layers = [(name, m) for name, m in modules if parametrize.is_parametrized(m, "weight")]
+    return [(f"{name}." if name else "", module) for name, module in layers]
 
 
 def _has_additions(layer: Any) -> bool:
@@ -240,8 +247,8 @@ def _originals(layer: Any, weight: Tensor) -> dict[str, Tensor] | None:
         layer.parametrizations.weight[-1].b.zero_()
     layer.weight = weight
     for _ in range(SETTLING_STEPS):  # spectral_norm estimates the norm anew, a little each time
-        given = layer.weight
-    if float((given - weight).abs().max()) > TOLERANCE * float(weight.abs().max()):
+        reproduced = layer.weight
+    if float((reproduced - weight).abs().max()) > TOLERANCE * float(weight.abs().max()):
         return None
     return {
         name: tensor

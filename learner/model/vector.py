@@ -4,7 +4,7 @@ Rules kept here:
 - the order is that of `named_parameters`, then the averaged buffers; a tied tensor occurs once; two
   modules are compatible if and only if their layout digests are equal;
 - if the job trains only a part of the model, the frozen parameters come after the trained ones;
-- layers that stay at home (`model.personal`) have their usual places, so that a peer can continue
+- personal layers (`model.personal`) have their usual places, so that a peer can continue
   with them from the model of a job without them;
 - floating-point buffers (BatchNorm statistics) are in the vector if the job averages them; integer
   buffers (counters), non-persistent buffers and those of frozen layers never are;
@@ -59,12 +59,12 @@ class Layout:
     fixed: int = 0  # the number of values of frozen parameters, if these are the last ones
     personal: tuple[slice, ...] = field(default=(), compare=False)  # the values that are never sent
     has_other_head: bool = field(default=False, compare=False)
-    """Whether earlier releases take other values for personal."""
+    """Whether earlier releases would choose other personal layers."""
     own_names: tuple[str, ...] = field(default=(), compare=False)
-    """Of a script's tensors in its model's state_dict; the entries have those that peers compare
+    """A script's tensor names in its model's state_dict. `entries` has the names that peers compare
     (`gossipd.script.tensors.compared_name`)."""
     rest: Mapping[str, Mapping[str, Any]] = field(default_factory=dict, compare=False)
-    """Of a script's model, what exports need besides (`gossipd.script.tensors.StateExtras`)."""
+    """What else an export of a script's model needs (`gossipd.script.tensors.StateExtras`)."""
 
     @classmethod
     def of(
@@ -202,7 +202,7 @@ class Layout:
         """Which values belong to parameters with requires_grad = False, bool [dimension]; None if
         there are none."""
         names = {entry.name for entry in self.entries}
-        parameters = {name: one for name, one in model.named_parameters() if name in names}
+        parameters = {name: weight for name, weight in model.named_parameters() if name in names}
         if all(parameter.requires_grad for parameter in parameters.values()):
             return None
         frozen = {name for name, p in parameters.items() if not p.requires_grad}
@@ -222,20 +222,22 @@ class Layout:
     def put_kept(self, model: nn.Module, kept: dict[str, Tensor]) -> None:
         """The inverse of `kept`. Raises LearnerError (checkpoint) for another model's buffers."""
         names = {entry.name for entry in self.entries}
-        mine = {name: b for name, b in model.named_buffers() if name not in names}
-        if mine.keys() != kept.keys() or any(kept[n].shape != b.shape for n, b in mine.items()):
+        buffers = {name: b for name, b in model.named_buffers() if name not in names}
+        if buffers.keys() != kept.keys() or any(
+            kept[n].shape != b.shape for n, b in buffers.items()
+        ):
             raise LearnerError("checkpoint", ANOTHER_MODEL)
         with torch.no_grad():
-            for name, buffer in mine.items():
+            for name, buffer in buffers.items():
                 buffer.copy_(kept[name])
 
     def tensors(self, model: nn.Module) -> list[Tensor]:
         """The model's tensors in the layout's order. Raises LearnerError for another model."""
         named: dict[str, Tensor] = {**dict(model.named_parameters()), **dict(model.named_buffers())}
-        found = [named.get(entry.name) for entry in self.entries]
+        candidates = [named.get(entry.name) for entry in self.entries]
         fitting = [
             tensor
-            for tensor, entry in zip(found, self.entries, strict=True)
+            for tensor, entry in zip(candidates, self.entries, strict=True)
             if tensor is not None and tuple(tensor.shape) == entry.shape
         ]
         if len(fitting) != len(self.entries):
@@ -254,7 +256,8 @@ def _places(tensors: Mapping[str, Tensor], chosen: Collection[str]) -> tuple[sli
 
 
 def _averaged_buffers(model: nn.Module) -> dict[str, Tensor]:
-    """Statistics. A buffer with infinite values is a constant, such as the mask of an attention."""
+    """Return the buffers that are statistics. One with infinite values is a constant, such as an
+    attention mask."""
     kept = model.state_dict().keys()
     return {
         name: buffer

@@ -51,7 +51,7 @@ class Steps:
 
 @dataclass(frozen=True, slots=True)
 class Budget:
-    """What may be told about one record: ε at δ."""
+    """A privacy budget: ε at δ."""
 
     epsilon: float
     delta: float
@@ -67,12 +67,12 @@ class Plan:
 
 
 def epsilon(taken: Iterable[Steps], delta: float) -> float:
-    """What these steps together can tell about one record: an upper bound of ε at `delta`. Raises
-    LearnerError (job) without opacus."""
+    """Return an upper bound of ε at `delta` for all these steps together. Raises LearnerError (job)
+    without opacus."""
     counts: dict[tuple[float, float], int] = {}
-    for one in taken:
-        key = one.noise, one.rate
-        counts[key] = counts.get(key, 0) + one.count
+    for steps in taken:
+        key = steps.noise, steps.rate
+        counts[key] = counts.get(key, 0) + steps.count
     history = tuple((*key, count) for key, count in counts.items() if count)
     return _epsilon(history, delta) if history else 0.0
 

@@ -1,4 +1,4 @@
-"""How well a neighbour can tell training records from others by this peer's messages.
+"""Measures privacy leakage by a membership inference attack on this peer's own messages.
 
 Theory of operation. A neighbour gets this peer's model after its local steps, and knows roughly the
 average of the models around it. Local steps lower the loss on the records they use more than on
@@ -9,7 +9,7 @@ learning", CSF 2018; with another model's loss for comparison: Watson, Guo, Corm
 up what it sees in several rounds.
 
 Rules kept here:
-- members are this peer's training records, the others its held-out ones;
+- *members* are this peer's training records here, and *others* its held-out ones;
 - only records of the same class are compared, because a peer may have other classes than its
   held-out records.
 """
@@ -28,8 +28,8 @@ MAX_RECORDS = 500
 
 @dataclass(frozen=True, slots=True)
 class Guesses:
-    """In which share of all pairs of a member and another record the guess is right (0.5: blind
-    guessing), and the standard error of this share, after so many messages."""
+    """The attack's result after `messages` messages. `right` is the fraction of (member, other)
+    pairs in which it picks the member: 0.5 is blind guessing. `error` is its standard error."""
 
     right: float
     error: float

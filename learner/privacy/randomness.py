@@ -1,4 +1,4 @@
-"""Random numbers for private training: of which records a step consists, and its noise.
+"""Random numbers for private training, which sample the records of a step and make its noise.
 
 A peer in the network draws them from `gossipd.private.Secret`, so that no attacker can know or
 repeat them. The laboratory has no secrets, and draws them from the job's seed.

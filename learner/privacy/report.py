@@ -13,12 +13,13 @@ MAX_ROUNDS = 1 << 20
 
 
 def spent(question: SpentEpsilon) -> list[float]:
-    """Raises LearnerError (job)."""
-    return [epsilon([Steps(*one) for one in steps], delta) for steps, delta in question.parts]
+    """Compute the ε of each of the question's parts. Raises LearnerError (job)."""
+    return [epsilon([Steps(*entry) for entry in steps], delta) for steps, delta in question.parts]
 
 
 def affordable_rounds(question: AffordableRounds) -> list[tuple[float, int]]:
-    """Raises LearnerError (job)."""
+    """Return pairs of a noise multiplier and the rounds that it allows.
+    Raises LearnerError (job)."""
     limit = Budget(question.epsilon, question.delta)
     rate = min(1.0, question.batch_size / question.records)
     noises = NOISES + FOR_ALL_RECORDS if rate == 1 else NOISES

@@ -1,4 +1,4 @@
-"""A model's answers for some records, column by column, on their way to `gossipctl predict`.
+"""A model's predictions for a batch of records, which the learner passes to `gossipctl predict`.
 
 In a file, each portion is a line of JSON. Its numbers are float64 in base64, which is many times
 faster than digits.
@@ -18,17 +18,17 @@ import msgspec
 
 @dataclass(frozen=True)
 class Answered:
-    """Each list has an entry for each record. `answer`: a class or the labels that apply."""
+    """Predictions by column: each list has an entry for each record."""
 
-    record: list[str]
-    kept: dict[str, list[str]]
-    answer: list[str | list[str] | None]
-    values: dict[str, list[float]]
-    right: list[str | dict[str, float] | None]
+    record: list[str]  # each record's name
+    kept: dict[str, list[str]]  # input columns that are copied to the output
+    answer: list[str | list[str] | None]  # the predicted class, or the labels that apply
+    values: dict[str, list[float]]  # predicted numbers, such as probabilities
+    right: list[str | dict[str, float] | None]  # the true target, if it is known
 
     @classmethod
     def of_rows(cls, rows: Sequence[Mapping[str, Any]]) -> Answered:
-        """The inverse of `rows`, for at least one."""
+        """The inverse of `rows`. There must be at least one row."""
         record, answer, right = (
             [row[key] for row in rows] for key in ("record", "answer", "right")
         )
@@ -39,7 +39,7 @@ class Answered:
         return cls(record, kept, answer, values, right)
 
     def rows(self, most: int | None) -> list[dict[str, Any]]:
-        """The first records, or all, as --json prints them."""
+        """Return the first `most` records, or all for None, as --json prints them."""
         return [
             {
                 "record": record,
@@ -53,15 +53,20 @@ class Answered:
 
     @classmethod
     def of_line(cls, line: bytes) -> Answered:
-        """The inverse of `line`. A model's code may have written it. Raises ValueError."""
+        """Parse the result of `line`. It is checked, because a model's code may have written it.
+        Raises ValueError."""
         try:
             texts, numbers = json.loads(line)
-            values = {name: array("d", b64decode(one)).tolist() for name, one in numbers.items()}
+            values = {
+                name: array("d", b64decode(encoded)).tolist() for name, encoded in numbers.items()
+            }
             return msgspec.convert({**texts, "values": values}, cls)
         except (TypeError, AttributeError, RecursionError, msgspec.ValidationError) as error:
             raise ValueError(str(error)) from None
 
     def line(self) -> bytes:
-        """For a file."""
-        numbers = {name: b64encode(array("d", one)).decode() for name, one in self.values.items()}
+        """Encode as one line of JSON."""
+        numbers = {
+            name: b64encode(array("d", column)).decode() for name, column in self.values.items()
+        }
         return json.dumps([{**vars(self), "values": None}, numbers]).encode() + b"\n"

@@ -125,28 +125,31 @@ class Channel:
             raise ChannelClosed from None
         try:
             if len(prefix) < PREFIX.size:
-                prefix += self._exactly(PREFIX.size - len(prefix))
-            return unpack(prefix, self._exactly(body_bytes(prefix)), descriptors, self._loans)
+                prefix += self._receive_exactly(PREFIX.size - len(prefix))
+            return unpack(
+                prefix, self._receive_exactly(body_bytes(prefix)), descriptors, self._loans
+            )
         finally:
             close_all(descriptors)
 
     def next_is(self, kind: type[Message]) -> bool:
-        """Wait for a frame without taking it: whether it is of this kind, and has no payload."""
-        name, at = msgpack.packb(kind.__name__), PREFIX.size + 1  # after a short array's length
+        """Peek at the next frame, and return whether it is of this kind and has no payload."""
+        name = msgpack.packb(kind.__name__)
+        at = PREFIX.size + 1  # after a short array's length
         try:
             return bool(self._socket.recv(at + len(name), socket.MSG_PEEK)[at:] == name)
         except ConnectionError:
             return False
 
-    def _exactly(self, count: int) -> bytearray:
+    def _receive_exactly(self, count: int) -> bytearray:
         buffer = bytearray(count)
         view = memoryview(buffer)
         while view:
             try:
-                got = self._socket.recv_into(view)
+                received_bytes = self._socket.recv_into(view)
             except ConnectionError:
-                got = 0
-            if got == 0:
+                received_bytes = 0
+            if received_bytes == 0:
                 raise ChannelClosed
-            view = view[got:]
+            view = view[received_bytes:]
         return buffer

@@ -1,4 +1,8 @@
-"""What `gossipd local --compare` and the laboratory's process tell each other, as JSON."""
+"""The JSON messages between `gossipd local --compare` and the laboratory's process.
+
+The command trains a script in several *ways*, such as each owner alone or with all data pooled, and
+compares the results.
+"""
 
 from __future__ import annotations
 
@@ -41,23 +45,20 @@ class Progress:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """One way's run. `metrics` are means over the owners, and empty after a `failure`.
-
-    `steps` has each owner's, and `bytes_sent` the most that one has sent. `plan` is a job's [plan].
-    `step_s` is the time of a step, and `estimated_s` that of the run with the request's uplink.
-    `curve` has the metrics after so many steps."""
+    """The result of one way with one seed."""
 
     way: str
     seed: int
+    # Means over the owners; empty after a failure.
     metrics: dict[str, float] = field(default_factory=dict)
     main_metric: str = ""
     failure: str = ""
     algorithm: str = ""
     local_steps: int = 0
-    steps: list[int] = field(default_factory=list)
-    bytes_sent: int = 0
-    plan: dict[str, Any] = field(default_factory=dict)
-    step_s: float = 0.0
-    estimated_s: float | None = None
-    curve: list[tuple[int, dict[str, float]]] = field(default_factory=list)
+    steps: list[int] = field(default_factory=list)  # of each owner
+    bytes_sent: int = 0  # the maximum over the owners
+    plan: dict[str, Any] = field(default_factory=dict)  # the job's [plan] section
+    step_s: float = 0.0  # the duration of one step
+    estimated_s: float | None = None  # the run's duration with the request's uplink
+    curve: list[tuple[int, dict[str, float]]] = field(default_factory=list)  # (steps, metrics)
     notes: list[str] = field(default_factory=list)

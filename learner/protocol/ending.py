@@ -16,8 +16,8 @@ class OfferMerge:
 
 @dataclass(frozen=True, slots=True)
 class MergeOffered:
-    """`sketch`: numbers that differ as much as two models do (`learner.exchange.merging`).
-    `digest`: of the model's bits, '' if the merge cannot make them equal."""
+    """The model's `sketch`, by which peers estimate their distance (`learner.exchange.merging`),
+    and the `digest` of its bits, which is '' if the merge cannot make the bits equal."""
 
     sketch: tuple[float, ...]
     digest: str = ""
@@ -46,12 +46,12 @@ class Merged:
 
 @dataclass(frozen=True, slots=True)
 class Finish:
-    """The run has had its last round: give the algorithm its call for that, unless it has had it
+    """After the last round, call the algorithm's `finish` hook, unless that was done already
     (`learner.algorithms.finishing`). Answered by Finished."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finished:
-    """`was_called`: the algorithm has had its call now, so the model may have changed."""
+    """If the hook `was_called` now, the model may have changed."""
 
     was_called: bool

@@ -8,8 +8,11 @@ from typing import Any, cast
 
 @dataclass(frozen=True, slots=True)
 class Evaluate:
-    """Evaluate the current model on the held-out data. Answered by Evaluated. `if_changed`:
-    take the last one if it is of these weights, and none of a script that is ahead of them."""
+    """Evaluate the current model on the held-out data. Answered by Evaluated.
+
+    With `if_changed`, the last evaluation is reused if the weights are the same, and a script is
+    not evaluated while it trains newer weights.
+    """
 
     if_changed: bool = False
     is_brief: bool = False  # accuracy and loss are enough
@@ -17,8 +20,11 @@ class Evaluate:
 
 @dataclass(frozen=True, slots=True)
 class Scores:
-    """What follows from a model's outputs on the held-out records. Each dictionary has `accuracy`,
-    `loss` and the task's metrics, as far as its records have them; none has a script's own."""
+    """Metrics that gossipd computes from a model's outputs on the held-out records.
+
+    Each dictionary has `accuracy`, `loss` and the task's metrics, as far as its records allow them.
+    None has a script's own metrics.
+    """
 
     main: str  # the name of the figure that matters most
     event: str = ""  # the class that sensitivity is about
@@ -26,15 +32,15 @@ class Scores:
     groups: int = 0  # how many of the records are independent
     all: dict[str, float] = field(default_factory=dict)  # with the number of `records`
     constant: dict[str, float] = field(default_factory=dict)  # of the constant answer
-    # On the records that choose models and on the others, with the number of `records`. All three
-    # are empty if records are too few to choose.
+    # On the half of the records that chooses the best model, and on the half that reports it, with
+    # the number of `records`. All three are empty if the records are too few to be split.
     choosing: dict[str, float] = field(default_factory=dict)
     reporting: dict[str, float] = field(default_factory=dict)
     reporting_constant: dict[str, float] = field(default_factory=dict)
     # For "all", "choosing" and "reporting": the number of groups, and that of each class.
     counts: dict[str, tuple[int, ...]] = field(default_factory=dict)
     lead: float = 0.0  # over the constant answer, in standard errors (`gossipd.tasks.lead`)
-    dead: float = 0.0  # of the layer with most ReLU units that are 0 for all records, their share
+    dead: float = 0.0  # the largest fraction of a layer's ReLU units that are 0 for all records
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,8 +60,8 @@ class Evaluated:
     counted: int = 0  # a script's own accuracy rests on at least so many records
 
     def __post_init__(self) -> None:
-        if isinstance(given := cast("object", self.scores), dict):  # as it is decoded
-            object.__setattr__(self, "scores", Scores(**given))
+        if isinstance(decoded := cast("object", self.scores), dict):  # as it is decoded
+            object.__setattr__(self, "scores", Scores(**decoded))
 
 
 # The effect of a neighbour's message on this peer's loss on held-out samples.
@@ -73,9 +79,12 @@ class Judge:
 
 @dataclass(frozen=True, slots=True)
 class Judged:
-    """How much the messages of `peer` raise the probability of the right answer (of values and
-    training scripts: lower the loss, relative to it), with half of the 95 % interval: the mean of
-    so many rounds. No peer: there was nothing to compare."""
+    """The effect of the messages of `peer`, which is '' if there was nothing to compare.
+
+    `gain` is the increase in the probability of the right answer, averaged over `rounds` rounds.
+    For regression and training scripts, it is the relative decrease of the loss. `error` is half
+    the width of its 95 % interval.
+    """
 
     peer: str = ""
     verdict: str = UNSURE

@@ -1,4 +1,4 @@
-"""What an owner reads if this installation cannot train, because it was made for relaying."""
+"""Detects an installation without PyTorch, which can only relay, and has the message for it."""
 
 from importlib.util import find_spec
 
@@ -14,5 +14,5 @@ NO_TORCH = Message(
 
 
 def lacks_torch() -> bool:
-    """Finds it out without the seconds of an import."""
+    """Return whether PyTorch is missing, without importing it, which takes seconds."""
     return find_spec("torch") is None

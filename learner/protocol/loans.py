@@ -1,14 +1,17 @@
-"""How the parts of a payload get from the daemon to its learner or back, without I/O.
+"""Passes the parts of a payload between the daemon and its learner in shared memory. No I/O.
 
-A small part is in the frame. A segment of a pool is lent, and the other process keeps it mapped for
-the next loan. Any other part is given away in a segment of its own.
+A *segment* is a block of shared memory, and a *pool* reuses segments (`shared_memory`). A part
+travels in one of three ways:
+- a small part is copied into the frame;
+- a pool's segment is *lent*: the other process reads it, and keeps it mapped for the next loan;
+- any other part is copied to a new segment, which is *given* to the other process.
 
 Rules kept here:
 - a lent segment stays out of its pool until the borrower's last view of it is gone. The borrower
   says so in its next frame. So no process overwrites what the other one still reads;
 - a segment's descriptor travels with its first loan only;
 - the borrower unmaps a segment when a frame says that its owner has closed it;
-- a learner may run a job's code, so whatever a frame says gives a ValueError at worst.
+- a learner may run a job's code, so frames are not trusted: an invalid one raises ValueError.
 """
 
 from __future__ import annotations
@@ -34,8 +37,8 @@ MAX_DESCRIPTORS = 200
 # Each mapping takes a descriptor. Beyond so many, segments are copied instead of lent.
 MAX_MAPPED = 256
 
-# Where a part is. Its number is the size for the first two, else that of the segment. A part that
-# is SHOWN is in a segment that its sender has borrowed.
+# Where a part is. It comes with a number: the part's size for the first two, else the segment's
+# number. A SHOWN part is in a segment that the sender has borrowed from the receiver.
 IN_FRAME, GIVEN, FIRST_LENT, LENT, SHOWN = range(5)
 
 
@@ -96,7 +99,7 @@ class Loans:
             close_all(descriptors)
             raise
         returned = [self._returned.popleft() for _ in range(len(self._returned))]
-        closed = [number for number, one in self._known.items() if one.descriptor is None]
+        closed = [number for number, segment in self._known.items() if segment.descriptor is None]
         for number in closed:
             del self._known[number]
         return Notes(places, returned, closed), in_frame, descriptors
@@ -153,5 +156,5 @@ class Loans:
             if len(self._mapped) == MAX_MAPPED:
                 raise ValueError(f"more than {MAX_MAPPED} segments are lent")
             self._mapped[number] = Segment(mmap.mmap(next(descriptors), 0), None, number)
-        returned = self._returned  # not `self`: a view that lasts must not keep other segments
+        returned = self._returned  # capturing `self` would keep all other segments alive
         return lease(self._mapped[number], lambda segment: returned.append(segment.number))

@@ -1,4 +1,4 @@
-"""The masks of a sum, whatever it adds: training's updates, or a study's totals. No numpy.
+"""Derives the random masks of secure aggregation, for model updates and a study's totals. No numpy.
 
 Each pair of members derives a stream of random bytes from X25519. One adds it to its terms and the
 other subtracts it, so the masks cancel in the sum of all members.
@@ -19,9 +19,12 @@ BLOCK_BYTES = 16  # of AES: `update_into` may ask for a buffer that is one block
 def mask_streams(
     secret: X25519PrivateKey, keys: Sequence[bytes], own: int, name: bytes
 ) -> list[tuple[bool, CipherContext]]:
-    """For each other member, whether this one adds their common mask, and its source. A secret
-    must never mask different terms under one `name`. Raises ValueError for an invalid key, also a
-    point of small order, whose secret everybody knows (RFC 7748, 6.1)."""
+    """Return a pair for each other member: whether this member adds their common mask, and the
+    stream that generates it.
+
+    A secret must never mask different terms under one `name`. Raises ValueError for an invalid key,
+    including a point of small order, whose shared secret is public (RFC 7748, 6.1).
+    """
     streams: list[tuple[bool, CipherContext]] = []
     for number, public in enumerate(keys):
         if number == own:

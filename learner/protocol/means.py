@@ -1,5 +1,8 @@
 """The learner's commands for `average`: the arithmetic of a group sum without a model. No torch.
 
+In a group of n members, each cuts its values into n *shares*. Member j averages the j-th share of
+all members. The result is its *slice*, and the n slices together are the mean.
+
     CheckValues, MaskValues (only with masks), ReduceShares, OpenMean
 
 The *values* are a caller's tensors in a row, widest type first, and then PADDING_BYTES zeros. So a
@@ -106,8 +109,9 @@ MeanCommand = CheckValues | MaskValues | ReduceShares | OpenMean
 
 
 def passes_plainly(command: MeanCommand, payload: Sequence[Payload]) -> bool:
-    """Tell whether a command only checks a few values, and would find nothing. That takes
-    microseconds without numpy. For the very largest floats, it leaves the answer to the learner."""
+    """Return True if the daemon can skip the learner: the command only checks a small payload, and
+    all its values are valid. That takes microseconds without numpy. Floats near the largest finite
+    value give False, so the learner checks them."""
     if not isinstance(command, CheckValues | OpenMean) or command.is_masked:
         return False
     if sum(map(len, payload)) >= SHARED_BYTES:

@@ -144,9 +144,12 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class Working:
-    """The learner works on round `round`, has done `done` of its `steps` batches, and waits for
-    GoOn before the next one. `no_script`: it waits for a training script, and why. Before
-    Configured, `done` of `steps` records have their features, and the others take `left_s`."""
+    """A progress report. The learner has done `done` of the `steps` batches of round `round`, and
+    waits for GoOn. If it waits for a training script, `no_script` says why.
+
+    Before Configured, it has computed the features of `done` of `steps` records, and needs `left_s`
+    seconds for the others.
+    """
 
     round: int
     done: int
@@ -162,17 +165,13 @@ class GoOn:
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """The command failed and changed nothing.
+    """The command failed and changed nothing. A traceback, if any, is in the learner's log."""
 
-    `kind` is one of data, model, job, disk, layout, checkpoint, script, bug, or anew: another
-    learner can go on from the checkpoint. `message` tells the
-    user what to do. A traceback, if any, is in the learner's log. `told` is the
-    reason for other peers (`learner.job.reasons`).
-    """
-
+    # Data, model, job, disk, layout, checkpoint, script or bug. Or anew, if a new learner can go on
+    # from the checkpoint.
     kind: str
-    message: OwnerMessage
-    told: str = ""
+    message: OwnerMessage  # tells the owner what to do
+    told: str = ""  # the reason code for other peers (`learner.job.reasons`)
 
 
 Command = (

@@ -26,9 +26,10 @@ class PlanPrivacy:
 
 @dataclass(frozen=True, slots=True)
 class PrivacyPlanned:
-    """The noise (a standard deviation, relative to the clipping norm), the probability of a record
-    to be in a step, the steps of a round, and how many rounds the limits afford. If that
-    is none although nothing was spent, the `reason` is for the owner."""
+    """The plan for private training. `noise` is a standard deviation, relative to the clipping
+    norm. `rate` is the probability of a record to be in a step. A round has `steps` steps, and the
+    limits allow `rounds` more rounds. If that is 0 although no ε was spent, `reason` tells the
+    owner why."""
 
     noise: float
     rate: float
@@ -53,8 +54,9 @@ class PrivacyCounted:
 
 @dataclass(frozen=True, slots=True)
 class Attack:
-    """Try to tell this peer's training records from others by the message of the current round:
-    once when it is there, and again (`is_mixed`) after the mixing. Answered by Attacked."""
+    """Run a membership inference attack on this peer's own model, to measure what it leaks. It is
+    sent twice: when the round's message is ready, and after the mixing (`is_mixed`). Answered by
+    Attacked."""
 
     is_mixed: bool = False
 

@@ -1,4 +1,8 @@
-"""The messages with which the daemon learns how a site's totals differ from earlier ones."""
+"""The messages that compare a site's records with those behind its earlier totals.
+
+If two totals differ by only a few records, their difference reveals those records. The daemon uses
+these messages to find that out before it shares a new total.
+"""
 
 from __future__ import annotations
 
@@ -10,19 +14,17 @@ MAX_SOLVABLE = 2
 
 @dataclass(frozen=True, slots=True)
 class NearTotal:
-    """A new total whose records differ from an earlier one's by only a few. The texts are for the
-    owner. If the `subset` itself differs, there is no `column`. The difference `shows` those
-    records' values in some columns. If it `counts_new_records`, they are all new, and the total
-    only counts them."""
+    """A new total whose records differ from an earlier total's by only a few. The texts are for the
+    owner."""
 
-    records: int
-    subset: str
+    records: int  # how many records differ
+    subset: str  # describes the records that the total covers
     earlier_subset: str
-    column: str = ""
+    column: str = ""  # '' if the subset itself differs
     earlier_column: str = ""
     value: str = ""  # of the `column`, if the total counts it
-    shows: tuple[str, ...] = ()
-    counts_new_records: bool = False
+    shows: tuple[str, ...] = ()  # the columns in which the difference reveals those records' values
+    counts_new_records: bool = False  # whether they are all new, and the total only counts them
 
     def rank(self) -> tuple[bool, bool, int, int]:
         """Return a key by which the difference that reveals most is the smallest."""
@@ -47,8 +49,11 @@ class Difference:
 
 @dataclass(frozen=True, slots=True)
 class CompareRecords:
-    """Follows Configure or ReadRows. Payload: the two files of each earlier reply in a row, of
-    these sizes. Answered by RecordsCompared."""
+    """Compare the records with earlier states, after Configure or ReadRows. Answered by
+    RecordsCompared.
+
+    Payload: the two files of each earlier RecordsCompared, concatenated, with these sizes.
+    """
 
     sizes_bytes: tuple[tuple[int, ...], ...]
     least_records: int  # the owner's threshold

@@ -12,70 +12,61 @@ OWN_COPY = ""  # stands for this peer among the senders whose copies it keeps
 
 @dataclass(frozen=True, slots=True)
 class RunLocal:
-    """Do round `round`'s local work. Answered by LocalDone with the message, or by Working.
-
-    `restart`: the set of participating peers changed since the previous round. `lie_to`: the
-    neighbours for which an attacker forges messages. `rests`: do no optimizer step. `records`: the
-    training records of all `sites`; both are 0 if sites do not tell them (`learner.job.sizes`).
-    `effective_steps`: as how many steps a round by the clock counts, 0 if no pace is known.
-
-    If the round `is_planned`, LocalDone has no payload, and Encode follows. A script then takes the
-    steps of `span` rounds, of which `round` is the last, and `overlap` more during the exchange.
-    """
+    """Do the local work of round `round`. Answered by LocalDone with the message, or by Working."""
 
     round: int
-    restart: bool = False
-    lie_to: tuple[str, ...] = ()
-    rests: bool = False
+    restart: bool = False  # whether the set of participating peers has changed since the last round
+    lie_to: tuple[str, ...] = ()  # the neighbours for which an attacker forges messages
+    rests: bool = False  # whether to take no optimizer step
+    # The training records of all `sites`. Both are 0 if the sites do not share their numbers
+    # (`learner.job.sizes`).
     records: int = 0
     sites: int = 0
+    # With training.round_s: as how many steps the round counts; 0 if unknown.
     effective_steps: int = 0
-    is_planned: bool = False
-    span: int = 1
-    overlap: int = 0
+    is_planned: bool = False  # if so, LocalDone has no payload, and Encode follows
+    span: int = 1  # with a plan: a script takes the steps of so many rounds, ending with `round`
+    overlap: int = 0  # with a plan: the steps that a script takes during the exchange
 
 
 @dataclass(frozen=True, slots=True)
 class LocalDone:
-    """Payload: float32 [1 + len(lie_to), values], the message and then the forged ones; none in
-    async jobs, where the message follows the mixing. With
-    gossip.wire topk it is the changes since the last message, or first the whole copy (see Mix).
-    `loss` is the mean training loss, None without training; `seconds` exclude the pauses; `figures`
-    are those that a training script reported; `ended`: it trains no further, and the next rounds
-    only mix; `samples`: its training records now, 0 for other trainers. By the clock, the steps
-    count as `effective_steps`, for which their change was multiplied by `scale`. `outlier`: what
-    the owner has to know of `training.guard`. Steps that it has held back are not in `steps`.
-    `can_evaluate` is false for a script without `evaluate`. A script tells its seconds in all
-    steps (`steps_s`) and in a usual one (`step_s`), and whether it `follows_plan`s with a span or
-    an overlap. `base` and `copy_names`: as in Mixed."""
+    """The local work of a round is done.
+
+    Payload: float32 [1 + len(lie_to), values], the message and then the forged ones. With
+    gossip.wire topk, it is the changes since the last message, or first the whole copy (see Mix).
+    Async jobs have no payload here, because their message follows the mixing.
+    """
 
     round: int
-    loss: float | None
-    steps: int
-    seconds: float
+    loss: float | None  # the mean training loss; None without training
+    steps: int  # without those that the guard has held back
+    seconds: float  # without the pauses
+    # The metrics that a training script reported.
     figures: dict[str, float] = field(default_factory=dict)
-    ended: bool = False
-    samples: int = 0
-    effective_steps: int = 0
-    scale: float = 1.0
-    outlier: OwnerMessage = NO_MESSAGE
-    can_evaluate: bool = True
-    steps_s: float = 0.0
-    step_s: float = 0.0
-    follows_plan: bool = False
-    base: str = ""
-    copy_names: dict[str, str] = field(default_factory=dict)
+    ended: bool = False  # whether the script trains no further, so that later rounds only mix
+    samples: int = 0  # a script's current number of training records; 0 for other trainers
+    effective_steps: int = 0  # with training.round_s: as how many steps the round counts
+    scale: float = 1.0  # the factor by which the change was multiplied for that
+    outlier: OwnerMessage = NO_MESSAGE  # a warning of `training.guard`, for the owner
+    can_evaluate: bool = True  # False for a script without `evaluate`
+    steps_s: float = 0.0  # a script's seconds in all steps
+    step_s: float = 0.0  # a script's seconds in a typical step
+    follows_plan: bool = False  # whether the script supports plans with a span or an overlap
+    base: str = ""  # as in Mixed
+    copy_names: dict[str, str] = field(default_factory=dict)  # as in Mixed
 
 
 @dataclass(frozen=True, slots=True)
 class Encode:
-    """Make the message of a planned round: changes of the joint model with about so many `bits` a
-    weight, or for 0 the whole message. `is_last`: of the run. With `copy`, the changes are of this
-    peer's copy of that name (`learner.exchange.neighbour_copies`). Answered by Encoded."""
+    """Encode the message of a planned round. Answered by Encoded."""
 
     round: int
+    # Send changes of the joint model with about so many bits for each weight. With 0, send the
+    # whole message.
     bits: float = 0.0
-    is_last: bool = False
+    is_last: bool = False  # whether it is the run's last message
+    # If set, send changes of this peer's copy with that name (`learner.exchange.neighbour_copies`).
     copy: str = ""
 
 
@@ -138,23 +129,21 @@ class Mix:
 
 @dataclass(frozen=True, slots=True)
 class Mixed:
-    """`round` rounds are complete. `distance` is the estimated relative consensus distance:
-    sqrt(mean over self and inbox of ||x_j - x̄||²) / ||x̄||; None when the inbox was empty.
-    `change` is the relative change of the model in this round, None unless the job needs it; `loss`
-    the mean training loss of steps after mixing, None without any. `weights`: the final weight of
-    each vector in the inbox (0: rejected by the rule), None for rules that work coordinate by
-    coordinate. `rejected`: the indices of vectors with NaN or infinity. `base`: the digest of what
-    the next changes would refer to, '' without a joint model. `copy_names`: those of the
-    neighbours' copies that the learner keeps, by sender."""
+    """`round` rounds are complete. The *inbox* is the vectors in the payload of Mix."""
 
     round: int
-    loss: float | None
-    change: float | None
+    loss: float | None  # the mean training loss of steps after the mixing; None without any
+    change: float | None  # the model's relative change in this round; None unless the job needs it
     seconds: float
+    # The estimated relative consensus distance, sqrt(mean over self and inbox of ||x_j - x̄||²) /
+    # ||x̄||. None if the inbox was empty.
     distance: float | None
+    # The final weight of each vector in the inbox, 0 if the robust rule rejected it. None for rules
+    # that work coordinate by coordinate.
     weights: tuple[float, ...] | None
-    rejected: tuple[int, ...]
-    base: str = ""
+    rejected: tuple[int, ...]  # the indices of vectors with NaN or infinity
+    base: str = ""  # the digest of the base of the next changes; '' without a joint model
+    # The names of the kept copies, by sender.
     copy_names: dict[str, str] = field(default_factory=dict)
 
 

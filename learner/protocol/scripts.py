@@ -20,9 +20,11 @@ class ScriptAttached:
 
 @dataclass(frozen=True, slots=True)
 class TellScript:
-    """Tell the training script, if there is one, to `pause`, `resume` or `finish`, that its model
-    cannot be trained (`refuse`), or something for its owner (`say`). The word '' tells it nothing.
-    Answered by ScriptTold."""
+    """Send a `word` to the training script, if one is attached. Answered by ScriptTold.
+
+    The words are `pause`, `resume`, `finish`, `refuse` (its model cannot be trained), and `say` (a
+    message for its owner). The word '' sends nothing, and only asks whether a script is attached.
+    """
 
     word: str
     reason: str = ""

@@ -1,9 +1,11 @@
 """Memory that the daemon and its learner share, so that models are not copied between them.
 
-A segment's pages stay with its descriptor. To fill new pages takes several times as long as to fill
-used ones, so a pool keeps the segments that are no longer used. It lends them to the other process
-(`loans`). A learner has one pool, and the daemon one for each learner. Together they hold the
-peer's message and one of each neighbour, and earlier own ones that a partner may still fetch.
+A *segment* is a block of shared memory with a file descriptor. Writing to new pages takes several
+times as long as writing to used ones, so a *pool* keeps unused segments for reuse. It lends them to
+the other process (`loans`).
+
+A learner has one pool, and the daemon one for each learner. Together they hold the peer's message,
+one message of each neighbour, and earlier own messages that a partner may still fetch.
 """
 
 from __future__ import annotations
@@ -36,8 +38,8 @@ _numbers = itertools.count(1)
 
 @dataclass(slots=True, eq=False)
 class Segment:
-    """Shared memory that is mapped here. That of the other process has no `descriptor`, nor has one
-    that is closed."""
+    """Shared memory that is mapped in this process. It has no `descriptor` if the other process
+    owns it, or if it is closed."""
 
     memory: mmap.mmap
     descriptor: int | None = None
@@ -62,7 +64,7 @@ class Pool:
 
     @contextmanager
     def opened(self) -> Iterator[None]:
-        """Keep unused segments until this block ends, and all others."""
+        """Keep unused segments until the last such block ends."""
         self._users += 1
         try:
             yield
@@ -115,9 +117,11 @@ class Pools:
             self._pools.remove(entry)
 
     def allocate(self, size_bytes: int, scope: str) -> memoryview:
-        """As `Pool.allocate`, for data of the run `scope`, or 'RUN#anything'. Memory for
-        other data is used once; so it is if two jobs have the same text, and with it the same name
-        for their runs."""
+        """Like `Pool.allocate`, from the pool of the run in `scope` ('RUN' or 'RUN#anything').
+
+        Without exactly one such pool, the memory is used only once. Two pools match if two jobs
+        have the same text, and so the same name for their runs.
+        """
         pools = [pool for run, pool in self._pools if run() == scope.partition("#")[0]]
         return (pools[0] if len(pools) == 1 else Pool()).allocate(size_bytes)
 

@@ -1,5 +1,8 @@
 """The learner's commands for a masked sum (`privacy.secure_aggregation`). No torch.
 
+Each of n members masks its update and cuts it into n *shares*. Member j adds the j-th share of all
+members, where the masks cancel. The result is its *slice*, and the n slices together are the sum.
+
 The *joint model* is the result of the last sum. An *update* is the algorithm's message minus the
 joint model. It never leaves the learner, so LocalDone has no payload. A round is:
 
@@ -20,8 +23,8 @@ from dataclasses import dataclass
 from typing import Any, cast
 
 KEY_BYTES = 32  # X25519, RFC 7748
-MAX_WEIGHT = 2**40  # the least is 1
-# An update of zeros has the least. With the largest, no sum can make a float32 infinite.
+MAX_WEIGHT = 2**40  # the minimum is 1
+# An update of zeros has the minimum exponent. Up to the maximum, no sum can overflow a float32.
 MIN_EXPONENT = -64
 MAX_EXPONENT = 64
 CHECK_BYTES = 32  # eight zeros of 32 bits end each slice: masks that do not cancel show there
@@ -66,18 +69,19 @@ class OfferSum:
 
 @dataclass(frozen=True, slots=True)
 class SumOffered:
-    """`key` is public, and for this update only. No value of the update reaches 2**exponent: the
-    first of `exponents` is for the weights, the second for averaged buffers, and a third one for
-    the gradients of scaffold. `digest` is that of the joint model. `counts`: the update comes from
-    steps on this peer's records; resting peers and ended scripts hide no member. `repeats`: why
-    training anew would give about the same update, for the owner; '' if it would not."""
+    """The description of this peer's update that the group needs before masking."""
 
-    key: bytes
+    key: bytes  # a public key, for this update only
+    # No value of the update reaches 2**exponent. There is one for the weights, one for averaged
+    # buffers, and with scaffold one for the gradients.
     exponents: tuple[int, ...]
-    digest: str
+    digest: str  # of the joint model
+    # Whether the update comes from steps on this peer's records. The empty update of a resting peer
+    # or an ended script hides no other member's.
     counts: bool
+    # For the owner: why training the round again would give about the same update. Else ''.
     repeats: str = ""
-    is_held_back: bool = False  # it does not count, but training the round again may mend that
+    is_held_back: bool = False  # it does not count, but training the round again may help
 
 
 @dataclass(frozen=True, slots=True)

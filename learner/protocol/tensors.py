@@ -1,11 +1,12 @@
-"""The names and shapes of a model's tensors as JSON, with facts on its data, and how two models
-differ. No torch.
+"""Describes a model as JSON, and explains how the models of two peers differ. No torch.
 
-Peers compare digests of their layouts and facts. Only if these differ, a peer fetches its
-neighbour's text to tell its owner what the difference is.
+The description has the names and shapes of the tensors, and *facts*: named lists of words about the
+data, such as the classes or the input columns. Peers compare digests of both. Only if these differ,
+a peer fetches its neighbour's description, to tell its owner what the difference is.
 
-Facts have two digests. `digest` is of all at once, as earlier releases compare them. Scripts that
-say more also have a `meaning`, a digest of each fact, and compare the facts that both know.
+Facts have two digests. `digest` covers all required facts at once, as earlier releases compare
+them. Scripts with optional facts also have a `meaning`, with a digest of each fact, so that two
+peers compare only the facts that both know.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from gossipd.script import frozen
 MAX_BYTES = 16 << 20
 MAX_LISTED = 5
 MAX_NAME = 80
-# Begins the names of the facts that a script's model may or may not tell, such as its labels.
+# The prefix of optional facts, which a script's model may lack, such as its labels.
 OPTIONAL = "the model's "
 # A fact takes 18 characters of a `meaning`.
 MAX_OPTIONAL = 24
@@ -45,8 +46,11 @@ def digest(facts: Facts) -> str:
 
 
 def meaning(facts: Facts, marks: Sequence[str]) -> str:
-    """Words 'name=value' in hex digits; '' for a script that says no more than earlier releases.
-    The `marks` of its frozen weights replace their samples, which include weights without use."""
+    """Return a word 'name=value', in hex digits, for each optional fact, and one for all others.
+
+    Return '' for a script that has neither optional facts nor `marks`, the hashes of its frozen
+    weights. The marks replace the samples of those weights, which include unused weights.
+    """
     parts = {name: _hash(list(words)) for name, words in facts.items() if _is_optional(name)}
     if (parts or marks) and digest(facts):
         others = {name: words for name, words in facts.items() if name != frozen.SAMPLES_PROPERTY}
@@ -58,8 +62,8 @@ def mean_the_same(digests: tuple[str, str], meanings: tuple[str, str]) -> bool:
     """Whether two models have the same facts, as far as both know them."""
     if not all(meanings):
         return digests[0] == digests[1] or not all(digests)
-    mine, theirs = (dict(word.partition("=")[::2] for word in one.split()) for one in meanings)
-    return all(theirs.get(name, value) == value for name, value in mine.items())
+    own, other = (dict(word.partition("=")[::2] for word in text.split()) for text in meanings)
+    return all(other.get(name, value) == value for name, value in own.items())
 
 
 def _is_optional(name: str) -> bool:
@@ -73,35 +77,35 @@ def _hash(value: object) -> str:
 def decode(data: bytes | bytearray | memoryview) -> Tensors:
     """The inverse of `encode`. Raises ValueError for anything else."""
     try:
-        found = {name: shape for name, shape in json.loads(bytes(data))}
+        tensors = {name: shape for name, shape in json.loads(bytes(data))}
     except (TypeError, ValueError, RecursionError) as error:
         raise ValueError(f"no list of tensors ({error!r:.80})") from None
-    for name, shape in found.items():
+    for name, shape in tensors.items():
         if not isinstance(name, str) or not isinstance(shape, list):
             raise ValueError("no list of tensors")
         if {type(size) for size in shape} not in ({int}, {str}, set()):
             raise ValueError("no list of tensors")
-    return found
+    return tensors
 
 
 def differences(here: Tensors, there: Tensors, where: str) -> str:
     """The first facts and tensors in which a model here differs from that at `where`. Raises
     ValueError for marks of frozen weights that cannot be read."""
-    marks = [[*map(str, one.get(frozen.HASHES_PROPERTY, ()))] for one in (here, there)]
+    marks = [[*map(str, model.get(frozen.HASHES_PROPERTY, ()))] for model in (here, there)]
     in_values = frozen.difference(marks[0], marks[1], where) if all(marks) else ""
-    told = (
+    skipped = (
         {frozen.HASHES_PROPERTY, frozen.SAMPLES_PROPERTY}
         if all(marks)
         else {frozen.HASHES_PROPERTY}
     )
-    told |= set(filter(_is_optional, here.keys() ^ there.keys()))
+    skipped |= set(filter(_is_optional, here.keys() ^ there.keys()))
     wrong = []
     for name in dict.fromkeys([*there, *here]):
-        mine = _shape(here, name)
-        theirs = _shape(there, name)
-        if mine != theirs and name not in told:
-            mine, theirs = _different_part(mine, theirs)
-            wrong.append(f"{name[:MAX_NAME]} is {mine} here and {theirs} {where}")
+        own_shape = _shape(here, name)
+        other_shape = _shape(there, name)
+        if own_shape != other_shape and name not in skipped:
+            own_shape, other_shape = _different_part(own_shape, other_shape)
+            wrong.append(f"{name[:MAX_NAME]} is {own_shape} here and {other_shape} {where}")
     if in_values:
         wrong.append(in_values)
     more = f"; and {len(wrong) - MAX_LISTED} more" if len(wrong) > MAX_LISTED else ""
@@ -115,11 +119,11 @@ def _shape(tensors: Tensors, name: str) -> str:
     return ", ".join(words) or f"{list(tensors[name])}"[:MAX_NAME]
 
 
-def _different_part(mine: str, theirs: str) -> tuple[str, str]:
-    """Two long texts from the first word in which they differ."""
-    if max(len(mine), len(theirs)) <= MAX_NAME:
-        return mine, theirs
-    words = mine.split(", "), theirs.split(", ")
+def _different_part(own: str, other: str) -> tuple[str, str]:
+    """Shorten two long texts, so that they begin with the first word in which they differ."""
+    if max(len(own), len(other)) <= MAX_NAME:
+        return own, other
+    words = own.split(", "), other.split(", ")
     same = next((n for n, (a, b) in enumerate(zip(*words, strict=False)) if a != b),
                 min(map(len, words)))  # fmt: skip
     skipped = ["…"] if same else []

@@ -40,7 +40,7 @@ class RowsRead:
 @dataclass(frozen=True, slots=True)
 class Compute:
     """Start to compute the answer. Answered by `Computed`.
-    
+
     The fields are those of `gossipd_study.statistics.computation.Group`.
     """
 

@@ -34,10 +34,12 @@ class Bootstrapped:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """Return the current model. Answered by SnapshotTaken with payload float32 [dimension]. With
-    `fragment` > 0, the payload is that part of the model; parts that are requested one after the
-    other are of the same round. With `sent`, which needs gossip.wire topk: this peer's copy at its
-    neighbours after the last message (see Mix), and that message's round."""
+    """Return the current model. Answered by SnapshotTaken with payload float32 [dimension].
+
+    With `fragment` > 0, the payload is that part of the model; parts that are requested one after
+    the other are of the same round. With `sent`, which needs gossip.wire topk, it is this peer's
+    public copy after the last message (see Mix), and the reply has that message's round.
+    """
 
     fragment: int = 0
     sent: bool = False
@@ -66,7 +68,7 @@ class Exported:
 
 @dataclass(frozen=True, slots=True)
 class HashModel:
-    """Name the tensors that Export would write. Answered by ModelHashed."""
+    """Hash the tensors that Export would write. Answered by ModelHashed."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Run a module that can reach only what it needs.
+"""Runs a module in the sandbox, with access only to the files that it needs.
 
     python -m learner.sandbox.confined REACH MODULE …
 
@@ -15,7 +15,7 @@ from learner.sandbox.confinement import Reach, confine
 
 
 def main() -> None:
-    """Confine this process, and become the module."""
+    """Confine this process, and then run the module in it."""
     reach, module = sys.argv[1:3]
     confine(Reach(**{name: tuple(paths) for name, paths in json.loads(reach).items()}))
     del sys.argv[:2]

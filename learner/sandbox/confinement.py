@@ -1,4 +1,6 @@
-"""Keep a process from its machine before it runs code that a job has brought along.
+"""Puts a process into a sandbox before it runs code that came with a job.
+
+Its *reach* is the files and folders that it may still use.
 
 On Linux, Landlock limits the process to the files it needs (`readable`). A seccomp filter closes
 the network, other processes, and the changes of files that Landlock does not see. Both hold for all
@@ -78,8 +80,8 @@ def program(module: str, reach: Reach | None = None) -> list[str]:
 
 
 def environment(reach: Reach | None = None) -> dict[str, str]:
-    """The environment variables for such a program. One that is confined gets no others' secrets,
-    and a home and a place for temporary files where it can write."""
+    """Return the environment variables for such a program. A confined one gets only those that it
+    needs, because others may hold secrets. Its home and temporary folder are where it can write."""
     if reach is None:
         return {**os.environ, **thread_variables()}
     own = reach.write[0]
@@ -127,7 +129,7 @@ def readable_places(reach: Reach) -> list[str]:
 
 
 def not_prevented() -> tuple[str, ...]:
-    """What confined code can reach on this machine all the same."""
+    """List what this machine's sandbox cannot keep confined code from."""
     level = _landlock_level()
     if level < 1:  # code that can write any file can have other programs do the rest
         return FILES, NETWORK, PROCESSES

@@ -1,4 +1,4 @@
-"""Landlock: the files that a process may use, and whom it may send signals (landlock(7)).
+"""Uses Linux's Landlock to limit the files that a process may use, and its signals (landlock(7)).
 
 All rights that a version of Landlock knows are refused, apart from those given here. What it does
 not know is left to `learner.sandbox.seccomp`.
@@ -27,12 +27,14 @@ REFER = 1 << 13
 TRUNCATE = 1 << 14
 IOCTL = 1 << 15
 TRUNCATE_SINCE = 3  # Linux 6.2
-TCP_SINCE, TCP = 4, 3  # Linux 6.7
-SCOPES_SINCE, SCOPES = 6, 3  # Linux 6.12: signals and abstract sockets
+TCP_SINCE = 4  # Linux 6.7
+TCP = 3  # the bits for bind and connect
+SCOPES_SINCE = 6  # Linux 6.12
+SCOPES = 3  # the bits for signals and abstract sockets
 RIGHTS_SINCE = {1: REFER - 1, 2: REFER, TRUNCATE_SINCE: TRUNCATE, 5: IOCTL}
 OF_FILES = EXECUTE | WRITE_FILE | READ_FILE | TRUNCATE | IOCTL
-# Making devices, sockets, pipes and links: the daemon reads and writes in the same folders, and
-# must not be led elsewhere.
+# The rights to make devices, sockets, pipes and links. They are never given: the daemon uses the
+# same folders, and such a file could redirect its reads and writes.
 SPECIAL = 1 << 6 | 1 << 9 | 1 << 10 | 1 << 11 | 1 << 12
 O_PATH = getattr(os, "O_PATH", 0)  # only Linux has it, and Landlock
 
@@ -58,22 +60,22 @@ def version() -> int:
         return max(0, int(_libc().syscall(CREATE_RULESET, None, 0, 1)))
 
 
-def restrict(given: Iterable[tuple[str, int]], level: int) -> None:
-    """Limit this thread to the `given` paths and their rights, by Landlock's version `level`. Paths
+def restrict(allowed: Iterable[tuple[str, int]], level: int) -> None:
+    """Limit this thread to the `allowed` paths and their rights, by Landlock's version `level`. Paths
     that do not exist are skipped. Raises OSError."""
     known = sum(right for since, right in RIGHTS_SINCE.items() if since <= level)
     handled = struct.pack("=QQQ", known, TCP, SCOPES)
     size = 8 if level < TCP_SINCE else 16 if level < SCOPES_SINCE else 24
     rules = call("syscall", CREATE_RULESET, handled, size, 0)
     try:
-        for path, rights in given:
-            _give(rules, path, rights & known)
+        for path, rights in allowed:
+            _add_rule(rules, path, rights & known)
         call("syscall", RESTRICT_SELF, rules, 0)
     finally:
         os.close(rules)
 
 
-def _give(rules: int, path: str, rights: int) -> None:
+def _add_rule(rules: int, path: str, rights: int) -> None:
     try:
         place = os.open(path, O_PATH)
     except OSError:

@@ -40,14 +40,14 @@ def rules(data: Sequence[str], secrets: Sequence[str]) -> Iterator[tuple[str, in
     `secrets`, only what `data` names inside them is open."""
     closed = tuple(_as_folder(os.path.realpath(secret)) for secret in secrets)
     named: list[str | Path] = [*SYSTEM, *_installation(), *_libraries(), *data]
-    found = list(_link_targets(data))
+    discovered = list(_link_targets(data))
     for entry in map(Path, sys.path):
         if is_for_code_alone(entry):
             named.append(entry)
         else:
             yield str(entry), LIST
-            found += map(os.path.realpath, _modules(entry))
-    harmless = (path for path in found if not _as_folder(path).startswith(closed))
+            discovered += map(os.path.realpath, _modules(entry))
+    harmless = (path for path in discovered if not _as_folder(path).startswith(closed))
     for path in dict.fromkeys([*map(os.path.realpath, named), *harmless]):
         yield from _without(closed, path)
 
@@ -59,8 +59,9 @@ def search_path() -> list[str]:
 
 
 def is_for_code_alone(entry: Path) -> bool:
-    """Whether all of this place in `sys.path` is open: an archive, the standard library, a folder
-    of installed packages, or one that PYTHONPATH names by its absolute path."""
+    """Return whether this entry of `sys.path` has only code, so that all of it may be read: an
+    archive, the standard library, a folder of installed packages, or one that PYTHONPATH names by
+    its absolute path."""
     if entry.name in INSTALLED or entry == Path(os.__file__).parent or not entry.is_dir():
         return True
     is_named = entry in {Path(os.path.normpath(named)) for named in search_path()}

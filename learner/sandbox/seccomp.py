@@ -1,4 +1,4 @@
-"""A seccomp filter against the system calls that reach past Landlock (seccomp(2)).
+"""A seccomp filter that blocks the system calls that Landlock does not cover (seccomp(2)).
 
 A filter sees the number of a call and its arguments, but no path and no other memory. So it refuses
 `chmod` for all files, also for the process's own, and cannot tell a child from another process.
@@ -154,7 +154,9 @@ PRIO_PROCESS = 0
 IOPRIO_WHO_PROCESS = 1
 F_SETOWN = 8
 F_SETOWN_EX = 15
-TIOCSTI, TIOCLINUX = 0x5412, 0x541C  # they type into a terminal
+# These two type into a terminal.
+TIOCSTI = 0x5412
+TIOCLINUX = 0x541C
 ACCESS_MODE = 3
 # The second byte of an ioctl names its family: file systems in general (flags as of chattr), XFS,
 # versions of inodes, Btrfs, F2FS, FAT, and sockets. Graphics drivers have other ones.
@@ -196,12 +198,12 @@ def _rules(level: int) -> Iterator[tuple[Numbers, list[Step]]]:
     """For each restricted call the steps that decide on it."""
     me = os.getpid()
     refuse = _fail(errno.EPERM)
-    yield from _each(MODES_AND_DATES | OTHER_PROCESSES | KERNEL_SERVICES, [refuse])
-    yield from _each(EXTENDED_ATTRIBUTES, [_fail(errno.ENOTSUP)])
-    yield from _each(RESOURCES, [*_unless(0, (0, me), refuse), ALLOW])
+    yield from _for_each_call(MODES_AND_DATES | OTHER_PROCESSES | KERNEL_SERVICES, [refuse])
+    yield from _for_each_call(EXTENDED_ATTRIBUTES, [_fail(errno.ENOTSUP)])
+    yield from _for_each_call(RESOURCES, [*_unless(0, (0, me), refuse), ALLOW])
     # OpenMP ends the process if it cannot bind a thread to a core, which it names by its id. So
     # such a request succeeds without effect.
-    yield from _each(SCHEDULING, [*_unless(0, (0,), _fail(0)), ALLOW])
+    yield from _for_each_call(SCHEDULING, [*_unless(0, (0,), _fail(0)), ALLOW])
     for name, kind in (("setpriority", PRIO_PROCESS), ("ioprio_set", IOPRIO_WHO_PROCESS)):
         yield SINGLE[name], [*_unless(0, (kind,), refuse), *_unless(1, (0, me), refuse), ALLOW]
 
@@ -229,12 +231,14 @@ def _rules(level: int) -> Iterator[tuple[Numbers, list[Step]]]:
         yield SINGLE["truncate"], [closed]
     if level < SCOPES_SINCE:
         absent = _fail(errno.ESRCH)  # `multiprocessing` then waits for its worker to end by itself
-        yield from _each(SIGNALS, [*_unless(0, (me,), absent), ALLOW])
+        yield from _for_each_call(SIGNALS, [*_unless(0, (me,), absent), ALLOW])
         yield SINGLE["pidfd_send_signal"], [absent]
         yield SINGLE["fcntl"], [*_if(1, (F_SETOWN, F_SETOWN_EX), refuse), ALLOW]  # for SIGIO
 
 
-def _each(calls: Mapping[str, Numbers], rule: list[Step]) -> list[tuple[Numbers, list[Step]]]:
+def _for_each_call(
+    calls: Mapping[str, Numbers], rule: list[Step]
+) -> list[tuple[Numbers, list[Step]]]:
     return [(numbers, rule) for numbers in calls.values()]
 
 

@@ -1,7 +1,8 @@
-"""The training script that is attached to this learner: its admission, and its copy of the model.
+"""Admits a training script to this learner, and keeps the script's copy of the model up to date.
 
 Scripts come and go during a run. This module checks each new one, and remembers which changes of
-the shared model the script has not been told yet. `learner.script.trainer` gives it its turns.
+the shared model the script has not received yet. `learner.script.trainer` gives the script its
+*turns*: the local steps between two exchanges.
 """
 
 from __future__ import annotations
@@ -46,9 +47,9 @@ class AttachedScript:
         self.has_ended = False
         """Whether it has said that it trains no further."""
         self.warnings: list[str] = []
-        """For its owner. They are sent before the next turn."""
+        """Warnings for the script's owner. They are sent before the next turn."""
         self.changed_ranges: Ranges = ()
-        """What has changed in the shared model since the last `send_with_model`."""
+        """The ranges of the shared model that have changed since the last `send_with_model`."""
         self._job = job
         self._model = model
         self._part = part
@@ -149,7 +150,8 @@ class AttachedScript:
     # The script's copy of the model.
 
     def note_change(self, ranges: Ranges) -> None:
-        """These ranges of the shared model have new values, which the script has to take in."""
+        """Note that these ranges of the shared model have new values,
+        which the script must load."""
         self.changed_ranges += ranges
         self._model_version += 1
 
@@ -158,7 +160,7 @@ class AttachedScript:
         self._replaces_model = True
 
     def reload_model(self) -> None:
-        """Let the script take in the whole shared model, even if that has not changed."""
+        """Make the script load the whole shared model, even if that has not changed."""
         self._replaces_model = True
         self._model_version += 1
 

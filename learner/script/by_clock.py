@@ -1,7 +1,9 @@
-"""The scaling of a script's turns in a job with `training.round_s` (`learner.job.pace`).
+"""Scales a script's steps in a job whose rounds have a fixed duration (`training.round_s`).
 
-The script ends its turns itself (`gossipd.script.by_clock`). A turn that was cut short, also by the
-script's end, is scaled no more than a whole one. So it counts by the work that was done.
+A *turn* is the script's local steps between two exchanges. The script ends it when the time is over
+(`gossipd.script.by_clock`). Its change is then scaled as if all peers had taken the same number of
+steps (`learner.job.pace`). A turn that was cut short, for example by the script's end, is scaled no
+more than a whole one. So it counts by the work that was done.
 """
 
 from __future__ import annotations
@@ -55,9 +57,7 @@ class TurnClock:
         self.scale = 1.0
         self._momentum = 0.0  # of the script's optimizer, if it begins anew in each round
         self._turns = pace.ScriptTurns()
-        self._whole_turn_steps: deque[int] = deque(
-            maxlen=pace.RECENT
-        )  # the steps of the last whole turns
+        self._whole_turn_steps: deque[int] = deque(maxlen=pace.RECENT)
 
     @property
     def usual_steps(self) -> int:

@@ -1,4 +1,4 @@
-"""Load the model of a run that has ended before the learner's own, for a script that asks for it.
+"""Loads the final model of an earlier run, for a script that asks for that run.
 
 The daemon has told the script which version of the job that is (`daemon.job.scripts.finding`).
 If its last checkpoint was lost, `repair` writes one with a partner's weights.
@@ -59,8 +59,9 @@ def load_finished_run(job: Job, checkpoints: Path, hello: Hello) -> tuple[RunMod
 
 
 def repair(question: RepairCheckpoint) -> bool:
-    """See the question. The other weights, such as personal layers, stay those of the newest intact
-    checkpoint. Raises LearnerError, OSError."""
+    """Write a final checkpoint with a partner's weights, and return whether they cover the whole
+    model. Other weights, such as personal layers, come from the newest intact checkpoint. Raises
+    LearnerError, OSError."""
     folder = Path(question.folder)
     saved, _ = checkpoint.load_newest(folder)
     if saved is None:

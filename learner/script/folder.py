@@ -1,5 +1,7 @@
-"""Export a script's model as the folder that its library loads. This combines an exported file with
-the archive that the script has sent (`gossipd.exports.archive`).
+"""Exports a script's model as a folder that transformers or PEFT can load.
+
+The folder combines the exported weights with an *archive*: a zip file from the script, with the
+library's configuration files and a list of the tensors (`gossipd.exports.archive`).
 
 A run has one archive for each layout, because its best model may be from before layers were
 unfrozen.

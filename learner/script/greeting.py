@@ -1,4 +1,4 @@
-"""The answer to a script's hello, as far as the job decides it: refusals, warnings and the welcome.
+"""Answers a training script's hello according to the job: refuses it, or welcomes it with warnings.
 
 `learner.script.run_model` checks the script's model, and `gossipd.script.handshake` has the fields.
 """
@@ -99,8 +99,7 @@ def warnings_for(job: Job, hello: Hello) -> list[str]:
 
 
 def privacy_warnings(job: Job, hello: Hello) -> list[str]:
-    """What the owner of a script has to know about what it reveals, and about its part in a
-    private job."""
+    """List warnings about what a script reveals, and about its part in a private job."""
     if job.algorithm.name == SCAFFOLD and weighs_records(job) and hello.samples > 1:
         return [SAMPLES_ARE_SHARED.format(hello.samples)]
     if not job.privacy.active:

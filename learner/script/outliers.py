@@ -1,20 +1,22 @@
-"""The learner's part in the guard against accidents (`training.guard`) for a training script.
+"""The learner's part in `training.guard`, which keeps a script's harmful updates out of the mixing.
 
-The script judges its steps by their losses or gradients (`gossipd.script.outliers`). The learner
-tells the owner what it has found, and holds back the turns that it can judge by itself. Such a
-round has no steps.
+A *turn* is the script's local steps between two exchanges. To *hold back* a turn is to discard it,
+so that its round has no steps. The script judges its own steps by their losses or gradients
+(`gossipd.script.outliers`). The learner reports those findings to the owner, and holds back the
+turns that it can judge by itself.
 
 Rules kept here:
 - a turn that is not finite is held back;
-- without losses the evidence is weak, so a large turn that the script has kept gets a warning;
-- a Flower client, or a script with an older gossipd, cannot compare models, and tells only a turn's
-  mean loss. That counts as evidence if it is extreme, and the turn has changed the model grossly.
+- without losses the evidence is weak, so a large turn that the script has kept only gets a warning;
+- a Flower client, or a script with an older gossipd, cannot compare models, and reports only a
+  turn's mean loss. Its turn is held back if that loss is extreme and the model has changed grossly.
   So even an extreme change of its data costs it no more than one turn;
 - a private job must not look at the loss, which has no noise. So it holds back a turn whose noised
-  change is far beyond the recent ones. The limit grows with the learning rate, the number of steps
-  and that of trained values, and after PATIENCE successive outliers it doubles in each turn;
-- no noise hides NaN, so the rounds without steps would show each time that such a record is drawn.
-  A private job refuses the script at the first one.
+  change is far larger than the recent ones. The limit grows with the learning rate, the number of
+  steps and the number of trained values. After PATIENCE successive outliers, it doubles in each
+  turn;
+- a private job refuses the script at the first turn with NaN. Noise does not hide NaN, so rounds
+  without steps would reveal each time that the bad record is drawn.
 """
 
 from __future__ import annotations
@@ -33,11 +35,13 @@ from gossipd.script.protocol import Message
 from learner.training.local_training import State
 from learner.training.outliers import CHECK_DATA, TURN_OFF
 
-# A guess: longer than most cycles of a schedule, whose rates a script without optimizer hides.
+# How many turns a private job compares with. A guess: more than most cycles of a learning rate
+# schedule, which the learner cannot see if the script passes no optimizer.
 PRIVATE_TURNS = 200
 # A bad record can end one epoch and begin the next. This leaves one more turn.
 PATIENCE = 3
-# A checkpoint's tensor. Release 0.4.0 wrote the other one, with two more columns after the first.
+# The key in a checkpoint. Release 0.4.0 wrote the second key, with two more columns after the
+# first.
 SIZES_KEY = "script.turn_sizes"
 SIZES_KEY_0_4 = "script.recent_turns"
 
@@ -111,7 +115,7 @@ class TurnGuard:
         if is_worse and turn.change > GROSS_CHANGE * norm:
             self._hold_back("was large, and had an extreme loss. It was held back")
             return True
-        ratio = self._ratio(turn, norm)
+        ratio = self._size_ratio(turn, norm)
         if self._is_private and ratio > MAX_RATIO * 2 ** max(
             0, self._successive_outliers + 1 - PATIENCE
         ):
@@ -157,7 +161,7 @@ class TurnGuard:
             return False
         return is_extreme(done["loss"], min(earlier))
 
-    def _ratio(self, turn: TurnSizes, norm: float) -> float:
+    def _size_ratio(self, turn: TurnSizes, norm: float) -> float:
         """Compute how many times larger a turn is than the recent ones predict."""
         if not any(earlier.change for earlier in self._recent):
             return 0.0

@@ -1,5 +1,8 @@
 """The model of a script's run: its memory, what it means, and whether another script's fits it.
 
+The *layout* is the names and shapes of the tensors. *Properties* are further values that must be
+equal at all peers, such as the class names.
+
 Rules kept here:
 - the first script of a run decides the layout and the properties. They are in the checkpoints, so
   that a restarted peer can give its model to others before its script is back;
@@ -113,7 +116,8 @@ class RunModel:
         return self.memory
 
     def _compare_properties(self, hello: Hello) -> None:
-        """Raise LearnerError (layout) if they differ from the run's. Else adopt the new ones."""
+        """Raise LearnerError (layout) if a script's properties differ from the run's. Else adopt
+        those that are new."""
         properties = _all_properties(hello)
         hashes = hello.frozen_hashes
         frozen_weights_match = frozen.agree(
@@ -183,7 +187,7 @@ class RunModel:
             self.optimizer = json.loads(bytes(state[OPTIMIZER_KEY].numpy()))
 
     def close(self) -> None:
-        """No further script can get the memory."""
+        """Close the shared memory, so that no further script can get it."""
         if self._shared is not None:
             self._shared.close()
 

@@ -143,9 +143,8 @@ class ScriptServer:
         channel = self._channel
         deadline = time.monotonic() + limit_s
         while kind not in self._inbox:
-            if (
-                self._channel is not channel or channel is None
-            ):  # another one may be attached already
+            # Another script may be attached already.
+            if self._channel is not channel or channel is None:
                 raise LearnerError("script", "the training script has ended")
             if time.monotonic() > deadline:
                 raise LearnerError("script", f"the script has not answered for {limit_s:g} s")

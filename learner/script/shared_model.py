@@ -63,7 +63,7 @@ class SharedModel:
         torch.cat(both, 1, out=self.gradient.view(torch.bfloat16))
 
     def close(self) -> None:
-        """No further script can get the memory."""
+        """Close the descriptors, so that no further script can get the memory."""
         while self.descriptors:
             os.close(self.descriptors.popitem()[1])
 
@@ -87,7 +87,8 @@ def _row(memory: memoryview, dtype: torch.dtype, count: int) -> Tensor:
 
 
 class NamedTensors(nn.Module):
-    """The script's tensors by name: what exports and imports need of a module."""
+    """A module that has only the script's tensors by name,
+    which suffices for exports and imports."""
 
     def __init__(self, shared: SharedModel) -> None:
         super().__init__()

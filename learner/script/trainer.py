@@ -1,4 +1,8 @@
-"""A training script in the place of the built-in trainer.
+"""Lets the owner's training script take the local steps, in place of the built-in trainer.
+
+The script runs in its own process, and shares the model `x` with the learner in memory. A *turn* is
+its local steps between two exchanges. The learner sends `turn`; the script trains and answers
+`done`; the learner checks the turn, and lets the script `write` its weights to `x`.
 
 Rules kept here:
 - the model `x` does not change while the script works. So snapshots, exports and checkpoints during
@@ -8,7 +12,7 @@ Rules kept here:
 - a turn that is in a checkpoint is not repeated (`learner.script.unmixed_turn`);
 - a script that has ended before the job leaves its last model, which further rounds mix;
 - a turn that the guard holds back changes nothing, and has no steps;
-- of a private script, no more steps are taken in than the daemon has counted for the turn.
+- a private script's turn is refused if it has more steps than the daemon has counted for it.
 """
 
 from __future__ import annotations
@@ -84,21 +88,22 @@ class ScriptTrainer:
         self.model = RunModel(job, known)
         self.clock = TurnClock() if job.training.round_s else None
         self.guard = TurnGuard(is_private=job.privacy.active) if job.training.guard else None
-        self.is_held_back = False  # this round's turn
+        self.is_held_back = False  # whether the guard has discarded this round's turn
         self.between_steps: Callable[[], None] = lambda: None
         self._job = job
-        self._round = 0  # the first one of the turn
-        self._command = RunLocal(0)  # which has the turn's plan
+        self._round = 0  # the first round of the turn
+        self._command = RunLocal(0)  # the last command, with the turn's span and overlap
         self._norm = 0.0  # of the parameters before the turn, for the guard
         self._checked_norm: float | None = None  # the same from `check`, until `x` changes
-        self._drops_momentum = False  # whether the script has to, before its next turn
+        # Whether the script must drop its momentum before its next turn.
+        self._drops_momentum = False
         self._drawn = 0  # the samples of the last turn, if the script reports them
         self._progress = Progress(None, 0)
         self._unmixed: UnmixedTurn | None = None
         self._is_working = False  # whether a turn is under way
         self._rests = False
-        self._given_steps = 0  # by this round's calls of `run`
-        self._steps_of_turns = 0  # what the script has taken of them
+        self._given_steps = 0  # the steps that `run` has asked for in this round
+        self._steps_of_turns = 0  # how many of them the script has taken
         self._last_turn_s = 0.0
         self._noise = 0.0  # of a private script
         self._planned_rate = 0.0  # the sampling rate for which the noise was chosen
@@ -145,7 +150,7 @@ class ScriptTrainer:
 
     @property
     def optimizer_settings(self) -> dict[str, str]:
-        """Those of the script's optimizers, when it attached."""
+        """The settings of the script's optimizers when it attached."""
         return self._script.hello.optimizer
 
     def _reset_guard(self) -> None:
@@ -155,7 +160,7 @@ class ScriptTrainer:
 
     @property
     def idle_sources(self) -> dict[Any, Callable[[], None]]:
-        """What to call between commands, by the socket that is then readable."""
+        """Sockets to watch between commands, each with what to call when it is readable."""
         return {self._server.listener: self._script.accept}
 
     def tell(self, kind: str, reason: str) -> None:
@@ -196,7 +201,8 @@ class ScriptTrainer:
 
     @property
     def steps_left(self) -> int:
-        """Those that no `run` has given yet. A script repeats an interrupted turn."""
+        """The round's steps that `run` has not asked for yet.
+        A script repeats an interrupted turn."""
         return 0 if self._rests else max(0, self._job.training.local_steps - self._given_steps)
 
     @property
@@ -371,7 +377,7 @@ class ScriptTrainer:
         self._steps_of_turns += done["steps"]
 
     def _take_turn(self, done: Message) -> bool:
-        """Take in the script's weights. Returns False if the guard holds them back."""
+        """Accept the script's weights. Return False if the guard holds them back."""
         if self.guard is None:
             self._take_weights(done)
             return True
@@ -488,7 +494,7 @@ class ScriptTrainer:
         self._script.drop_own_steps()
 
     def discard_steps(self) -> None:
-        """The script takes in the whole model, and drops its optimizer's momentum."""
+        """Make the script load the whole model, and drop its optimizer's momentum."""
         self._script.reload_model()
         self._drops_momentum = True
         self._progress = Progress(None, 0)

@@ -1,7 +1,8 @@
-"""A script's turn whose steps are in the model, while its round is not mixed yet.
+"""Stores a script's *turn*, its local steps of one round, between these steps and the mixing.
 
-A checkpoint of that moment has the number of the round before. So it also keeps the turn, and the
-run that resumes there goes on with the exchange. Otherwise the round's steps would count twice.
+A checkpoint of that moment has the steps in its model, but the number of the round before. So it
+also stores the turn, and a run that resumes from it goes on with the exchange. Otherwise the
+round's steps would count twice.
 """
 
 from __future__ import annotations

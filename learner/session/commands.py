@@ -72,14 +72,14 @@ class Session:
         self._job = _job(command)
         self._pauses = Pauses(pause)
         self._pool = pool
-        self._ahead_s = 0.0  # how long the steps took that the next round has taken already
+        self._ahead_s = 0.0  # the duration of the next round's steps that were taken early
         self._build(command, Path(command.earlier[0][0]).name if command.earlier else "")
         if not self._run_data.fits(self._continues):
             self._build(command, self._continues)
         self._run_data.begin(self._model.round, self._model.trained)
 
     def _build(self, command: messages.Configure, continues: str) -> None:
-        """All parts, with the data split for a model that `continues` this earlier run."""
+        """Build all parts. The data are split for a model that `continues` this earlier run."""
         self._run_data = RunData(self._job, command, continues, self._pauses.for_features)
         self._data = self._run_data.dataset
         if command.lie and not self._job.trains_script:
@@ -128,8 +128,8 @@ class Session:
         if self._model.trained:
             self._exchange.on_model_replaced()
         if self._marks and self._model.trained and self._job.sends_trained_part:
-            # A checkpoint has its own frozen weights. A bootstrap has rounded them, or the model's
-            # code has been given others since.
+            # A checkpoint has its own frozen weights. They differ if a bootstrap has rounded them,
+            # or if the model's code has loaded other ones since.
             restored = assembly.frozen_marks(self._job, self._trainer)
             self._marks = self._marks if frozen.are_near(self._marks, restored) else restored
 
@@ -196,20 +196,20 @@ class Session:
             meaning=tensors.meaning(self._facts, marks) if self._script else "",
             resumed_span=self._script.resumed_span if self._script else 1,
         )
-        facts = {"classes": self._data.class_names, **self._facts}
+        described = {"classes": self._data.class_names, **self._facts}
         if self._data.depends_on_preparation:  # so that older peers can name the mismatch
-            facts["data.preparation"] = (f"version {self._data.preparation}",)
+            described["data.preparation"] = (f"version {self._data.preparation}",)
         is_as_released = self._job.model.freezes_as_released
         if self._job.depends_on_freezing and not (self._script or is_as_released):
-            facts["model.freezing"] = ("version 2 (gossipd 0.2)",)  # for older peers, too
-        facts[frozen.HASHES_PROPERTY] = marks
-        return reply, memoryview(tensors.encode(self._layout.shapes, facts))
+            described["model.freezing"] = ("version 2 (gossipd 0.2)",)  # for older peers, too
+        described[frozen.HASHES_PROPERTY] = marks
+        return reply, memoryview(tensors.encode(self._layout.shapes, described))
 
     @property
     def _facts(self) -> dict[str, tuple[str, ...]]:
         """Facts of the data and the script that the job does not fix, and that peers compare."""
-        said = self._script.model.properties if self._script else {}
-        return {"inputs": self._data.inputs, **said}
+        properties = self._script.model.properties if self._script else {}
+        return {"inputs": self._data.inputs, **properties}
 
     def run_local(self, command: messages.RunLocal, payload: Received) -> Answer:
         self._pauses.begin_work()
@@ -347,23 +347,23 @@ class Session:
         started = time.perf_counter()
         model = self._model
         if command.is_brief and self._script is None:  # a script's accuracy may need its scores
-            seen = next(iter(self._trainer.evaluate(self._data)), None)
+            evaluation = next(iter(self._trainer.evaluate(self._data)), None)
         else:
-            seen = model.evaluate_if_changed() if command.if_changed else model.evaluate()
+            evaluation = model.evaluate_if_changed() if command.if_changed else model.evaluate()
         seconds = time.perf_counter() - started
         samples = len(self._data.y_test)
-        if seen is None:
+        if evaluation is None:
             return messages.Evaluated(self.round, None, None, samples, seconds), NO_PAYLOAD
         reply = messages.Evaluated(
             self.round,
-            *accuracy_and_loss(seen),
-            seen.samples,
+            *accuracy_and_loss(evaluation),
+            evaluation.samples,
             seconds,
-            seen.figures,
-            seen.scores,
-            last=model.figures(seen),
-            not_chosen=why_not_chosen(seen, self._job.training.best_by),
-            counted=seen.counted,
+            evaluation.figures,
+            evaluation.scores,
+            last=model.figures(evaluation),
+            not_chosen=why_not_chosen(evaluation, self._job.training.best_by),
+            counted=evaluation.counted,
         )
         return reply, NO_PAYLOAD
 
@@ -382,14 +382,14 @@ class Session:
         return choose_noise(self._trainer, self._job, command), NO_PAYLOAD
 
     def count_privacy(self, command: messages.CountPrivacy, payload: Received) -> Answer:
-        steps = [budget.Steps(*one) for one in command.steps]
+        steps = [budget.Steps(*entry) for entry in command.steps]
         return messages.PrivacyCounted(budget.epsilon(steps, self._job.privacy.delta)), NO_PAYLOAD
 
     def attack(self, command: messages.Attack, payload: Received) -> Answer:
         if self._leaks is None:
             self._leaks = Leaks(self._job, self._data, self._part)
-        found = self._leaks.measure(self._trainer.module(), is_mixed=command.is_mixed)
-        figures = {} if found is None else dataclasses.asdict(found)
+        guesses = self._leaks.measure(self._trainer.module(), is_mixed=command.is_mixed)
+        figures = {} if guesses is None else dataclasses.asdict(guesses)
         return messages.Attacked(**figures), NO_PAYLOAD
 
     def export(self, command: messages.Export, payload: Received) -> Answer:

@@ -1,4 +1,4 @@
-"""Which figures of an evaluation are shown of a model, and which of them its file may carry.
+"""Selects the metrics (*figures*) that are shown for a model, and those that its file may carry.
 
 The status, the record of a run and the exported file all take them from here, so they agree.
 """
@@ -15,17 +15,18 @@ from learner.metadata.model_figures import OTHER, SAME, Figures, model_figures
 from learner.training.evaluation import Evaluation
 
 
-def last_chosen_on(seen: Evaluation, wanted: Training) -> str:
-    """On which records the last model counts as chosen: patience ends a job by its figures."""
-    scores = seen.scores
+def last_chosen_on(evaluation: Evaluation, wanted: Training) -> str:
+    """Return on which records the last model counts as chosen (`learner.metadata.model_figures`).
+    Early stopping (`training.patience`) chooses it by its figures."""
+    scores = evaluation.scores
     if not wanted.patience or (scores is not None and not scores.choosing):
         return ""
     return OTHER if scores is not None and wanted.best_by.removeprefix("-") in scores.all else SAME
 
 
-def why_not_chosen(seen: Evaluation, by: str) -> str:
+def why_not_chosen(evaluation: Evaluation, by: str) -> str:
     """Why no best model can be chosen by `training.best_by`, '' if one can."""
-    scores = seen.scores
+    scores = evaluation.scores
     name = by.removeprefix("-")
     if scores is None:
         return ""
@@ -36,13 +37,13 @@ def why_not_chosen(seen: Evaluation, by: str) -> str:
     return ""
 
 
-def figures_of(seen: Evaluation, round: int, chosen_on: str, *, is_script: bool) -> Figures:
+def figures_of(evaluation: Evaluation, round: int, chosen_on: str, *, is_script: bool) -> Figures:
     """What is shown of a model after `round` rounds; {} if a script has given no figure."""
-    scores = seen.scores
-    own = {"accuracy": seen.accuracy, "loss": seen.loss, **seen.figures}
+    scores = evaluation.scores
+    own = {"accuracy": evaluation.accuracy, "loss": evaluation.loss, **evaluation.figures}
     if scores is None:
-        found = model_figures(round, own, chosen_on=chosen_on)
-        return found if found["figures"] else {}
+        own_figures = model_figures(round, own, chosen_on=chosen_on)
+        return own_figures if own_figures["figures"] else {}
     is_half = chosen_on == OTHER
     part = scores.reporting if is_half else scores.all
     figures: dict[str, float | None] = {k: v for k, v in part.items() if k != "records"}
@@ -62,14 +63,15 @@ def figures_of(seen: Evaluation, round: int, chosen_on: str, *, is_script: bool)
     )
 
 
-def for_file(seen: Evaluation | None, shown: Figures, least_records: int) -> dict[str, Any]:
-    """The facts about its figures in a model's file, which its owner may pass on: without those of
-    fewer than `least_records` records. Of a script's own numbers, the count is not known."""
-    if seen is None or not shown:
+def for_file(evaluation: Evaluation | None, shown: Figures, least_records: int) -> dict[str, Any]:
+    """Return the figures for a model's file, which its owner may pass on. Figures that rest on
+    fewer than `least_records` records are withheld. For a script's own numbers, that count is not
+    known."""
+    if evaluation is None or not shown:
         return {"figures": {}}
     withheld = []
-    if seen.scores is not None:
-        groups, *of_classes = seen.scores.counts[
+    if evaluation.scores is not None:
+        groups, *of_classes = evaluation.scores.counts[
             "reporting" if shown["chosen_on"] == OTHER else "all"
         ]
         withheld = [
@@ -79,4 +81,7 @@ def for_file(seen: Evaluation | None, shown: Figures, least_records: int) -> dic
         ]
     figures = {name: value for name, value in shown["figures"].items() if name not in withheld}
     records = {"records": shown["records"]} if figures and shown["records"] else {}
-    return {"figures": figures | records} | ({"withheld": withheld} if withheld else {})
+    metadata: dict[str, Any] = {"figures": figures | records}
+    if withheld:
+        metadata["withheld"] = withheld
+    return metadata

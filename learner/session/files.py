@@ -29,7 +29,7 @@ from learner.training.evaluation import Evaluation, baseline_of, scoring_of
 
 logger = logging.getLogger("learner")
 
-AWAITS_FINISH = "awaits_finish"  # a tensor that a checkpoint has while `LocalModel` says so
+AWAITS_FINISH = "awaits_finish"  # a checkpoint has this tensor if `LocalModel.awaits_finish`
 NOT_PRIVATE = (
     "a job without privacy has trained this model, and this private job would send it. If it has"
     " seen public data only, import a file with its weights alone (gossipd manual privacy)"
@@ -55,10 +55,10 @@ class ModelFiles:
         """Write the model for `gossipd.load`, with its figures on the held-out samples: as the last
         model, or as the best one if it was `chosen_on` records."""
         model = self._model
-        seen = model.evaluation if model.job.trains_script else model.evaluate_if_changed()
-        metadata = self._metadata(seen, chosen_on)
+        evaluation = model.evaluation if model.job.trains_script else model.evaluate_if_changed()
+        metadata = self._metadata(evaluation, chosen_on)
         size = checkpoint.export(Path(path), model.trainer.module(), metadata)
-        return messages.Exported(path, size, model.figures(seen, chosen_on))
+        return messages.Exported(path, size, model.figures(evaluation, chosen_on))
 
     def import_model(self, path: str) -> messages.Imported:
         """Replace the model by that of an exported file or a checkpoint."""
@@ -73,9 +73,9 @@ class ModelFiles:
             )
             raise LearnerError("layout", Message(reason, "import a model of this job"))
         module = model.trainer.module()
-        found = model_file.read(Path(path), module, layout)
+        imported = model_file.read(Path(path), module, layout)
         fixed = slice(layout.trained - layout.fixed, layout.trained)
-        if not torch.equal(found.vector[fixed], model.trainer.x[0, fixed].cpu()):
+        if not torch.equal(imported.vector[fixed], model.trainer.x[0, fixed].cpu()):
             raise LearnerError(
                 "layout",
                 Message(
@@ -87,19 +87,21 @@ class ModelFiles:
             )
         put_back = partial(layout.put_kept, module, layout.kept(module))
         with model.undone_on_error(mixes=False), on_error(put_back):
-            layout.put_kept(module, found.kept)
-            seen = model.replace(found.vector)
-        trained = max(model.trained, found.trained)
+            layout.put_kept(module, imported.kept)
+            evaluation = model.replace(imported.vector)
+        trained = max(model.trained, imported.trained)
         model.earlier_rounds = trained - model.round
-        return messages.Imported(path, model.round, trained, *accuracy_and_loss(seen))
+        return messages.Imported(path, model.round, trained, *accuracy_and_loss(evaluation))
 
     def save(self, *, evaluates: bool = False) -> messages.CheckpointSaved:
         """Write a checkpoint, with the model's figures if they are known or it `evaluates`. This
         works in the middle of a round too; the exchange decides what is kept of that."""
         started = time.perf_counter()
         model = self._model
-        seen = model.evaluate_if_changed() if evaluates else model.evaluation
-        meaning = {key: value for key, value in self._metadata(seen).items() if key != "columns"}
+        evaluation = model.evaluate_if_changed() if evaluates else model.evaluation
+        meaning = {
+            key: value for key, value in self._metadata(evaluation).items() if key != "columns"
+        }
         if model.job.depends_on_freezing:
             meaning[FREEZING] = AS_RELEASED if model.job.model.freezes_as_released else BY_OUTPUTS
         mark = {AWAITS_FINISH: torch.ones(1)} if model.awaits_finish else {}
@@ -114,15 +116,15 @@ class ModelFiles:
             ),
         )
         seconds = time.perf_counter() - started
-        return messages.CheckpointSaved(str(path), model.round, seconds, model.figures(seen))
+        return messages.CheckpointSaved(str(path), model.round, seconds, model.figures(evaluation))
 
     def resume(self, earlier: tuple[tuple[str, str, bool], ...]) -> str:
         """Continue from this run's newest checkpoint. Without one, continue from the first of the
         `earlier` runs (see `messages.Configure`) whose model has this layout. Returns the name of
         that earlier run, or ''."""
         digest = self._model.layout.digest
-        if (found := self._newest(self._folder)) is not None and not self._is_outdated(found):
-            if found.metadata.layout != digest:
+        if (saved := self._newest(self._folder)) is not None and not self._is_outdated(saved):
+            if saved.metadata.layout != digest:
                 raise LearnerError(
                     "checkpoint",
                     Message(
@@ -131,87 +133,86 @@ class ModelFiles:
                         "put them back, or move the checkpoints away",
                     ),
                 )
-            self._restore(found)
-            if self._model.job.trains_script and (figures := found.meaning.get("figures")):
+            self._restore(saved)
+            if self._model.job.trains_script and (figures := saved.meaning.get("figures")):
                 self._restored_figures = {(self._model.round, self._model.checksum): figures}
             return ""
         for folder, layout, whole in earlier:
-            if layout != digest or (found := self._newest(Path(folder))) is None:
+            if layout != digest or (saved := self._newest(Path(folder))) is None:
                 continue
-            if not self._model.exchange.may_start_from(found.tensors):
+            if not self._model.exchange.may_start_from(saved.tensors):
                 logger.info("the model in %s is this peer's own, and is not continued", folder)
                 continue
             if whole:
-                self._restore(found)
-                self._drop_foreign_memory(found)
+                self._restore(saved)
+                self._drop_foreign_memory(saved)
             else:
-                self._take_weights(found)
+                self._take_weights(saved)
             return Path(folder).name
         return ""
 
-    def _drop_foreign_memory(self, found: checkpoint.Checkpoint) -> None:
-        """A run of scripts that has given way to dpsgd has left the memory of scaffold."""
+    def _drop_foreign_memory(self, saved: checkpoint.Checkpoint) -> None:
+        """Drop the memory of scaffold if a script's run has switched from scaffold to dpsgd."""
         job = self._model.job
         if not job.trains_script or job.algorithm.name == SCAFFOLD:
             return
-        if json.loads(found.metadata.job)["algorithm"]["name"] == SCAFFOLD:
+        if json.loads(saved.metadata.job)["algorithm"]["name"] == SCAFFOLD:
             self._model.algorithm.memory = {}
 
-    def _is_outdated(self, found: checkpoint.Checkpoint) -> bool:
-        """Whether it has no trained model, and another body than the job's code makes now. Its
-        owner has mended the body after the neighbours refused it."""
+    def _is_outdated(self, saved: checkpoint.Checkpoint) -> bool:
+        """Return whether an untrained checkpoint has other frozen layers than the job's code makes
+        now. This happens if the owner has fixed these layers after the neighbours refused them."""
         model = self._model
         layout = self._model.layout
-        if found.metadata.trained or not layout.fixed:
+        if saved.metadata.trained or not layout.fixed:
             return False
-        if found.metadata.layout != layout.digest:
+        if saved.metadata.layout != layout.digest:
             return True
         fixed = slice(layout.trained - layout.fixed, layout.trained)
-        return not torch.equal(found.tensors["x"][0, fixed], model.trainer.x[0, fixed].cpu())
+        return not torch.equal(saved.tensors["x"][0, fixed], model.trainer.x[0, fixed].cpu())
 
     def _newest(self, folder: Path) -> checkpoint.Checkpoint | None:
         """The newest intact checkpoint in `folder`; damaged ones are logged."""
-        # An earlier run's model is read beside the trainer's, if that may refuse it.
+        # Read a script's weights directly into the trainer, unless the exchange may refuse them.
         is_taken = folder == self._folder or self._model.exchange.may_start_from({})
         into = {"x": self._model.trainer.x} if self._model.job.trains_script and is_taken else {}
-        found, warnings = checkpoint.load_newest(folder, into)
+        saved, warnings = checkpoint.load_newest(folder, into)
         for warning in warnings:
             logger.warning("%s", warning)
-        return found
+        return saved
 
-    def _restore(self, found: checkpoint.Checkpoint) -> None:
+    def _restore(self, saved: checkpoint.Checkpoint) -> None:
         """Take the checkpoint's whole state: weights, optimizer, batches and round."""
         model = self._model
-        if found.is_model_only:
+        if saved.is_model_only:
             logger.warning("this run has kept only its model: optimizer and algorithm begin anew")
-        model.exchange.restore(found.tensors)
-        model.awaits_finish = AWAITS_FINISH in found.tensors
+        model.exchange.restore(saved.tensors)
+        model.awaits_finish = AWAITS_FINISH in saved.tensors
         # An earlier run with the same settings may have had more rounds than this job.
-        model.round = min(found.metadata.round, model.job.training.rounds)
-        model.earlier_rounds = found.metadata.trained - model.round
+        model.round = min(saved.metadata.round, model.job.training.rounds)
+        model.earlier_rounds = saved.metadata.trained - model.round
 
-    def _take_weights(self, found: checkpoint.Checkpoint) -> None:
+    def _take_weights(self, saved: checkpoint.Checkpoint) -> None:
         """Take only the checkpoint's model, without the frozen weights that no peer sends."""
         trainer = self._model.trainer
         layout = self._model.layout
         module = trainer.module()
-        layout.put_kept(module, model_file.kept_in(found.tensors, module, layout))
+        layout.put_kept(module, model_file.kept_in(saved.tensors, module, layout))
         unfrozen = slice(0, layout.trained - layout.fixed), slice(layout.trained, layout.dimension)
-        trainer.put(fragments.take(found.tensors["x"], unfrozen), unfrozen)
-        self._model.earlier_rounds = found.metadata.trained
+        trainer.put(fragments.take(saved.tensors["x"], unfrozen), unfrozen)
+        self._model.earlier_rounds = saved.metadata.trained
 
-    def _metadata(self, seen: Evaluation | None, chosen_on: str = "") -> dict[str, Any]:
-        """What a file says of the model in it: its inputs and outputs, and where it comes from."""
+    def _metadata(self, evaluation: Evaluation | None, chosen_on: str = "") -> dict[str, Any]:
+        """Build a file's metadata: the model's inputs and outputs, its figures, and its origin."""
         model = self._model
-        shown = model.figures(seen, chosen_on)
+        shown = model.figures(evaluation, chosen_on)
         meaning = meaning_of(model.job, model.data)
         if model.job.data.task.has_events and not model.job.trains_script:
             module = model.trainer.module()
             meaning |= baseline_of(module, model.job, model.data, self._least_records)
-        figures = for_file(seen, shown, self._least_records)
-        if (
-            self._restored_figures and not chosen_on
-        ):  # a later script may evaluate otherwise, or not
+        figures = for_file(evaluation, shown, self._least_records)
+        # Prefer the stored figures: a later script may evaluate differently, or not at all.
+        if self._restored_figures and not chosen_on:
             figures = self._restored_figures.get((model.round, model.checksum), figures)
         return meaning | origin(
             model.job,
@@ -227,36 +228,36 @@ class ModelFiles:
 def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
     """What the inputs and outputs of a job's model mean, for an exported file. Those of a training
     script's model are known to the script alone."""
-    found: dict[str, Any] = {"model": {"name": job.model.name, "options": job.model.options}}
+    meaning: dict[str, Any] = {"model": {"name": job.model.name, "options": job.model.options}}
     if job.data.source == "none":
-        return found
+        return meaning
     if job.model.site_intercepts:
-        found |= {"site_intercepts": job.model.site_intercepts, "figures_at": data.site}
+        meaning |= {"site_intercepts": job.model.site_intercepts, "figures_at": data.site}
         if data.site_without_intercept:
-            found["site_without_intercept"] = data.site_without_intercept
+            meaning["site_without_intercept"] = data.site_without_intercept
     elif data.site:
-        found["figures_at"] = data.site
+        meaning["figures_at"] = data.site
     if job.model.base:
-        found["base"] = job.model.pinned | (
+        meaning["base"] = job.model.pinned | (
             {NEEDS_UPGRADE: True} if data.preparation >= WHOLE else {}
         )
-        found["model"]["trained"] = job.model.trained
-    found |= {
+        meaning["model"]["trained"] = job.model.trained
+    meaning |= {
         "target": job.data.target,
         "shape": data.input_shape, "outputs": data.classes, "classes": data.class_names,
         "have_pixels": data.have_pixels, "preparation": data.preparation,
     }  # fmt: skip
     if event := scoring_of(job, data).event_name:
-        found["event"] = event
+        meaning["event"] = event
     if (look := data.look) is not None:
         images = {"size": look.size, "white": look.white, "colours": look.colours}
         window = {"window": look.window} if look.window else {}
-        found |= {"images": {**images, **window}, "normal": data.normal}
-        found |= {"brightness": job.data.image_brightness} if job.data.image_brightness else {}
+        meaning |= {"images": {**images, **window}, "normal": data.normal}
+        meaning |= {"brightness": job.data.image_brightness} if job.data.image_brightness else {}
     if job.data.columns:
-        return {**found, "columns": job.data.columns}
+        return {**meaning, "columns": job.data.columns}
     if data.inputs:
         wanted = job.data.options.get("target", ())
         predicts = [wanted] if isinstance(wanted, str) else list(wanted)
-        return {**found, "inputs": data.inputs, "predicts": predicts}
-    return found
+        return {**meaning, "inputs": data.inputs, "predicts": predicts}
+    return meaning

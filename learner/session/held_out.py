@@ -1,4 +1,8 @@
-"""A run's data, split so that it never holds out what its model was trained on."""
+"""Loads a run's data, and splits them so that no record that trained the model is held out.
+
+The split is stored in the run's *history* (`learner.data.held_out.history`). A run that continues
+the model of an earlier run inherits that run's history.
+"""
 
 from __future__ import annotations
 
@@ -31,8 +35,11 @@ FEW_FOR_INTERCEPT = (
 
 
 class RunData:
-    """The `dataset` of a learner. Which earlier run it goes on with is known only once the model is
-    built, so the one with this name is assumed: `continues`, '' for none."""
+    """The `dataset` of a learner, with the history of its split.
+
+    The earlier run that this one `continues` ('' for none) is only a guess, because it is known for
+    sure only after the model is built. `fits` checks the guess.
+    """
 
     def __init__(
         self, job: Job, command: messages.Configure, continues: str, report: Report
@@ -70,7 +77,7 @@ class RunData:
         return self._past.is_new and self._past_with(continues).is_new
 
     def begin(self, round: int, trained: int) -> None:
-        """Take the split for a model that has had `round` rounds in this run, and `trained` in
+        """Adopt the split for a model that has had `round` rounds in this run, and `trained` in
         all."""
         if (now := self._history) is None:
             return
@@ -86,9 +93,11 @@ class RunData:
         self._past = Past(now.is_shared)
 
     def write(self, *, again: bool = False) -> None:
-        """Write the split before the model is trained or saved, and no sooner: the daemon may end
-        this learner to read the data by another preparation. After a failure it is tried only if
-        asked to `again`. The owner learns of a full disk from the checkpoints."""
+        """Store the split. Call this just before the model is trained or saved: until then, the
+        daemon may end this learner to read the data with another preparation.
+
+        After a failure, it tries again only with `again`. The checkpoints report a full disk.
+        """
         if self._history is None or (self._has_failed and not again):
             return
         try:

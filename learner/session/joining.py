@@ -52,11 +52,11 @@ class Joining:
         if rejected := count - len(good):
             logger.warning("%d of %d models hold NaN or infinity", rejected, count)
         average = _average(good, model.job.robust, caught=rejected)
-        seen = model.replace(average, ranges, is_complete=command.is_last)
+        evaluation = model.replace(average, ranges, is_complete=command.is_last)
         if command.is_last:
             model.round = command.round
             model.earlier_rounds = command.earlier
-        return messages.Bootstrapped(command.round, *accuracy_and_loss(seen))
+        return messages.Bootstrapped(command.round, *accuracy_and_loss(evaluation))
 
     def snapshot(
         self, command: messages.Snapshot, weights: Tensor | None = None

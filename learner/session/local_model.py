@@ -40,7 +40,7 @@ class LocalModel:
         self.layout = trainer.layout  # changes if a training script unfreezes layers
         self.round = 0
         self.earlier_rounds = 0  # of training in earlier runs
-        self.awaits_finish = False  # whether the algorithm's call after the last round is to come
+        self.awaits_finish = False  # whether the algorithm's `finish` hook is still to be called
         self.scoring = scoring_of(job, data)
         self._scores: Scores | None = None  # of any evaluation on these data
         self.exchange = exchange
@@ -61,15 +61,16 @@ class LocalModel:
 
     def evaluate(self) -> Evaluation | None:
         """Evaluate on the held-out samples. None if the job has none (consensus on values)."""
-        if (seen := next(iter(self.trainer.evaluate(self.data, keeps=True)), None)) is None:
+        if (evaluation := next(iter(self.trainer.evaluate(self.data, keeps=True)), None)) is None:
             return None
-        seen = scored(seen, self.scoring, self.data, self._scores)
-        if not self.job.trains_script:  # whose records may be others each time
-            self._scores = seen.scores
-            seen = with_dead_units(seen, self.trainer.module, self.data.x_train)
+        evaluation = scored(evaluation, self.scoring, self.data, self._scores)
+        if not self.job.trains_script:  # a script may evaluate on other records each time
+            self._scores = evaluation.scores
+            evaluation = with_dead_units(evaluation, self.trainer.module, self.data.x_train)
         if not self._is_script_ahead:
-            self._evaluation, self._evaluated_checksum = seen, self.checksum
-        return seen
+            self._evaluation = evaluation
+            self._evaluated_checksum = self.checksum
+        return evaluation
 
     @property
     def evaluation(self) -> Evaluation | None:
@@ -81,13 +82,13 @@ class LocalModel:
         """The evaluation of exactly the weights that an export writes, if there can be one."""
         return self.evaluation or (None if self._is_script_ahead else self.evaluate())
 
-    def figures(self, seen: Evaluation | None, chosen_on: str = "") -> Figures:
+    def figures(self, evaluation: Evaluation | None, chosen_on: str = "") -> Figures:
         """What is shown of the last model, or of the best one if it was `chosen_on` records. {} if
         it was not evaluated."""
-        if seen is None:
+        if evaluation is None:
             return {}
-        chosen_on = chosen_on or last_chosen_on(seen, self.job.training)
-        return figures_of(seen, self.round, chosen_on, is_script=self.job.trains_script)
+        chosen_on = chosen_on or last_chosen_on(evaluation, self.job.training)
+        return figures_of(evaluation, self.round, chosen_on, is_script=self.job.trains_script)
 
     @property
     def _is_script_ahead(self) -> bool:
@@ -105,7 +106,7 @@ class LocalModel:
         self._evaluation = None
         try:
             self.trainer.put(vector[None], ranges)
-            seen = self.evaluate() if is_complete else None
+            evaluation = self.evaluate() if is_complete else None
         except BaseException:
             self.trainer.put(before, ranges)
             raise
@@ -113,7 +114,7 @@ class LocalModel:
         self.awaits_finish = False
         self.exchange.on_model_replaced()
         self._previous = None
-        return seen
+        return evaluation
 
     def relative_change(self) -> float | None:
         """The distance between the models after this and the previous round, relative to the norm
@@ -139,6 +140,6 @@ class LocalModel:
         return exact_sum(self.trainer.x[0])
 
 
-def accuracy_and_loss(seen: Evaluation | None) -> tuple[float | None, float | None]:
+def accuracy_and_loss(evaluation: Evaluation | None) -> tuple[float | None, float | None]:
     """The two figures as replies carry them."""
-    return (seen.accuracy, seen.loss) if seen else (None, None)
+    return (evaluation.accuracy, evaluation.loss) if evaluation else (None, None)

@@ -1,4 +1,6 @@
-"""The exchange of a job with `privacy.secure_aggregation` (`learner.protocol.sums`).
+"""Exchanges models by secure aggregation (`privacy.secure_aggregation`).
+
+`learner.protocol.sums` defines the commands and the terms: joint model, update, share and slice.
 
 Theory of operation. Between two rounds the trainer has the joint model. A round keeps a copy of it
 while the local steps make this peer's own model, and ends with the next joint model or with the
@@ -45,7 +47,7 @@ from learner.sums.repeats import MaskedUpdates, least_distance, why_repeated
 from learner.sums.values import JointValues
 from learner.training.local_training import State
 
-# They would send the own model, or make another one than the members' joint model.
+# These commands would send the own model, or make it differ from the members' joint model.
 REFUSED = (messages.Meet, messages.OfferMerge, messages.Merge, messages.RunAhead, messages.Import)
 OF_THE_ROUND = (
     messages.RunLocal,
@@ -60,7 +62,7 @@ NOT_HERE = (
 )
 # A checkpoint of a joint model has this tensor: the ranges of its personal layers, int64 [k, 2].
 PERSONAL = "joint.personal"
-OF_OWN_STEPS = ("optimizer.", "clock.", "correction.")  # the tensors that it does not have
+OF_OWN_STEPS = ("optimizer.", "clock.", "correction.")  # prefixes of the tensors that it omits
 
 
 @runtime_checkable
@@ -107,12 +109,12 @@ class SumExchange:
         self._words = self._values.words
         self._masked = MaskedUpdates(folder)
         self._round: _Round | None = None
-        self._start: Tensor | None = None  # memory for each round's, because new pages are slow
+        self._start: Tensor | None = None  # reused in each round, because new pages are slow
         self._digest = ""  # of the joint model, once it is computed
 
     @property
     def message_bytes(self) -> int:
-        """Of all shares together, without the zeros that end them."""
+        """The size of all shares together, without the zeros that end them."""
         return self._words.size_bytes
 
     # A round.
@@ -223,7 +225,7 @@ class SumExchange:
         # Beside gradients, the buffers' words have scalars, which are no change of the model.
         changes = update.exponents[:1] if self._words.coarse else update.exponents
         counts = round.steps > 0 and max(changes) > sums.MIN_EXPONENT
-        repeats = why_repeated(self._job, **self._length) if counts else ""
+        repeats = why_repeated(self._job, **self._round_length) if counts else ""
         is_held_back = isinstance(self._trainer, ScriptTrainer) and self._trainer.is_held_back
         return sums.SumOffered(
             update.key, update.exponents, self._joint_digest(), counts, repeats, is_held_back
@@ -236,7 +238,7 @@ class SumExchange:
         members = min(max(1, len(group)), MAX_MEMBERS)  # `mask` refuses other groups
         payload = self._pool.allocate(members * self._words.slice_bytes(members))
         shares = update.mask(group, context, np.frombuffer(payload, np.uint8).reshape(members, -1))
-        if round.steps and (distance := least_distance(self._job, **self._length)):
+        if round.steps and (distance := least_distance(self._job, **self._round_length)):
             self._masked.add(digest, [term.member for term in group], update.sketch(), distance)
         round.group = group
         round.share = shares[update.place_in(group)]
@@ -257,8 +259,8 @@ class SumExchange:
         """The others' shares or slices in `payload`, with this peer's at its place."""
         if own is None:
             raise LearnerError("job", f"the steps of round {round.number}'s sum are out of order")
-        given = payload if isinstance(payload, tuple) else (payload,)
-        parts: list[Bytes] = [np.frombuffer(part, np.uint8) for part in given]
+        buffers = payload if isinstance(payload, tuple) else (payload,)
+        parts: list[Bytes] = [np.frombuffer(part, np.uint8) for part in buffers]
         others = len(round.group) - 1
         if len(parts) == 1 and len(parts[0]) == others * len(own):  # small ones arrive joined
             parts = list(parts[0].reshape(others, -1))
@@ -268,7 +270,7 @@ class SumExchange:
         return parts
 
     @property
-    def _length(self) -> dict[str, int]:
+    def _round_length(self) -> dict[str, int]:
         return {"records": self._trainer.samples[0], "drawn": self._trainer.drawn}
 
     def _joint_digest(self) -> str:
@@ -319,7 +321,7 @@ class SumExchange:
     def state(self) -> State:
         """Within `serving`: the joint model, the personal layers, and the algorithm's memory."""
         state = self._algorithm.state(copy=False)
-        kept = {name: one for name, one in state.items() if not name.startswith(OF_OWN_STEPS)}
+        kept = {name: tensor for name, tensor in state.items() if not name.startswith(OF_OWN_STEPS)}
         personal = [(part.start, part.stop) for part in self._trainer.layout.personal]
         return {**kept, PERSONAL: torch.tensor(personal, dtype=torch.long).reshape(-1, 2)}
 
@@ -340,13 +342,15 @@ class SumExchange:
         self._digest = ""
 
     def may_start_from(self, state: State) -> bool:
-        """Only from a joint model, and only if its personal layers stay at home in this job too."""
-        at_home = {(part.start, part.stop) for part in self._trainer.layout.personal}
-        return PERSONAL in state and at_home >= set(map(tuple, state[PERSONAL].tolist()))
+        """Allow only a joint model, and only if its personal layers are personal
+        in this job too."""
+        personal = {(part.start, part.stop) for part in self._trainer.layout.personal}
+        return PERSONAL in state and personal >= set(map(tuple, state[PERSONAL].tolist()))
 
 
 def _sees_own_model(command: messages.Message) -> bool:
-    """The commands of the round, the evaluation before the mixing, and two that read no weights."""
+    """Return True for the round's commands, the evaluation before the mixing, and two commands that
+    read no weights."""
     if isinstance(command, messages.Evaluate):
         return command.is_brief
     return isinstance(command, (*OF_THE_ROUND, sums.DescribeJoint, messages.TellScript))

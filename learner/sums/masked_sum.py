@@ -69,9 +69,9 @@ class _Stretch:
 
 @dataclass(frozen=True, slots=True)
 class Words:
-    """How a message becomes integers. Its `values` are weights with `bits` (16 or 32), `exact`
-    averaged buffers with 32 bits, and `coarse` gradients with 16. The last `scalars` exact values
-    describe the gradients: the first says whether there are any."""
+    """The layout of a message as integers (*words*). It has `values` values in all: weights with
+    `bits` (16 or 32), `exact` averaged buffers with 32 bits, and `coarse` gradients with 16. The
+    last `scalars` exact values describe the gradients: the first says whether there are any."""
 
     values: int
     exact: int = 0
@@ -81,11 +81,11 @@ class Words:
 
     @property
     def size_bytes(self) -> int:
-        """Of a message, without the zeros that end its slices."""
+        """The size of a message, without the zeros that end its slices."""
         return int(self.sections[-1].place.stop)
 
     def slice_bytes(self, members: int) -> int:
-        """Of each share and each slice."""
+        """Return the size of each share and each slice."""
         return sums.slice_bytes(self.size_bytes, members)
 
     @property
@@ -124,8 +124,8 @@ class Words:
         yield _Stretch(BUFFERS, WIDE, slice(content, size), slice(0, 0))
 
     def units(self, group: Sequence[Term]) -> tuple[float, ...]:
-        """What the integer 1 stands for in each kind: the least powers of two with which the
-        weighted mean cannot overflow, whichever way the members round."""
+        """Return the value of the integer 1 for each kind: the smallest power of two with which the
+        weighted mean cannot overflow, however the members round."""
         total = sum(Fraction(term.weight) for term in group)
         units = []
         for section in self.sections:
@@ -134,7 +134,9 @@ class Words:
             bounds = (Fraction(term.weight) * Fraction(2) ** term.exponents[kind] for term in group)
             least = sum(bounds) / total / ((1 - HEADROOM) * 2 ** (bits - 1) - len(group))
             power = least.numerator.bit_length() - least.denominator.bit_length()
-            units.append(math.ldexp(1.0, power + (Fraction(2) ** power < least)))
+            if Fraction(2) ** power < least:
+                power += 1
+            units.append(math.ldexp(1.0, power))
         return tuple(units)
 
 
@@ -155,7 +157,7 @@ class Update:
         self.key = self._secret.public_key().public_bytes_raw()
 
     def term(self, member: str, weight: float = 1.0) -> Term:
-        """What the other members need to know."""
+        """Return this update's public description for the other members."""
         return Term(member, self.key, weight, self.exponents)
 
     def mask(self, group: Sequence[Term], context: bytes, out: Bytes | None = None) -> Bytes:
@@ -319,7 +321,7 @@ def add_shares(
 def check_slices(slices: Sequence[Bytes], words: Words) -> None:
     """Raises SumFailed unless all members' slices have their size and end with zeros."""
     _check_sizes(slices, words)
-    if any(one[-CHECK_BYTES:].any() for one in slices):
+    if any(data[-CHECK_BYTES:].any() for data in slices):
         raise SumFailed(NOT_CANCELLED)
 
 
@@ -331,10 +333,10 @@ def add_mean(
     check_slices(slices, words)
     units = [np.float32(unit) for unit in words.units(group)]
     scratch = np.empty(PIECE, np.float32)
-    for number, one in enumerate(slices):
+    for number, data in enumerate(slices):
         for stretch in words.stretches(number, len(slices)):
             mean = scratch[: stretch.values.stop - stretch.values.start]
-            mean[:] = one[stretch.place].view(stretch.word)[: len(mean)]
+            mean[:] = data[stretch.place].view(stretch.word)[: len(mean)]
             mean *= units[stretch.kind]
             np.add(joint[stretch.values], mean, out=out[stretch.values])
 

@@ -1,4 +1,6 @@
-"""Carry out the commands of `learner.protocol.means`, with numpy alone.
+"""Averages a caller's tensors over a group, for the API's `average`. It needs only numpy.
+
+`learner.protocol.means` defines the commands and the terms: values, share and slice.
 
 Without masks, numbers travel in their own types. The member that owns a slice computes its mean in
 float64 and rounds once, so all members get the same bits. With masks, they go through `masked_sum`

@@ -1,5 +1,7 @@
-"""Updates that training anew would repeat. If the members' updates are the same in two sums, and
-one member is in only one of them, the difference of the sums is that member's update.
+"""Keeps one update out of two different masked sums.
+
+If a round is trained again, its updates may be nearly the same as before. If then one member is in
+only one of the two sums, their difference is that member's update.
 
 There are two defences:
 - `why_repeated` tells from a round's length that its update does not depend on the batches. The
@@ -31,7 +33,7 @@ logger = logging.getLogger("learner")
 NEAR = 0.1
 SAME_BATCHES = 0.01
 FILE = "masked-updates.json"
-KEPT = 32  # the first and the last ones of a run
+KEPT = 32  # a run remembers its first KEPT updates and its last KEPT
 REPEATED = (
     "nearly the same update was in a sum of other members, and the two sums would reveal an update."
     " If this goes on, take fewer records in a round, or add noise with privacy.mechanism, or"
@@ -40,8 +42,8 @@ REPEATED = (
 
 
 def why_repeated(job: Job, *, records: int, drawn: int) -> str:
-    """Why training anew would repeat the update of a round that has `drawn` so many of a site's
-    `records`; '' if it would not, or if `drawn` is 0 because it is not known."""
+    """Explain why training a round again would repeat its update. The round has `drawn` so many of
+    the site's `records`. Return '' if it would not, or if `drawn` is 0, which means unknown."""
     if job.privacy.active or drawn < MAX_RECORDS * records:
         return ""
     return (
@@ -51,8 +53,8 @@ def why_repeated(job: Job, *, records: int, drawn: int) -> str:
 
 
 def least_distance(job: Job, *, records: int, drawn: int) -> float:
-    """By how much such an update has to differ from those that were masked before; 0 where secret
-    batches or noise see to that."""
+    """Return the relative distance that an update must keep from those masked before. It is 0 if
+    secret batches or noise make the updates differ anyway."""
     if job.privacy.active:
         return 0.0
     if not drawn or why_repeated(job, records=records, drawn=drawn):

@@ -1,4 +1,5 @@
-"""The values of a model that go into a sum, for a peer in the network and for the laboratory."""
+"""Selects the values of a model that go into a masked sum,
+for live peers and for the laboratory."""
 
 from __future__ import annotations
 
@@ -17,7 +18,7 @@ VARIANCE = "running_var"  # the buffer of torch's normalisation layers
 
 
 class JointValues:
-    """All that the algorithm exchanges: neither personal layers nor fixed weights."""
+    """The values that the algorithm exchanges: all but personal layers and fixed weights."""
 
     def __init__(self, algorithm: Algorithm) -> None:
         fragments = algorithm.fragments
@@ -37,21 +38,22 @@ class JointValues:
             self._variances = self.take(flags[None])[0].nonzero()[:, 0]
 
     def take(self, x: Tensor) -> Tensor:
-        """Those of the models [n, d], as [n, m]: a copy, or the models themselves."""
+        """Select these values from models [n, d], as [n, m]: a copy, or the models themselves."""
         return x if self._is_whole else take(x, self._ranges)
 
     def as_message(self, joint: Tensor) -> Tensor:
-        """Return what is subtracted from a message, for the joint model's values [1, m]: these,
-        followed by zeros for all that belongs to one round."""
+        """Pad the joint model's values [1, m] with zeros for a message's scalars and gradients. An
+        update is a message minus the result."""
         return pad(joint, (0, self._further)) if self._further else joint
 
     def mend(self, joint: Tensor) -> None:
-        """Set to 0 the variances in `joint`, float32 [m], that the sum has rounded below it. Their
-        unit follows from the largest change of all buffers, so it can exceed a layer's epsilon."""
+        """Clamp to 0 the variances in `joint`, float32 [m], that rounding has made negative. The
+        rounding unit follows from the largest change of all buffers, so it can exceed a layer's
+        epsilon."""
         joint[self._variances] = joint[self._variances].clamp_min(0)
 
     def digest(self, x: Tensor) -> str:
-        """The SHA-256 of those of the model x, float32 [d], on any device."""
+        """Return the SHA-256 of these values of the model x, float32 [d], on any device."""
         digest = hashlib.sha256()
         scratch = np.empty(PIECE, np.float32)
         for part in self._ranges:

@@ -179,19 +179,19 @@ def many_peers(
             optimizer=_optimizer(job),
             training=_training(job),
             penalty=_penalty(
-                job, layout, (dataset.y_train[one] for one in parts), dataset.classes, device
+                job, layout, (dataset.y_train[part] for part in parts), dataset.classes, device
             ),
         )
     ]
 
 
 def _values(job: Job, count: int) -> Trainer:
-    made = [models.values(part, **job.model.options) for part in range(count)]
-    layout = Layout.of(made[0], job.model.buffers)
+    modules = [models.values(part, **job.model.options) for part in range(count)]
+    layout = Layout.of(modules[0], job.model.buffers)
     return Trainer(
-        torch.stack([layout.flatten(model) for model in made]),
+        torch.stack([layout.flatten(model) for model in modules]),
         layout=layout,
-        compute=ValuesOnly(made[0], layout),
+        compute=ValuesOnly(modules[0], layout),
         batches=[],
         samples=[1] * count,
         optimizer=job.optimizer,
@@ -204,10 +204,10 @@ def compatibility_digest(layout: Layout, dataset: Dataset, x: Tensor) -> str:
     names, and of the base or the `frozen_mark` of the model x, float32 [d]."""
     body = dataset.base.digest if dataset.base else frozen_mark(layout, x)
     head = "another head" if layout.has_other_head else ""
-    facts = [part for part in (dataset.class_names, body, head) if part]
-    if not facts:
+    compared = [part for part in (dataset.class_names, body, head) if part]
+    if not compared:
         return layout.digest
-    words = json.dumps([layout.digest, *facts]).encode()
+    words = json.dumps([layout.digest, *compared]).encode()
     return hashlib.sha256(words).hexdigest()[:16]
 
 
@@ -220,9 +220,9 @@ def describe(layout: Layout, dataset: Dataset, x: Tensor) -> str:
 
 
 def frozen_mark(layout: Layout, x: Tensor) -> str:
-    """A few digits that differ for other frozen weights, but not for other rounding errors; '' if
-    they are sent, or if there are none. Fine-tuning hardly changes them: they are for peers of
-    earlier releases, and the others also compare `frozen_marks`."""
+    """Return a short fingerprint of the frozen weights that ignores rounding errors; '' if they are
+    sent, or if there are none. Fine-tuning hardly changes it, so it is only for peers of earlier
+    releases. The others also compare `frozen_marks`."""
     if not layout.fixed:
         return ""
     fixed = x[layout.trained - layout.fixed : layout.trained].cpu()
@@ -243,9 +243,9 @@ def frozen_marks(job: Job, trainer: LocalTraining) -> tuple[str, ...]:
         # Buffers that are not saved are computed by the model's code, and may have rounding errors.
         still = (still_buffers(module) & module.state_dict().keys()) - sent
         buffers = module.named_buffers()
-        tensors |= {n: one for n, one in buffers if n in still and one.is_floating_point()}
+        tensors |= {n: buffer for n, buffer in buffers if n in still and buffer.is_floating_point()}
     return tuple(
-        hash_tensor(name.replace(ORIGINAL, "weight"), one) for name, one in tensors.items()
+        hash_tensor(name.replace(ORIGINAL, "weight"), tensor) for name, tensor in tensors.items()
     )
 
 
@@ -268,8 +268,8 @@ def _shares(job: Job, model: nn.Module, layout: Layout, device: torch.device) ->
 def _noise(job: Job, counts: Sequence[int]) -> list[float]:
     """The noise of the laboratory's peers with these numbers of records. Raises LearnerError
     (job)."""
-    found = {count: planned(job, count).noise for count in set(counts)}
-    return [found[count] for count in counts]
+    noise_by_count = {count: planned(job, count).noise for count in set(counts)}
+    return [noise_by_count[count] for count in counts]
 
 
 def _optimizer(job: Job) -> settings.Optimizer:

@@ -1,7 +1,7 @@
 """Decides whether a site may train an intercept of its own (`model.site_intercepts`).
 
 Only that site changes its intercept, so masks do not hide it, and every export has it under the
-site's name. Together with the site's number of records, it tells how many have each outcome.
+site's name. Together with the site's number of records, it reveals how many have each outcome.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from learner.job.settings import Job
 
 
 def is_rate_of_few(job: Job, data: Dataset, min_records: int) -> bool:
-    """Whether the site's base rate would tell the outcomes of under `min_records` patients."""
+    """Return whether the site's base rate would reveal the outcomes of under `min_records`
+    patients."""
     task = job.data.task
     if min_records <= 1 or task.has_events:  # Cox's loss does not depend on an intercept
         return False

@@ -147,85 +147,90 @@ def evaluate(
                 predicts = False
             else:
                 right += float(answers.sum())
-    found = None if kept is None else kept.predictions()
+    kept_predictions = None if kept is None else kept.predictions()
     return Evaluation(
-        right / len(y) if predicts else None, loss / len(y), len(y), predictions=found
+        right / len(y) if predicts else None, loss / len(y), len(y), predictions=kept_predictions
     )
 
 
-def with_dead_units(seen: Evaluation, module: Callable[[], nn.Module], x: Inputs) -> Evaluation:
-    """If a scored model does not beat the constant answer, look at its units for the inputs x."""
-    if seen.scores is None or is_ahead(seen.scores) or x.shape[0] < FEW:
-        return seen
-    dead = max(seen.scores.dead, _dead_share(module(), x))
-    return replace(seen, scores=replace(seen.scores, dead=dead))
+def with_dead_units(
+    evaluation: Evaluation, module: Callable[[], nn.Module], x: Inputs
+) -> Evaluation:
+    """Add the share of dead units for the inputs x,
+    if the model does not beat the constant answer."""
+    if evaluation.scores is None or is_ahead(evaluation.scores) or x.shape[0] < FEW:
+        return evaluation
+    dead = max(evaluation.scores.dead, _dead_share(module(), x))
+    return replace(evaluation, scores=replace(evaluation.scores, dead=dead))
 
 
 def scored(
-    seen: Evaluation, scoring: Scoring, data: Dataset, earlier: Scores | None = None
+    evaluation: Evaluation, scoring: Scoring, data: Dataset, earlier: Scores | None = None
 ) -> Evaluation:
-    """An evaluation on the held-out samples, with all that follows from its predictions. `earlier`
-    scores on the same samples have the constant answer's figures already.
+    """Complete an evaluation with all metrics that follow from its predictions. `earlier` scores on
+    the same samples spare computing the constant answer's figures again.
 
     A script has its own records, of which `data` knows nothing. Its constant answer is the best one
     for its held-out targets, and the figures that it gives itself stay as they are."""
-    if (found := seen.predictions) is None:
-        return seen
+    if (predicted := evaluation.predictions) is None:
+        return evaluation
     if len(data.y_test):
         y_train = data.y_train
         chooses = data.choosing
-        found = _with_groups(found, data)
-        if (kept := kept_samples(len(chooses), found.width)) is not None:
+        predicted = _with_groups(predicted, data)
+        if (kept := kept_samples(len(chooses), predicted.width)) is not None:
             chooses = chooses[kept]
     else:
-        y_train = found.y
-        chooses = choosing(found.y, found.groups, scoring.task)
-    constant = scoring.constant(found, y_train)
+        y_train = predicted.y
+        chooses = choosing(predicted.y, predicted.groups, scoring.task)
+    constant = scoring.constant(predicted, y_train)
 
     def on(chosen: Tensor, of: Predictions) -> dict[str, float]:
         if not chooses.any():
             return {}
         return scoring.figures(of.only(chosen)) | {"records": int(chosen.sum())}
 
-    figures = scoring.figures(found)
-    main = scoring.task.main_figure(found.width)
+    figures = scoring.figures(predicted)
+    main = scoring.task.main_figure(predicted.width)
     scores = Scores(
         main=main if main in figures else "loss",
         event=scoring.event_name,
         unit=scoring.unit,
-        groups=len(found) if found.groups is None else len(torch.unique(found.groups)),
-        all=figures | {"records": len(found)},
+        groups=len(predicted) if predicted.groups is None else len(torch.unique(predicted.groups)),
+        all=figures | {"records": len(predicted)},
         constant=earlier.constant if earlier else scoring.figures(constant),
-        choosing=on(chooses, found),
-        reporting=on(~chooses, found),
+        choosing=on(chooses, predicted),
+        reporting=on(~chooses, predicted),
         reporting_constant=earlier.reporting_constant if earlier else on(~chooses, constant),
         counts={
-            "all": _counts(found, scoring),
-            "choosing": _counts(found.only(chooses), scoring),
-            "reporting": _counts(found.only(~chooses), scoring),
+            "all": _counts(predicted, scoring),
+            "choosing": _counts(predicted.only(chooses), scoring),
+            "reporting": _counts(predicted.only(~chooses), scoring),
         },
-        lead=lead(scoring.task, found, constant),
+        lead=lead(scoring.task, predicted, constant),
         # Without a look at the layers (`with_dead_units`), only the last stage shows.
-        dead=float(len(found) >= FEW and bool((found.outputs == found.outputs[0]).all())),
+        dead=float(
+            len(predicted) >= FEW and bool((predicted.outputs == predicted.outputs[0]).all())
+        ),
     )
     accuracy = figures.pop("accuracy", None)
     loss = figures.pop("loss", None)
     return Evaluation(
-        accuracy if seen.accuracy is None else seen.accuracy,
-        loss if seen.loss is None else seen.loss,
-        seen.samples,
-        figures | seen.figures,
-        found,
+        accuracy if evaluation.accuracy is None else evaluation.accuracy,
+        loss if evaluation.loss is None else evaluation.loss,
+        evaluation.samples,
+        figures | evaluation.figures,
+        predicted,
         scores,
     )
 
 
 def _dead_share(model: nn.Module, x: Inputs) -> float:
-    """Of the ReLU layer that has most of them, the share of units or channels that are 0 for all of
-    some samples of x. No gradient reaches them, so they stay so."""
+    """Return the largest share of dead units or channels in any ReLU layer. A dead one is 0 for all
+    of some samples of x. No gradient reaches it, so it stays dead."""
     shares = [0.0]
 
-    def look(layer: nn.Module, given: object, outputs: Tensor) -> None:
+    def look(layer: nn.Module, layer_inputs: object, outputs: Tensor) -> None:
         units = outputs.movedim(1 if outputs.ndim == 4 else -1, 0).flatten(1)
         shares.append(float((units.amax(1) <= 0).float().mean()))
 
@@ -239,26 +244,26 @@ def _dead_share(model: nn.Module, x: Inputs) -> float:
     return max(shares)
 
 
-def _counts(found: Predictions, scoring: Scoring) -> tuple[int, ...]:
+def _counts(predicted: Predictions, scoring: Scoring) -> tuple[int, ...]:
     """How many groups the records have, and how many of them have each class that occurs, or an
     event."""
-    groups = torch.arange(len(found))
-    if found.groups is not None:
-        groups = torch.unique(found.groups, return_inverse=True)[1]
+    groups = torch.arange(len(predicted))
+    if predicted.groups is not None:
+        groups = torch.unique(predicted.groups, return_inverse=True)[1]
     count = int(groups.max()) + 1 if len(groups) else 0
     if count and scoring.task.has_events:
-        return count, len(torch.unique(groups[scoring.task.strata(found.y) > 0]))
+        return count, len(torch.unique(groups[scoring.task.strata(predicted.y) > 0]))
     if not count or not scoring.task.has_classes:
         return (count,)
-    of_classes = torch.bincount(torch.unique(found.y * count + groups) // count)
+    of_classes = torch.bincount(torch.unique(predicted.y * count + groups) // count)
     return (count, *of_classes[of_classes > 0].tolist())
 
 
-def _with_groups(found: Predictions, data: Dataset) -> Predictions:
+def _with_groups(predicted: Predictions, data: Dataset) -> Predictions:
     if (groups := data.test_groups) is None:
-        return found
-    kept = kept_samples(len(groups), found.width)
-    return replace(found, groups=groups if kept is None else groups[kept])
+        return predicted
+    kept = kept_samples(len(groups), predicted.width)
+    return replace(predicted, groups=groups if kept is None else groups[kept])
 
 
 def scoring_of(job: Job, data: Dataset) -> Scoring:
@@ -311,9 +316,11 @@ def baseline_of(model: nn.Module, job: Job, data: Dataset, least: int) -> dict[s
         generator = seeds.generator(0, seeds.SHARED, "samples for the baseline")
         data = data.only(torch.randperm(count, generator=generator)[:most])
     objective = Objective.of(job)
-    seen = predictions(model, data.x_train, data.y_train, data.train_groups, objective=objective)
-    found = task.baseline(seen, job.data.columns, least)
-    return {} if found is None else {"baseline": found}
+    predicted = predictions(
+        model, data.x_train, data.y_train, data.train_groups, objective=objective
+    )
+    baseline = task.baseline(predicted, job.data.columns, least)
+    return {} if baseline is None else {"baseline": baseline}
 
 
 def losses(
@@ -328,11 +335,11 @@ def losses(
     if not objective.task.has_own_losses:
         return objective.losses(predictions(model, x, y, objective=objective).outputs, y.cpu())
     device = next(model.parameters()).device
-    found = []
+    portions = []
     with _evaluation_mode(model), torch.no_grad(), objective.computing(device):
         for inputs, targets in zip(in_order(x, portion), torch.split(y, portion), strict=True):
-            found.append(objective.losses(model(inputs.to(device)), targets.to(device)).cpu())
-    return torch.cat(found)
+            portions.append(objective.losses(model(inputs.to(device)), targets.to(device)).cpu())
+    return torch.cat(portions)
 
 
 @contextmanager

@@ -116,8 +116,8 @@ class OneModule:
         self._prepare(x)
         with self._random.in_use():
             loss = self._loss(batch)
-            given = torch.autograd.grad(loss, list(self._trained.values()), allow_unused=True)
-        by_name = dict(zip(self._trained, given, strict=True))
+            gradients = torch.autograd.grad(loss, list(self._trained.values()), allow_unused=True)
+        by_name = dict(zip(self._trained, gradients, strict=True))
         if self._layout.has_buffers:
             x[0] = self._layout.flatten(self._model)
         return self._flat(by_name)[None], loss.detach()[None]
@@ -236,7 +236,9 @@ class ManyPeers:
     def _samples(self, batches: Sequence[Tensor]) -> tuple[Tensor, ...]:
         """Inputs [n, b, …], targets, and the weights of `padded`, on the device."""
         chosen, shares = padded(batches)
-        return tuple(one.to(self._device) for one in (self._x[chosen], self._y[chosen], shares))
+        return tuple(
+            tensor.to(self._device) for tensor in (self._x[chosen], self._y[chosen], shares)
+        )
 
     def _outputs(
         self,
@@ -281,7 +283,7 @@ class ManyPeers:
     def evaluate(
         self, x: Tensor, inputs: Inputs, labels: Tensor, *, keeps: bool = False
     ) -> list[Evaluation]:
-        found: list[Evaluation] = []
+        evaluations: list[Evaluation] = []
         if not isinstance(inputs, Tensor):  # too large for many peers at once
             return [
                 evaluate(
@@ -292,9 +294,12 @@ class ManyPeers:
         for rows in torch.split(x.to(self._device), max(1, EVALUATED_AT_ONCE // len(labels))):
             with torch.no_grad(), self._objective.computing(self._device):
                 portions = torch.split(inputs, self._portion(len(rows)) or len(inputs))
-                moved = (one.to(self._device) for one in portions)
-                each = [self._outputs(rows, one.expand(len(rows), *one.shape)) for one in moved]
-            outputs = torch.cat(each, 1).cpu()
+                moved = (portion.to(self._device) for portion in portions)
+                portion_outputs = [
+                    self._outputs(rows, portion.expand(len(rows), *portion.shape))
+                    for portion in moved
+                ]
+            outputs = torch.cat(portion_outputs, 1).cpu()
             losses = self._objective.losses(outputs, labels.expand(len(rows), *labels.shape))
             right = self._objective.task.correct(outputs, labels)
             shares = [None] * len(rows) if right is None else right.sum(1).tolist()
@@ -306,8 +311,8 @@ class ManyPeers:
                     kept.add(of_peer)
                     predictions = kept.predictions()
                 accuracy = None if share is None else share / len(labels)
-                found.append(Evaluation(accuracy, loss, len(labels), predictions=predictions))
-        return found
+                evaluations.append(Evaluation(accuracy, loss, len(labels), predictions=predictions))
+        return evaluations
 
     def _portion(self, peers: int) -> int:
         """How many samples so many peers evaluate at a time; 0: all."""

@@ -1,4 +1,7 @@
-"""Measure on this peer's own messages how well neighbours can recognise its training records."""
+"""Runs the membership inference attack of `learner.privacy.meter` on this peer's own model.
+
+It shows how well a neighbour could recognise this peer's training records from its messages.
+"""
 
 from __future__ import annotations
 
@@ -25,26 +28,27 @@ class Leaks:
 
     def __init__(self, job: Job, dataset: Dataset, part: int) -> None:
         self._objective = Objective.of(job)
-        mine = partition.take(dataset, job.partition, part, job.seed)
+        own_data = partition.take(dataset, job.partition, part, job.seed)
         generator = seeds.generator(job.seed, part, "records of the meter")
-        self._members = _some(mine.x_train, mine.y_train, generator)
-        self._others = _some(mine.x_test, mine.y_test, generator)
+        self._members = _sample_records(own_data.x_train, own_data.y_train, generator)
+        self._others = _sample_records(own_data.x_test, own_data.y_test, generator)
         strata = job.data.task.strata
         self._meter = Meter(strata(self._members[1]), strata(self._others[1]))
         self._sent: tuple[Tensor, Tensor] | None = None
 
     def measure(self, model: nn.Module, *, is_mixed: bool) -> Guesses | None:
-        """First with the model as it is sent, then with the mixed one, which gives the result."""
-        found = self._losses(model)
+        """Call this first with the model as it is sent, and then with the mixed model. The second
+        call returns the result."""
+        record_losses = self._losses(model)
         sent = self._sent
-        self._sent = None if is_mixed else found
-        return self._meter.add(sent, found) if is_mixed and sent is not None else None
+        self._sent = None if is_mixed else record_losses
+        return self._meter.add(sent, record_losses) if is_mixed and sent is not None else None
 
     def _losses(self, model: nn.Module) -> tuple[Tensor, Tensor]:
         if not (task := self._objective.task).has_own_losses:  # both need the same baseline
             x, y = (torch.cat(pair) for pair in zip(self._members, self._others, strict=True))
-            found = task.misfits(predictions(model, x, y, objective=self._objective).outputs, y)
-            return found[: len(self._members[1])], found[len(self._members[1]) :]
+            misfits = task.misfits(predictions(model, x, y, objective=self._objective).outputs, y)
+            return misfits[: len(self._members[1])], misfits[len(self._members[1]) :]
         members, others = (
             losses(model, *records, objective=self._objective)
             for records in (self._members, self._others)
@@ -52,8 +56,8 @@ class Leaks:
         return members, others
 
 
-def _some(x: Inputs, y: Tensor, generator: torch.Generator) -> Records:
-    """At most MAX_RECORDS of them, unchanged by augmentation; fewer if they are large."""
+def _sample_records(x: Inputs, y: Tensor, generator: torch.Generator) -> Records:
+    """Sample at most MAX_RECORDS records, without augmentation; fewer if they are large."""
     most = min(MAX_RECORDS, EVALUATED_VALUES // math.prod(x.shape[1:]) + 1)
     chosen = torch.randperm(len(y), generator=generator)[:most]
     return (x[chosen] if isinstance(x, Tensor) else x.read(chosen, 0)), y[chosen]

@@ -144,7 +144,7 @@ class LocalTraining(Protocol):
 
     def use_noise(self, noise: float) -> None:
         """The noise of a private job's steps, relative to the clipping norm; called before the
-        first one. Raises LearnerError (job) if it would hide liars."""
+        first one. Raises LearnerError (job) if it would hide Byzantine peers."""
 
     def begin(self, round: int, *, rests: bool = False) -> None:
         """Start round `round` (from 1), or continue it if it was restored. If it `rests`, it has no

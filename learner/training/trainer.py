@@ -128,7 +128,7 @@ class Trainer:
         self._correction = GradientCorrection()
         self._correction_buffers: Correction | None = None
         self._ahead: Ahead | None = None
-        self._told: tuple[int, int] | None = None
+        self._next_sites: tuple[int, int] | None = None
         self._take_sites(None)
         self.between_steps: Callable[[], None] = lambda: None
 
@@ -181,15 +181,16 @@ class Trainer:
     def use_sites(self, records: int, count: int) -> None:
         """`count` sites with `records` training records together train, from the next round that
         begins. Until then each peer is the only site."""
-        self._told = records, count
+        self._next_sites = records, count
 
     def _take_sites(self, sites: tuple[int, int] | None) -> None:
-        """Derive from (records, count) of all sites what depends on them. The job's `rows` go
-        before what the sites tell."""
+        """Set the learning rate factor, the round length and the batch size from (records, count)
+        of all sites. The job's `rows` take precedence over the records that the sites report."""
         training = self._training
-        untold = training.min_peers if isinstance(self.compute, PrivateGradients) else 1
-        count = sites[1] if sites else untold
-        self._sites, self._lr_factor = sites, self._settings.factor(count)
+        assumed_count = training.min_peers if isinstance(self.compute, PrivateGradients) else 1
+        count = sites[1] if sites else assumed_count
+        self._sites = sites
+        self._lr_factor = self._settings.factor(count)
         self._records = [
             max(1, own, training.rows or (sites[0] if sites else count * own))
             for own in self.samples
@@ -207,11 +208,14 @@ class Trainer:
         self._rests = rests
         self.drawn = 0
         if round != self._round:
-            if self._told not in (None, self._sites):
-                self._take_sites(self._told)
-            self._round, self._steps = round, (round - 1) * self.round_steps
+            if self._next_sites not in (None, self._sites):
+                self._take_sites(self._next_sites)
+            self._round = round
+            self._steps = (round - 1) * self.round_steps
         if self._ahead is not None:
-            ahead, self._ahead, trained = self._ahead, None, self.layout.trained
+            ahead = self._ahead
+            self._ahead = None
+            trained = self.layout.trained
             self.x[:, :trained] += ahead.change.to(self.x.device)
             self.x[:, trained:].copy_(ahead.buffers)
             self._losses += ahead.losses
@@ -236,7 +240,8 @@ class Trainer:
         buffers = x[:, trained:].clone()
         self._ahead = Ahead(self._round + 1, steps, change, buffers, tuple(self._losses[earlier:]))
         self.put(sent)
-        self._steps, self._losses = done, self._losses[:earlier]
+        self._steps = done
+        self._losses = self._losses[:earlier]
 
     def repeat(self) -> None:
         """The next `begin` starts the same round from its first step."""

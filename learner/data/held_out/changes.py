@@ -1,6 +1,6 @@
 """Keeps training records out of the evaluation when an owner's data change during a run.
 
-A run splits its records into *training* and *held-out* ones, and stores that split in its `History`.
+A run splits its records into *training* and *held-out* ones, and stores that in its `History`.
 The owner may then add, delete or correct records. This module finds the old records in the new
 data, and splits the others. Its terms (see `records`):
 - a *key* is a hash of a record's inputs;

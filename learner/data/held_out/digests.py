@@ -33,16 +33,16 @@ BLOCK = 1 << 15  # numbers that are worked on at once: they stay in the processo
 
 def mixed(values: Any, salt: int = 0) -> Digests:
     """Hash whole numbers with SplitMix64. Different numbers get different digests."""
-    found = numpy.array(values).astype(numpy.uint64, copy=False)
+    hashes = numpy.array(values).astype(numpy.uint64, copy=False)
     step = numpy.uint64((salt + 1) * 0x9E3779B97F4A7C15 % 2**64)
-    for begin in range(0, len(found), BLOCK):
-        block = found[begin : begin + BLOCK]
+    for begin in range(0, len(hashes), BLOCK):
+        block = hashes[begin : begin + BLOCK]
         block += step
         for shift, factor in ((30, 0xBF58476D1CE4E5B9), (27, 0x94D049BB133111EB)):
             block ^= block >> numpy.uint64(shift)
             block *= numpy.uint64(factor)
         block ^= block >> numpy.uint64(31)
-    return found
+    return hashes
 
 
 def of_bytes(items: Iterable[bytes]) -> Digests:
@@ -68,9 +68,11 @@ def of_ids(texts: Sequence[str]) -> tuple[Digests, Mask]:
     is_number = numpy.array(
         [len(word) <= EXACT_DIGITS and NUMBER.fullmatch(word) is not None for word in words], bool
     )
-    found = of_texts(words)
-    found[is_number] = of_numbers([float(words[place]) for place in numpy.flatnonzero(is_number)])
-    return found, numpy.array([not is_missing(word) and word != NONE for word in words], bool)
+    id_digests = of_texts(words)
+    id_digests[is_number] = of_numbers(
+        [float(words[place]) for place in numpy.flatnonzero(is_number)]
+    )
+    return id_digests, numpy.array([not is_missing(word) and word != NONE for word in words], bool)
 
 
 def of_rows(rows: Any) -> Digests:
@@ -94,15 +96,15 @@ def of_columns(columns: Mapping[str, Any]) -> Digests:
     names = sorted(columns)
     count = len(columns[names[0]])
     factors = of_texts(names) | numpy.uint64(1)
-    found = numpy.empty(count, numpy.uint64)
+    row_digests = numpy.empty(count, numpy.uint64)
     for begin in range(0, count, BLOCK):
         sums = numpy.zeros((2, min(BLOCK, count - begin)), numpy.uint64)
         for place, name in enumerate(names):
             bits = _bits(columns[name][begin : begin + BLOCK])
             bits *= factors[place]
             sums[place % 2] += bits
-        found[begin : begin + BLOCK] = joined(mixed(sums[0]), mixed(sums[1]))
-    return found
+        row_digests[begin : begin + BLOCK] = joined(mixed(sums[0]), mixed(sums[1]))
+    return row_digests
 
 
 def joined(first: Digests, second: Digests) -> Digests:
@@ -123,13 +125,15 @@ def total(digests: Digests) -> str:
 
 def among(digests: Digests, known: Digests) -> Mask:
     """Return the mask of the digests in `known`. Sorting both first makes the search faster."""
-    found = numpy.zeros(len(digests), numpy.bool_)
+    is_known = numpy.zeros(len(digests), numpy.bool_)
     if len(known):
         order = numpy.argsort(digests)
         known = numpy.sort(known)
         wanted = digests[order]
-        found[order] = known[numpy.searchsorted(known, wanted).clip(max=len(known) - 1)] == wanted
-    return found
+        is_known[order] = (
+            known[numpy.searchsorted(known, wanted).clip(max=len(known) - 1)] == wanted
+        )
+    return is_known
 
 
 def numbered(digests: Digests) -> Digests:

@@ -1,4 +1,7 @@
-"""Draw the held-out records: by their digests, or by position as in earlier releases."""
+"""Draws the held-out records at random: by their hashes, or by row number as in earlier releases.
+
+A *unit* is a set of records that stay together (`records`).
+"""
 
 from __future__ import annotations
 
@@ -18,9 +21,11 @@ SALT = 4
 
 
 def draws(keys: Digests) -> Digests:
-    """A random number for each unit; those with the lowest are held out. The job's seed has no
-    part in it, so that all jobs hold out the same records, and one can go on with another's
-    model."""
+    """Return a random number for each unit; the units with the lowest are held out.
+
+    The job's seed is not used. So all jobs hold out the same records, and one job can continue with
+    the model of another.
+    """
     return digests.mixed(keys, SALT)
 
 
@@ -33,42 +38,44 @@ def by_digest(
     is_free: Mask | None = None,
     is_private: bool = False,
 ) -> Mask:
-    """Which units are held out: each with the chance `share`, whatever other units there are.
+    """Return the mask of the held-out units. Each has the chance `share`, independently.
 
-    Chance is corrected only where it gives a class less than half or more than twice its share,
-    or nothing to train on. If only some units are free to be drawn, the others stay as in `held`.
-    If the job `is_private`, chance stays as it is: one record more must not move any other.
+    The draw is corrected only if a class gets less than half or more than twice its share, or has
+    nothing left to train on. Units outside `is_free` stay as in `held`. A private job's draw is
+    never corrected, because one more record must not move any other.
     """
     drawn = draws(keys)
-    found = drawn < numpy.uint64(int(share * 2**64))
+    is_held = drawn < numpy.uint64(int(share * 2**64))
     if held is not None and is_free is not None:
-        found = numpy.where(is_free, found, held)
+        is_held = numpy.where(is_free, is_held, held)
     if is_private:
-        return found
+        return is_held
     counts = numpy.bincount(classes)
-    fewest, most = _bounds(counts, share)
-    now = numpy.bincount(classes[found], minlength=len(counts))
-    for label in numpy.flatnonzero((now < fewest) | (now > most)):
-        lacks = now[label] < fewest[label]
-        movable = (classes == label) & (found != lacks)
+    minimum, maximum = _bounds(counts, share)
+    held_counts = numpy.bincount(classes[is_held], minlength=len(counts))
+    for label in numpy.flatnonzero((held_counts < minimum) | (held_counts > maximum)):
+        has_too_few = held_counts[label] < minimum[label]
+        movable = (classes == label) & (is_held != has_too_few)
         places = numpy.flatnonzero(movable if is_free is None else movable & is_free)
         places = places[numpy.argsort(drawn[places])]
         moved = (
-            places[: fewest[label] - now[label]] if lacks else places[most[label] - now[label] :]
+            places[: minimum[label] - held_counts[label]]
+            if has_too_few
+            else places[maximum[label] - held_counts[label] :]
         )
-        found[moved] = lacks
-    return found
+        is_held[moved] = has_too_few
+    return is_held
 
 
 def _bounds(counts: Numbers, share: float) -> tuple[Numbers, Numbers]:
-    """The fewest and the most held-out units of each class."""
+    """Return the minimum and the maximum number of held-out units for each class."""
     due = counts * share
-    fewest = numpy.ceil(due / 2 - 0.25).astype(numpy.int64)
+    minimum = numpy.ceil(due / 2 - 0.25).astype(numpy.int64)
     if due.sum() >= numpy.count_nonzero(counts):
-        fewest = fewest.clip(min=1)
-    fewest[counts.argmax()] = max(1, fewest.max())
-    most = numpy.minimum(numpy.ceil(2 * due).astype(numpy.int64), counts - 1).clip(min=0)
-    return numpy.minimum(fewest, most), most
+        minimum = minimum.clip(min=1)
+    minimum[counts.argmax()] = max(1, minimum.max())
+    maximum = numpy.minimum(numpy.ceil(2 * due).astype(numpy.int64), counts - 1).clip(min=0)
+    return numpy.minimum(minimum, maximum), maximum
 
 
 def stratified_holdout(labels: Tensor, share: float, seed: int) -> Tensor:
@@ -101,9 +108,9 @@ def stratified_holdout(labels: Tensor, share: float, seed: int) -> Tensor:
 
 def by_position(labels: Numbers, share: float, seed: int) -> Mask:
     """`stratified_holdout` as a mask."""
-    found = numpy.zeros(len(labels), numpy.bool_)
-    found[stratified_holdout(torch.from_numpy(labels), share, seed).numpy()] = True
-    return found
+    is_held = numpy.zeros(len(labels), numpy.bool_)
+    is_held[stratified_holdout(torch.from_numpy(labels), share, seed).numpy()] = True
+    return is_held
 
 
 def too_few(count: int, what: str) -> LearnerError:

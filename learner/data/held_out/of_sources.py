@@ -1,4 +1,4 @@
-"""The `Records` of arrays, readers and pictures. Tables make their own (`tables.samples`)."""
+"""Hashes the records of arrays, Datasets and pictures. For tables, see `tables.samples`."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ from learner.data.held_out import digests
 from learner.data.held_out.digests import Digests, Mask
 from learner.data.held_out.records import Records, with_groups
 
-# Of a picture that stays on disk, its size and so many pieces of so many bytes are read.
+# A picture that stays on disk is identified by its size and by PIECES samples of its bytes.
 PIECES = 4
 PIECE_BYTES = 1024
 READ_AT_ONCE = 1 << 22  # numbers
 
 
 def of_inputs(x: Any, *, may_read: bool) -> Records:
-    """The records of x as the source gives it, so they are the same in each version of the
-    preparation. Samples on disk are known by their positions unless they may be read."""
+    """Hash the inputs x as the source gives them, so that the hashes are the same in each version
+    of the preparation. Without `may_read`, samples on disk are identified by their positions."""
     if isinstance(x, Tensor):
         x = (x.float() if x.dtype == torch.bfloat16 else x).numpy(force=True)
     if isinstance(x, numpy.ndarray) or not hasattr(x, "read"):
@@ -45,11 +45,14 @@ def of_inputs(x: Any, *, may_read: bool) -> Records:
 
 
 def of_dataset(dataset: Any, reader: Inputs, source: str) -> tuple[Records, tuple[str, ...]]:
-    """The records of a torch Dataset, and notes for its owner. They are known by its attribute
-    `ids`, else by their contents. A large one that spares the reading by `targets` is not read."""
-    if (given := getattr(dataset, "ids", None)) is not None:
+    """Hash the records of a torch Dataset. Return them, and notes for the owner.
+
+    A record is identified by the Dataset's attribute `ids`, else by its contents. A large Dataset
+    with `targets` need not be read, so its records are identified by their positions.
+    """
+    if (own_ids := getattr(dataset, "ids", None)) is not None:
         with contextlib.suppress(ValueError):  # its `ids` mean something else
-            ids, has_id = _of_ids(given, reader.shape[0])
+            ids, has_id = _of_ids(own_ids, reader.shape[0])
             if has_id.all():
                 return Records(ids, has_halves=False), ()
     may_read = fits_in_memory(reader.shape) or getattr(dataset, "targets", None) is None
@@ -60,41 +63,41 @@ def of_dataset(dataset: Any, reader: Inputs, source: str) -> tuple[Records, tupl
     return of_inputs(reader, may_read=may_read), () if may_read else (note,)
 
 
-def grouped(records: Records, given: Any) -> Records:
+def grouped(records: Records, group_ids: Any) -> Records:
     """The records with the ids of their groups: numbers or texts [n]. Raises ValueError."""
-    return with_groups(records, *_of_ids(given, len(records)), "groups")
+    return with_groups(records, *_of_ids(group_ids, len(records)), "groups")
 
 
 def of_pictures(
     inputs: Sequence[Inputs], parts: Sequence[Files], groups: Groups
 ) -> tuple[Records, ...]:
-    """The records of the training pictures, and perhaps of those for tests. They are known by their
-    pixels, or on disk by their bytes, and by their names."""
-    found = []
+    """Hash the training pictures, and the test pictures if there are any. A picture is identified
+    by its name, and by its pixels or, on disk, its bytes."""
+    all_records = []
     ids = iter(groups.ids)
     for x, files in zip(inputs, parts, strict=True):
         if isinstance(x, Tensor):
             keys = digests.of_bytes(picture.tobytes() for picture in x.numpy())
         else:
-            keys = digests.of_bytes(map(_pieces, files.paths))
+            keys = digests.of_bytes(map(_sampled_bytes, files.paths))
         below = ("/".join(file.parts[len(files.folder.parts) :]) for file in files.paths)
         names = digests.of_texts(map(_without_ending, below))
         records = Records(keys, names=names, has_halves=False)
         if groups.named_by:
             own = digests.of_ids([*itertools.islice(ids, len(records))])
             records = with_groups(records, *own, groups.named_by)
-        found.append(records)
-    return tuple(found)
+        all_records.append(records)
+    return tuple(all_records)
 
 
 def _without_ending(name: str) -> str:
-    """DICOM files often have none, and dots in their names."""
+    """Remove a known suffix only: DICOM files often have none, and have dots in their names."""
     return name.rpartition(".")[0] if name.lower().endswith(SUFFIXES) else name
 
 
-def _of_ids(given: Any, count: int) -> tuple[Digests, Mask]:
+def _of_ids(raw_ids: Any, count: int) -> tuple[Digests, Mask]:
     """The digests of `count` ids, numbers or texts, and which are not empty. Raises ValueError."""
-    ids = numpy.asarray(given)
+    ids = numpy.asarray(raw_ids)
     if ids.shape != (count,):
         raise ValueError(f"must have one number or text for each of the {count} samples")
     if ids.dtype.kind == "f":
@@ -102,18 +105,18 @@ def _of_ids(given: Any, count: int) -> tuple[Digests, Mask]:
     if ids.dtype.kind in "biu" and -(2**53) < ids.min() <= ids.max() < 2**53:
         return digests.of_numbers(ids), numpy.ones(count, numpy.bool_)
     texts, places = numpy.unique(ids.astype(str), return_inverse=True)
-    found, has_id = digests.of_ids(texts.tolist())
-    return found[places], has_id[places]
+    text_digests, has_id = digests.of_ids(texts.tolist())
+    return text_digests[places], has_id[places]
 
 
-def _pieces(file: Path) -> bytes:
+def _sampled_bytes(file: Path) -> bytes:
     try:
         with file.open("rb") as opened:
             size = opened.seek(0, 2)
-            found = []
+            samples = []
             for piece in range(PIECES):
                 opened.seek(size * piece // PIECES)
-                found.append(opened.read(PIECE_BYTES))
+                samples.append(opened.read(PIECE_BYTES))
     except OSError:  # reported when the picture is needed
         return bytes(file)
-    return b"".join([size.to_bytes(8), *found])
+    return b"".join([size.to_bytes(8), *samples])

@@ -33,18 +33,14 @@ MAX_SHARING = 5
 
 @dataclass(frozen=True)
 class Records:
-    """The hashes of n records, [n] each.
-    
-    `keys` of the inputs, `targets` of what is predicted, `groups` of the ids that
-    `grouped_by` names, and `names` of files, which stay when a picture is saved anew. `has_halves`:
-    the keys are those of rows of numbers (`digests.of_rows`)."""
+    """The hashes of n records, [n] each."""
 
-    keys: Digests
-    targets: Digests | None = None
-    groups: Digests | None = None
-    grouped_by: str = ""
-    names: Digests | None = None
-    has_halves: bool = True
+    keys: Digests  # of the inputs
+    targets: Digests | None = None  # of the values to predict
+    groups: Digests | None = None  # of the persons' ids
+    grouped_by: str = ""  # the column or setting that gives these ids
+    names: Digests | None = None  # of the files' names, which stay when a picture is saved anew
+    has_halves: bool = True  # whether the keys are from rows of numbers (`digests.of_rows`)
 
     def __len__(self) -> int:
         return len(self.keys)
@@ -84,11 +80,13 @@ class Records:
         often they share a half of them, which copies of one record do not change."""
         if not self.has_halves or len(self) < 2:
             return False
-        some = self.keys
+        sampled_keys = self.keys
         if len(self) > SAMPLED:
-            some = some[some * ODD < numpy.uint64(2**64 * SAMPLED // len(self))]
+            sampled_keys = sampled_keys[
+                sampled_keys * ODD < numpy.uint64(2**64 * SAMPLED // len(self))
+            ]
         share = 1.0 if len(self) <= SAMPLED else SAMPLED / len(self)
-        if len(different := numpy.unique(some)) < 2:
+        if len(different := numpy.unique(sampled_keys)) < 2:
             return True
         first, second = map(_chance_of_equal, digests.halves(different))
         is_one_input = max(first, second) == 1.0
@@ -116,9 +114,9 @@ class Units:
         """Return the mask of the units that contain a `chosen` record."""
         if self.of_record is None:
             return chosen
-        found = numpy.zeros(len(self), numpy.bool_)
-        found[self.of_record[chosen]] = True
-        return found
+        has_chosen = numpy.zeros(len(self), numpy.bool_)
+        has_chosen[self.of_record[chosen]] = True
+        return has_chosen
 
     def for_records(self, values: Any) -> Any:
         """Expand one value for each unit to one value for each record."""
@@ -131,8 +129,8 @@ class Units:
         by_rarity = numpy.argsort(numpy.bincount(labels), kind="stable")
         ranks = numpy.full(len(self), len(by_rarity) - 1)
         numpy.minimum.at(ranks, self.of_record, numpy.argsort(by_rarity)[labels])
-        found: Numbers = by_rarity[ranks]
-        return found
+        rarest: Numbers = by_rarity[ranks]
+        return rarest
 
 
 def units_of(records: Records) -> Units:

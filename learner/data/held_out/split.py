@@ -1,13 +1,15 @@
-"""Decide the side of each record: training, or held out.
+"""Decides each record's *side*: training, held out, or unused (see `history`).
 
 Rules kept here:
-- a record that a run has trained on is never held out in it, or in a run that continues it;
-- a peer's own data are split by their records' digests (`drawing`), and then keep their sides
+- a record that a run has trained on is never held out in that run, or in one that continues it;
+- a peer's own data are split by the records' hashes (`drawing`), and then keep their sides
   (`changes`);
-- peers that share a data set must train on the same records, so the job alone splits it: by
-  digests from version 3 of the preparation on, by position before. So does the laboratory. If such
-  a split, or the source's own test set, has a record that was trained on, the record is not used;
-- a run keeps its split while its data stay the same, also one of an earlier release.
+- peers that share a data set must train on the same records, so only the job decides their split:
+  by hashes from version 3 of the preparation on, and by row number before. The laboratory does the
+  same;
+- if such a split, or the source's own test set, holds out a record that was trained on, the record
+  is unused;
+- a run keeps its split while its data stay the same, even a split made by an earlier release.
 """
 
 from __future__ import annotations
@@ -45,18 +47,15 @@ ALL_EQUAL = "all test records are training records too, so their figures are too
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """What the job and the source ask for. `strata`: the class of each record, or 0. `is_test`:
-    the source's own test set. Without one, `holdout` of the records are held out, but `most` at
-    most. `by_record`: by their digests, not by their positions and the `seed`. `is_private`: these
-    are a peer's own data in a private job."""
+    """The split that the job and the data source ask for."""
 
-    strata: Numbers
-    is_test: Mask | None
-    holdout: float
-    most: float
+    strata: Numbers  # the class of each record, or 0
+    is_test: Mask | None  # the source's own test set
+    holdout: float  # without a test set: the fraction to hold out
+    most: float  # the maximum number of records to hold out
     seed: int
-    by_record: bool
-    is_private: bool = False
+    by_record: bool  # whether to draw by the records' hashes, not by row number and `seed`
+    is_private: bool = False  # whether these are a peer's own data in a private job
 
     @property
     def share(self) -> float:
@@ -78,7 +77,8 @@ class Split:
 
 
 def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
-    """`past` is None outside a run. Raises LearnerError (data) if nothing can be held out."""
+    """Split the records. `past` is None outside a run. Raises LearnerError (data) if nothing can be
+    held out."""
     before = past.history if past is not None else None
     summary = past.summary if past is not None else None
     last = before or summary
@@ -89,8 +89,8 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     is_own = past is not None and not past.is_shared
     fixed = wanted.is_test
     if fixed is None and not is_own:
-        fixed = _drawn(units, wanted)
-    reading = _reading(records, fixed, wanted.share)
+        fixed = _draw_held_out(units, wanted)
+    reading = _hash_of_inputs(records, fixed, wanted.share)
     if past is not None and past.by_position is not None:
         before = _of_earlier_release(records, wanted, past, reading)
     if summary is not None:
@@ -105,7 +105,7 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
             records, units, fixed, before, is_strict=wanted.by_record or is_own
         )
     elif before is None:
-        sides = _drawn(units, replace(wanted, by_record=True)).astype(numpy.uint8)
+        sides = _draw_held_out(units, replace(wanted, by_record=True)).astype(numpy.uint8)
     else:
         known = changes.recognised(records, before)
         classes = units.classes(wanted.strata)
@@ -121,7 +121,7 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
         doubt = new_doubt or doubt
 
     now = replace(
-        _history(records, sides, before),
+        _next_history(records, sides, before),
         share=wanted.share,
         is_counted=is_counted,
         is_shared=not is_own,
@@ -130,7 +130,9 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
         doubt=doubt,
     )
     now = replace(now, shown_fingerprint=_shown_fingerprint(now, before))
-    changed = _difference(before, now) if before and before.fingerprint != now.fingerprint else ""
+    changed = (
+        _describe_change(before, now) if before and before.fingerprint != now.fingerprint else ""
+    )
     notes = _notes(now, units, wanted) if wanted.by_record or past is not None else []
     return Split(now, units, changed, tuple(notes))
 
@@ -143,8 +145,8 @@ def _decided_by(wanted: Wanted, before: History | None, *, is_own: bool) -> str:
     return "digest" if wanted.by_record or is_own else "position"
 
 
-def _drawn(units: Units, wanted: Wanted) -> Mask:
-    """The held-out records, whatever a run has trained on."""
+def _draw_held_out(units: Units, wanted: Wanted) -> Mask:
+    """Draw the mask of the held-out records, without regard to what a run has trained on."""
     if not wanted.by_record:
         return drawing.by_position(wanted.strata, wanted.share, wanted.seed)
     classes = units.classes(wanted.strata)
@@ -163,15 +165,15 @@ def _drawn(units: Units, wanted: Wanted) -> Mask:
                 Message(f"a private job {finding}", remedy, page=f"a private study {finding}"),
             )
         raise drawing.too_few(len(units), what)
-    found: Mask = units.for_records(held)
-    return found
+    is_held: Mask = units.for_records(held)
+    return is_held
 
 
 def _without_trained(
     records: Records, units: Units, held: Mask, before: History | None, *, is_strict: bool
 ) -> Sides:
-    """The sides if the job or the source says what is `held` out. `is_strict`: records that belong
-    with one of today's training records are not held out either."""
+    """Return the sides for a fixed `held` mask. Held-out records that were trained on become
+    unused. With `is_strict`, so do those in one unit with a current training record."""
     trained = numpy.zeros(len(records), numpy.bool_)
     if is_strict:
         trained = units.for_records(units.having(~held))
@@ -183,8 +185,8 @@ def _without_trained(
 
 
 def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: str) -> History:
-    """The history that such a run would have written. Only the number of its training records
-    tells whether the data are still the same."""
+    """Reconstruct the history of a run from an earlier release, which stored none. Only the number
+    of its training records shows whether the data are still the same."""
     assert past.by_position is not None
     run = past.by_position
     count = len(records)
@@ -194,12 +196,12 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
         return drawing.by_position(wanted.strata[:first], share, run.seed)
 
     held = held_of(count) if wanted.is_test is None else wanted.is_test
-    found = _history(records, held.astype(numpy.uint8), None)
-    found = replace(found, share=min(run.holdout, wanted.most / count), held_out_by="position")
+    history = _next_history(records, held.astype(numpy.uint8), None)
+    history = replace(history, share=min(run.holdout, wanted.most / count), held_out_by="position")
     if run.samples in (0, count - int(held.sum())):
-        return replace(found, reading=reading)
+        return replace(history, reading=reading)
     if wanted.is_test is not None:
-        return replace(found, fingerprint="")
+        return replace(history, fingerprint="")
     # Up to a few sizes of the data leave that many training records.
     guess = int(min(run.samples / (1 - run.holdout), run.samples + wanted.most))
     near = range(max(guess - 1, run.samples + 1), min(count, guess + 12))
@@ -208,21 +210,21 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
     ]
     if not sizes or records.names is not None:  # new pictures are anywhere in a folder
         sides = numpy.full(count, TRAINING, numpy.uint8)
-        return replace(found, sides=sides, fingerprint="")
+        return replace(history, sides=sides, fingerprint="")
     sides = numpy.full(sizes[-1], HELD_OUT, numpy.uint8)
     for size in sizes:
         sides[:size][~held_of(size)] = TRAINING
-    keys = found.keys[: len(sides)]
-    groups = found.groups[: len(sides)]
-    return replace(found, sides=sides, keys=keys, groups=groups, fingerprint="", doubt=APPENDED)
+    keys = history.keys[: len(sides)]
+    groups = history.groups[: len(sides)]
+    return replace(history, sides=sides, keys=keys, groups=groups, fingerprint="", doubt=APPENDED)
 
 
 def _from_summary(records: Records, fixed: Mask | None, summary: History) -> History | None:
     """Make a run's history again; None unless the records are those of its summary."""
-    reading = _reading(records, fixed, summary.share)
+    reading = _hash_of_inputs(records, fixed, summary.share)
     if one_way(reading) != summary.reading:
         return None
-    hashed = _history(records, summary.sides, None)
+    hashed = _next_history(records, summary.sides, None)
     return replace(
         summary,
         keys=hashed.keys,
@@ -239,17 +241,17 @@ def _shown_fingerprint(now: History, before: History | None) -> str:
     return one_way(now.fingerprint)
 
 
-def _reading(records: Records, fixed: Mask | None, share: float) -> str:
-    """A digest of all that decides a split, in its order."""
+def _hash_of_inputs(records: Records, fixed: Mask | None, share: float) -> str:
+    """Hash all that decides a split, including the order of the records."""
     places = numpy.arange(0, 2 * len(records), 2, dtype=numpy.uint64)
     places += numpy.uint64(0) if fixed is None else fixed
     places += records.contents
     return f"{digests.total(places)} {share}"
 
 
-def _history(records: Records, sides: Sides, before: History | None) -> History:
+def _next_history(records: Records, sides: Sides, before: History | None) -> History:
     none = numpy.empty(0, numpy.uint64)
-    found = History(
+    history = History(
         sides,
         records.keys,
         none if records.groups is None else records.groups,
@@ -257,24 +259,24 @@ def _history(records: Records, sides: Sides, before: History | None) -> History:
         fingerprint=digests.total(records.contents + sides),
     )
     if before is None:
-        return found
-    found = replace(found, changed=before.changed, since=before.since)
-    if found.fingerprint == before.fingerprint:
-        return replace(found, former_keys=before.former_keys, former_groups=before.former_groups)
+        return history
+    history = replace(history, changed=before.changed, since=before.since)
+    if history.fingerprint == before.fingerprint:
+        return replace(history, former_keys=before.former_keys, former_groups=before.former_groups)
     return replace(
-        found,
-        former_keys=_without(changes.trained_keys(before), changes.trained_keys(found)),
-        former_groups=_without(changes.trained_groups(before), changes.trained_groups(found)),
+        history,
+        former_keys=_without(changes.trained_keys(before), changes.trained_keys(history)),
+        former_groups=_without(changes.trained_groups(before), changes.trained_groups(history)),
     )
 
 
 def _without(some: Digests, others: Digests) -> Digests:
-    found: Digests = digests.different(some[~among(some, others)])
-    return found
+    remaining: Digests = digests.different(some[~among(some, others)])
+    return remaining
 
 
-def _difference(before: History, now: History) -> str:
-    """What the owner is told when the data or their split are not as before."""
+def _describe_change(before: History, now: History) -> str:
+    """Describe for the owner how the data or their split have changed."""
     new, gone = (int((~among(a.keys, b.keys)).sum()) for a, b in ((now, before), (before, now)))
     corrected = min(new, gone)
     counts = {"more": len(now.keys) - len(before.keys), "fewer": len(before.keys) - len(now.keys)}
