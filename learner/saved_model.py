@@ -82,13 +82,17 @@ def answer(question: SavedModel) -> dict[str, Any]:
     evaluation = scored(evaluation, scoring_of(job, held_out), held_out)
     chosen_on = last_chosen_on(evaluation, job.training)
     return {
-        "round": saved.metadata.round, "accuracy": evaluation.accuracy, "test_loss": evaluation.loss,
-        "samples": evaluation.samples, "seconds": time.perf_counter() - began, "figures": evaluation.figures,
+        "round": saved.metadata.round,
+        "accuracy": evaluation.accuracy,
+        "test_loss": evaluation.loss,
+        "samples": evaluation.samples,
+        "seconds": time.perf_counter() - began,
+        "figures": evaluation.figures,
         "scores": evaluation.scores and dataclasses.asdict(evaluation.scores),
         "last": figures_of(evaluation, saved.metadata.round, chosen_on, is_script=False),
         "not_chosen": why_not_chosen(evaluation, job.training.best_by),
         "fingerprint": held_out.fingerprint,
-    }  # fmt: skip
+    }
 
 
 def _check_preparation(job: Job, question: SavedModel) -> None:

@@ -18,12 +18,14 @@ MAX_ADDRESSES = 8  # per member
 MAX_OWN_ADDRESSES = 6  # the others are those of relays
 # A listener on these hosts is reached at all addresses of this machine, "*" by IPv4 and IPv6.
 ALL_INTERFACES = ("*", "0.0.0.0", "::")
-# Addresses for documentation (RFC 5737, RFC 3849): the way to them is the default route.
+# Addresses that are reserved for documentation (RFC 5737, RFC 3849). Packets to them take the
+# default route.
 ANYWHERE = ("192.0.2.1", "2001:db8::1")
-# What a peer announces that does not listen. Earlier releases demand an address of every member;
-# a dial of this one fails at once, and sends no packet.
+# A peer that does not listen announces this address, because earlier releases demand one of every
+# member. A dial of it fails at once, and sends no packet.
 NOWHERE = "wss://127.0.0.1:0"
-# Through another member, which passes on the connection or arranges a direct one.
+# Addresses that lead through another member. It either relays the connection, or arranges a direct
+# one by hole punching.
 RELAYED = "relay://"
 PUNCHED = "punch://"
 Way = Literal["direct", "punched", "relayed"]
@@ -132,14 +134,14 @@ def announced_addresses(listens: str, towards: Iterable[str] = ()) -> tuple[str,
     scheme = listens.partition("://")[0]
     wanted = {"0.0.0.0": 4, "::": 6}.get(host)
     sources = [*filter(None, map(_source, (*towards, *ANYWHERE))), *_interface_addresses()]
-    found = map(ipaddress.ip_address, sources)
-    fitting = [a for a in found if not a.is_loopback and wanted in (None, a.version)]
+    parsed = map(ipaddress.ip_address, sources)
+    fitting = [a for a in parsed if not a.is_loopback and wanted in (None, a.version)]
     hosts = [f"[{a}]" if a.version == 6 else str(a) for a in fitting] or ["127.0.0.1"]
     return tuple(f"{scheme}://{host}:{port}" for host in dict.fromkeys(hosts))[:MAX_ADDRESSES]
 
 
 def is_private(host: str) -> bool:
-    """Whether an IP address means something else in every home or company; not for names."""
+    """Return whether `host` is an IP address of a private network. A host name gives False."""
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
@@ -169,14 +171,14 @@ def _source(host: str) -> str:
 
 
 def _interface_addresses() -> list[str]:
-    """One IPv4 and one IPv6 address of each interface, without those of containers on this machine
-    and those that mean something on one cable only."""
-    found: dict[tuple[str, int], str] = {}
+    """Return one IPv4 and one IPv6 address of each interface, except link-local addresses and the
+    interfaces of containers."""
+    by_interface: dict[tuple[str, int], str] = {}
     for adapter in ifaddr.get_adapters():
         if adapter.nice_name.startswith(CONTAINERS):
             continue
         for own in adapter.ips:
             address = ipaddress.ip_address(own.ip if isinstance(own.ip, str) else own.ip[0])
             if not address.is_link_local:
-                found.setdefault((adapter.nice_name, address.version), str(address))
-    return list(found.values())
+                by_interface.setdefault((adapter.nice_name, address.version), str(address))
+    return list(by_interface.values())

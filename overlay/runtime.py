@@ -1,5 +1,8 @@
 """The overlay on Trio: performs the machine's effects, and transfers the session's notes and blobs.
 
+The *machine* (`overlay.machine`) makes all decisions. A *note* is a small opaque message for a
+neighbour, and a *blob* is large data, such as a model, that a neighbour fetches.
+
 Each connection has its own task with one catch boundary: a misbehaving peer loses its connection,
 nothing else. These tasks and one timer call the machine. Its effects are performed at once and
 never wait (a full outbox ends the link instead).
@@ -156,7 +159,7 @@ class Overlay:
 
     @property
     def all_links(self) -> dict[str, Link]:
-        """The same with the links to relays."""
+        """Live links by peer id, including those to relays; read-only."""
         return self._live.by_peer
 
     def version_of(self, peer: str) -> int:
@@ -319,17 +322,16 @@ class Overlay:
         self._perform(self._machine.set_topology(choice, trio.current_time()))
 
     def set_job(self, job: str, choice: Choice, members: frozenset[str]) -> None:
-        """Use this mixing graph for another job, which these members train; without members, none
-        any more."""
+        """Set the mixing graph and the members of an added job. Empty `members` remove the job."""
         self._perform(self._machine.set_job(job, choice, members, trio.current_time()))
 
     def limit_job(self, members: frozenset[str] | None, job: str = "") -> None:
-        """Keep all other members out of a job's mixing graph; None: not any more."""
+        """Let only these members into a job's mixing graph. None lifts the limit."""
         self._perform(self._machine.limit_job(job, members, trio.current_time()))
 
     def average_exactly(self, but: frozenset[str] | None, job: str = "") -> None:
-        """Want links for the graph that averages all learners of a job `but` these exactly
-        (`graph.exact`); None: not any more."""
+        """Keep links for a graph that averages exactly all learners of a job except those in `but`
+        (`graph.exact`). None removes that graph."""
         self._perform(self._machine.average_exactly(but, trio.current_time(), job))
 
     def describe_me(self, **changes: Any) -> None:

@@ -56,9 +56,9 @@ class _Watch(TorchFunctionMode):
             frozenset().union(*(source.weights for source in applied)),
             any(source.has_matrix for source in applied),
         )
-        for one in _tensors(args[0] if func is Tensor.__setitem__ else result):
-            if not isinstance(one, nn.Parameter):
-                self.origins[one] = origin
+        for computed in _tensors(args[0] if func is Tensor.__setitem__ else result):
+            if not isinstance(computed, nn.Parameter):
+                self.origins[computed] = origin
         return result
 
 

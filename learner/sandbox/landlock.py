@@ -61,8 +61,8 @@ def version() -> int:
 
 
 def restrict(allowed: Iterable[tuple[str, int]], level: int) -> None:
-    """Limit this thread to the `allowed` paths and their rights, by Landlock's version `level`. Paths
-    that do not exist are skipped. Raises OSError."""
+    """Limit this thread to the `allowed` paths and their rights, by Landlock's version `level`.
+    Paths that do not exist are skipped. Raises OSError."""
     known = sum(right for since, right in RIGHTS_SINCE.items() if since <= level)
     handled = struct.pack("=QQQ", known, TCP, SCOPES)
     size = 8 if level < TCP_SINCE else 16 if level < SCOPES_SINCE else 24

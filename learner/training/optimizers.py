@@ -4,7 +4,7 @@ Rules kept for the penalty (`optimizer.penalty`), a prior on the weights that mo
 - it is divided by the training records of all sites, so the sites together minimise what one site
   with all records would;
 - the last bias has none, or the risk of a rare event would move towards one half;
-- it is multiplied by the share of the constant answer's loss that the model leaves. So noisy
+- it is multiplied by the model's loss relative to that of the constant answer. So noisy
   targets get a strong penalty and clear ones a weak one, as in ridge regression, where the best
   penalty is proportional to the variance of the noise. A private job does without this factor,
   because its losses have no noise.
@@ -31,7 +31,7 @@ MIN_SHARE = 0.02
 MAX_SHARE = 2.0
 # At a site with hardly any events the constant answer is nearly perfect. That is no sign of noise.
 MIN_CONSTANT_LOSS = 0.1
-# Penalty times learning rate. With momentum, steps would diverge from about 1.4 on.
+# The maximum of penalty times learning rate. With momentum, steps would diverge from about 1.4 on.
 MAX_PULL = 0.25
 MAX_RECORDS = 50_000  # from which the constant answer's loss is estimated
 
@@ -49,10 +49,10 @@ def rate(settings: Optimizer, step: int, total: int) -> float:
         return settings.lr * (step + 1) / warmup
     at = step - warmup
     length = max(1, total - warmup)
-    return settings.lr * _share(settings, at, min(1.0, at / length))
+    return settings.lr * _schedule_factor(settings, at, min(1.0, at / length))
 
 
-def _share(settings: Optimizer, at: int, done: float) -> float:
+def _schedule_factor(settings: Optimizer, at: int, done: float) -> float:
     if settings.schedule == "cosine":
         return (1 + math.cos(math.pi * done)) / 2
     if settings.schedule == "linear":
@@ -101,16 +101,16 @@ class Penalty:
         *,
         lr_factor: float = 1.0,
     ) -> Tensor:
-        """`gradients` plus that of the penalty, for the models x float32 [n, d] with these `losses`
-        [n] on batches of the size `batch`. `records`: of all sites, for each model. `lr_factor`:
-        see `Optimizer.factor`."""
+        """Return `gradients` plus the penalty's gradient, for the models x, float32 [n, d]. They
+        have these `losses` [n] on batches of the size `batch`. `records` has the records of all
+        sites, for each model. For `lr_factor`, see `Optimizer.factor`."""
         optimizer = self._job.optimizer
         most = MAX_PULL / (optimizer.lr * lr_factor or 1.0)
         strength = x.new_tensor([min(most, optimizer.penalty / count) for count in records])
         if not self._job.privacy.active:
             if batch not in self._constant_losses:
-                each = [self._constant_loss(y, batch) for y in self._targets]
-                self._constant_losses[batch] = x.new_tensor(each)
+                peer_losses = [self._constant_loss(y, batch) for y in self._targets]
+                self._constant_losses[batch] = x.new_tensor(peer_losses)
             strength *= (losses / self._constant_losses[batch]).clamp(MIN_SHARE, MAX_SHARE)
         return torch.addcmul(gradients, x * self._applies, strength[:, None])
 
@@ -122,6 +122,7 @@ class Penalty:
         answer = task.constant(y, self._outputs)
         batches = [y] if task.has_own_losses else torch.split(y, batch)
         total = sum(
-            len(one) * float(task.loss(answer.expand(len(one), -1), one)) for one in batches
+            len(targets) * float(task.loss(answer.expand(len(targets), -1), targets))
+            for targets in batches
         )
         return max(MIN_CONSTANT_LOSS, total / len(y))

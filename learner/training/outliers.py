@@ -1,14 +1,14 @@
-"""The guard of the built-in trainer against accidents (`training.guard`), for one peer.
+"""Skips batches that would wreck the model (`training.guard`), in one peer's built-in trainer.
 
 A batch is judged before an optimizer or an algorithm sees its gradient, so every algorithm and mode
 is covered. Scripts take their steps themselves: see `gossipd.script.outliers`.
 
-Theory of operation. A gradient far beyond the recent ones is a suspicion. The trainer then
-rehearses its next steps twice, with and without that batch, and gives the batches back. The batch
+Theory of operation. A gradient far larger than the recent ones is suspicious. The trainer then
+*rehearses* its next steps twice, with and without that batch, and undoes both tries. The batch
 is replaced only if the model is worse with it, or if a value is not finite.
 
 Rules kept here:
-- a suspicion costs time and nothing else: without evidence, training has the same bits;
+- a suspicion costs only time: without evidence of harm, training gives the same bits;
 - the clipped gradient is judged, because clipping has already made an extreme one harmless;
 - a single batch may spoil running statistics without raising the training loss. Then it is still
   used: BatchNorm's statistics are put back, and Adam gets its gradient at the usual size;
@@ -37,7 +37,8 @@ from gossipd.script.running_statistics import running_statistics
 if TYPE_CHECKING:
     from learner.training.trainer import Trainer
 
-# A guess: more than a damaged file fills, and cheap enough to try once for each change of scale.
+# A guess: more batches than a damaged file fills, and few enough to try again after each real
+# change of the gradients' scale.
 MAX_REPLACED = 100
 # A model is worse if its loss is higher by this share, and by MIN_HARM. A rare class has to be
 # learnt although its batches raise a converged loss, which is near 0, many times.
@@ -94,7 +95,8 @@ class BatchGuard:
         return batch
 
     def take_warning(self, round: int) -> Message:
-        """Return news for the owner: at the first accident, and when their number has doubled."""
+        """Return a warning for the owner at the first accident, and whenever their number has
+        doubled."""
         accidents = self._replaced + self._limited
         if not accidents or accidents < 2 * self._reported:
             return NO_MESSAGE
@@ -142,7 +144,8 @@ class BatchGuard:
             _put_back(self._buffers(), before)
             is_limited = True
         self._recent.append(min(gradient, usual))
-        self._limited += is_limited
+        if is_limited:
+            self._limited += 1
         return batch
 
     def _rehearse(

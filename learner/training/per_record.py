@@ -87,8 +87,8 @@ def of_sequence(
             outputs = model(x)
         losses = objective.losses(outputs, y)
     finally:
-        for one in hooks:
-            one.remove()
+        for handle in hooks:
+            handle.remove()
     slopes = torch.autograd.grad(losses.sum(), [output for _, output in seen.values()])
     parts = {
         name: _columns(layers[name], inputs, slope.float())
@@ -104,7 +104,7 @@ def of_sequence(
             squares += single[name].square().sum((1, 2))
         if layers[name].bias is not None:
             squares += z.sum(2).square().sum(1)
-    factors = _factors(squares, clip)
+    factors = _clip_factors(squares, clip)
     sums = {}
     for name, (a, z) in parts.items():
         weight = layers[name].weight
@@ -147,13 +147,13 @@ def of_module(
             outputs = functional_call(model, weights, (record[None],))
         return objective.losses(outputs, target[None])[0]
 
-    each = vmap(grad_and_value(loss), in_dims=(None, 0, 0), randomness="different")
+    per_record = vmap(grad_and_value(loss), in_dims=(None, 0, 0), randomness="different")
     portion = max(1, MAX_VALUES // sum(weight.numel() for weight in trained.values()))
     sums = {name: torch.zeros_like(weight) for name, weight in trained.items()}
     losses = []
     for records, targets in zip(torch.split(x, portion), torch.split(y, portion), strict=True):
         try:
-            gradients, found = each(trained, records, targets)
+            gradients, portion_losses = per_record(trained, records, targets)
         except RuntimeError as error:
             if is_out_of_memory(error):
                 raise
@@ -161,10 +161,10 @@ def of_module(
                 "model", "the model cannot compute the gradient of a single record, which private"
                 f" training needs: {error}",
             ) from error  # fmt: skip
-        losses.append(found)
+        losses.append(portion_losses)
         parts = [gradients[name] for name in trained]
         squares = functools.reduce(torch.add, [g.flatten(1).square().sum(1) for g in parts])
-        factors = _factors(squares, clip)
+        factors = _clip_factors(squares, clip)
         for total, part in zip(sums.values(), parts, strict=True):
             total += torch.tensordot(factors, part, dims=1)
     return sums, torch.cat(losses)
@@ -184,7 +184,7 @@ def one_by_one(
             outputs = functional_call(model, buffers, (record[None],))
         loss = objective.losses(outputs, target[None])[0]
         parts = torch.autograd.grad(loss, [*trained.values()], materialize_grads=True)
-        factor = _factors(torch.stack([part.square().sum() for part in parts]).sum(), clip)
+        factor = _clip_factors(torch.stack([part.square().sum() for part in parts]).sum(), clip)
         for total, part in zip(sums.values(), parts, strict=True):
             total.addcmul_(part, factor)
         losses.append(loss.detach())
@@ -211,7 +211,7 @@ def of_linear_layers(
     for (name, (a, _)), slope in zip(layers.items(), slopes, strict=True):
         has_bias = f"{name}.bias" in parts
         squares += slope.float().square().sum(-1) * (a.detach().float().square().sum(-1) + has_bias)
-    factors = _factors(squares, clip)[..., None]
+    factors = _clip_factors(squares, clip)[..., None]
     for (name, (a, _)), slope in zip(layers.items(), slopes, strict=True):
         clipped = slope.float() * factors
         parts[f"{name}.weight"].copy_(torch.bmm(clipped.transpose(1, 2), a.detach().float()))
@@ -219,6 +219,6 @@ def of_linear_layers(
             parts[f"{name}.bias"].copy_(clipped.sum(1))
 
 
-def _factors(squares: Tensor, clip: float) -> Tensor:
-    """By which gradients with these squared norms are multiplied."""
+def _clip_factors(squares: Tensor, clip: float) -> Tensor:
+    """Return the factors that clip gradients with these squared norms."""
     return (clip / squares.sqrt().clamp(min=1e-12)).clamp(max=1.0)

@@ -1,4 +1,4 @@
-"""Gradients with a limit to what they tell about single records (`privacy.mechanism = "records"`).
+"""Differentially private gradients, as in DP-SGD (`privacy.mechanism = "records"`).
 
 Rules kept here:
 - a step clips the gradient of each record and adds noise before anything else sees it: momentum,
@@ -49,21 +49,21 @@ class PrivateGradients:
         self._noise: Tensor | None = None  # float64 [n, 1]
 
     def use_noise(self, noise: Sequence[float], x: Tensor) -> None:
-        """Use this standard deviation for each peer, relative to the clipping norm; called before
-        the first gradient, with the models x float32 [n, d].
+        """Use this standard deviation for each peer, relative to the clipping norm. Call it before
+        the first gradient, with the models x, float32 [n, d].
 
-        Raises LearnerError (job) if it would hide liars from a robust rule. The models of two
-        honest peers differ by the noise of a step, lr·σ·clip·√(2d) / batch size. Measured with two
-        liars among six neighbours: beyond twice the norm of the first model, the rule cannot tell
-        them apart.
+        Raises LearnerError (job) if the noise would hide Byzantine peers from a robust rule. The
+        models of two honest peers differ by the noise of a step, lr·σ·clip·√(2d) / batch size.
+        Measured with two Byzantine peers among six neighbours: beyond twice the norm of the first
+        model, the rule cannot tell them apart.
         """
         self._noise = torch.tensor(noise, dtype=torch.float64)[:, None]
         if not self._job.robust.active:
             return
         private = self._job.privacy
         batch_size = self._job.training.batch_size
-        one = self._job.optimizer.lr * max(noise) * private.clip / batch_size
-        distance = one * math.sqrt(2 * self.trained)
+        noise_per_weight = self._job.optimizer.lr * max(noise) * private.clip / batch_size
+        distance = noise_per_weight * math.sqrt(2 * self.trained)
         norm = float(x[0].norm())
         if distance > 2 * norm:
             raise LearnerError(

@@ -10,7 +10,7 @@ from learner.privacy.budget import MAX_NOISE, Budget, Steps, epsilon, plan
 from learner.protocol.messages import PlanPrivacy, PrivacyPlanned
 from learner.training.local_training import LocalTraining
 
-NO_EPSILON = 1e-6  # an ε that affords nothing
+NO_EPSILON = 1e-6  # an ε so small that it allows no step
 
 
 def choose_noise(trainer: LocalTraining, job: Job, command: PlanPrivacy) -> PrivacyPlanned:
@@ -20,26 +20,27 @@ def choose_noise(trainer: LocalTraining, job: Job, command: PlanPrivacy) -> Priv
     if not trainer.rate:  # only the owner's training script knows how private it is
         trainer.use_noise(0.0)
         return PrivacyPlanned(0.0, 0.0, steps, rounds)
-    taken = [(is_mine, Steps(*one)) for is_mine, *one in command.taken]  # type: ignore[arg-type]
-    found = plan(
+    taken = [(is_of_run, Steps(*entry)) for is_of_run, *entry in command.taken]  # type: ignore[arg-type]
+    chosen = plan(
         replace(job.privacy, epsilon=max(NO_EPSILON, job.privacy.epsilon - command.declared)),
         rate=trainer.rate,
         steps=steps * rounds,
         every=steps,
-        of_run=[one for is_mine, one in taken if is_mine],
-        of_others=[one for is_mine, one in taken if not is_mine],
+        of_run=[earlier for is_of_run, earlier in taken if is_of_run],
+        of_others=[earlier for is_of_run, earlier in taken if not is_of_run],
         owner=Budget(command.epsilon, command.delta) if command.epsilon else None,
     )
-    if found.steps:
-        trainer.use_noise(found.noise)
-    wanted = Steps(MAX_NOISE, found.rate, steps * rounds)
-    reason = NO_MESSAGE if found.steps else _why_no_step(job, command, wanted)
-    return PrivacyPlanned(found.noise, found.rate, steps, found.steps // steps, reason)
+    if chosen.steps:
+        trainer.use_noise(chosen.noise)
+    wanted = Steps(MAX_NOISE, chosen.rate, steps * rounds)
+    reason = NO_MESSAGE if chosen.steps else _why_no_step(job, command, wanted)
+    return PrivacyPlanned(chosen.noise, chosen.rate, steps, chosen.steps // steps, reason)
 
 
 def _why_no_step(job: Job, command: PlanPrivacy, wanted: Steps) -> Message:
-    """Why the `wanted` steps do not fit even with the most noise, unless a budget is spent."""
-    if not wanted.count or command.declared or any(is_mine for is_mine, *_ in command.taken):
+    """Explain why the `wanted` steps exceed the budget even with the most noise. Return no message
+    if the reason is that earlier steps have spent it."""
+    if not wanted.count or command.declared or any(is_of_run for is_of_run, *_ in command.taken):
         return NO_MESSAGE
     if epsilon([wanted], job.privacy.delta) > job.privacy.epsilon:
         limit = f"the job's ε = {job.privacy.epsilon:g}"

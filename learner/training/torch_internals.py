@@ -1,4 +1,4 @@
-"""What is used of torch beyond its documentation, and nowhere else.
+"""All uses of torch's undocumented internals, so that no other module depends on them.
 
 As of torch 2.6 to 2.13; tests/learner/training/test_torch_internals.py fails where another version
 differs.
@@ -45,5 +45,5 @@ def plain(optimizer: type[Kind]) -> type[Kind]:
     """
     methods = {name: inspect.unwrap(getattr(optimizer, name)) for name in WRAPPED}
     step = torch.no_grad()(inspect.unwrap(optimizer.step))
-    made = type(f"Plain{optimizer.__name__}", (optimizer,), {**methods, "step": step})
-    return cast("type[Kind]", made)
+    subclass = type(f"Plain{optimizer.__name__}", (optimizer,), {**methods, "step": step})
+    return cast("type[Kind]", subclass)

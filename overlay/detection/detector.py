@@ -1,5 +1,9 @@
 """The failure detector: SWIM with Lifeguard, on signed accusations.
 
+A member's *incarnation* is a counter that it raises to refute accusations. Its *fate* is its state
+(suspect, dead or left) with the accusations that prove it. The *rings* are several cyclic orders of
+all members (`topology.rings`).
+
 Theory of operation. The observers of a member are its neighbours on the membership rings. An
 observer floods a signed accusation if the member is silent or its port refuses connections. The
 accusation asks the other observers to check the member too, and asks the member to respond (SWIM's
@@ -93,19 +97,19 @@ class Detector:
         if record is None or peer not in self.missed.observed:
             return
         signature = self._signer.accusation(peer, record.incarnation, refused)
-        mine = Accusation(peer, record.incarnation, self._table.my_id, refused, signature)
+        accusation = Accusation(peer, record.incarnation, self._table.my_id, refused, signature)
         was_alone = self.missed.is_alone
-        self.missed.add(mine, now)
-        self.hear([mine], "", now)
+        self.missed.add(accusation, now)
+        self.hear([accusation], "", now)
         if not was_alone:
             self._judge_alone(now)
 
     def _judge_alone(self, now: float) -> None:
         """If this peer misses all members, its own accusations are enough: count them again."""
         if self.missed.is_alone:
-            mine = self.missed.accusations
-            self._keep(mine, now, old=False)
-            self._changed.update(accusation.subject for accusation in mine)
+            own_accusations = self.missed.accusations
+            self._keep(own_accusations, now, old=False)
+            self._changed.update(accusation.subject for accusation in own_accusations)
 
     def is_news(self, accusation: Accusation, *, old: bool = False) -> bool:
         """Whether an accusation is about the member's present incarnation and not known yet."""
@@ -128,10 +132,10 @@ class Detector:
         """Process fresh accusations. Returns the members to probe: the newly accused ones that this
         peer observes, and this peer itself if it is accused."""
         me = self._table.my_id
-        said = list(accusations)
+        incoming = list(accusations)
         # Respond even to a known accusation: the others may have forgotten it and see it as new.
-        asked = [me] if any(accusation.subject == me for accusation in said) else []
-        news = self._keep(said, now, old=False)
+        asked = [me] if any(accusation.subject == me for accusation in incoming) else []
+        news = self._keep(incoming, now, old=False)
         if not news:
             return asked
         self._known.outbox.add_accusations(news, source)
@@ -154,7 +158,7 @@ class Detector:
             elif peer == me:
                 accusers = {vote.observer: _accusation(me, vote) for vote in votes}
                 if len(accusers) >= AGREEING and fate.incarnation >= self._table.me.incarnation:
-                    self._answer(accusers, now)
+                    self._refute(accusers, now)
             else:
                 if self._keep([_accusation(peer, vote) for vote in votes], now, old=True):
                     self._known.outbox.add_fates([fate], source)
@@ -184,10 +188,10 @@ class Detector:
             return fates, tuple(self.missed.accusations)
         return fates, tuple(by[me] for by in self._against.values() if me in by)
 
-    def _keep(self, said: Iterable[Accusation], now: float, *, old: bool) -> list[Accusation]:
+    def _keep(self, incoming: Iterable[Accusation], now: float, *, old: bool) -> list[Accusation]:
         """Store the accusations that are new, and return them."""
         news = []
-        for accusation in said:
+        for accusation in incoming:
             subject = accusation.subject
             observer = accusation.observer
             if self.is_news(accusation, old=old) and self._is_near(observer, subject):
@@ -219,18 +223,18 @@ class Detector:
     def listen(self, now: float) -> None:
         """A message arrived from a neighbour. Extend the suspicion timeouts by the preceding pause
         if it was long: this peer may have been cut off."""
-        if now - self._heard_at > self._hush_s:
-            self._wait(now - self._heard_at)
+        if now - self._heard_at > self._max_quiet_s:
+            self._extend_timeouts(now - self._heard_at)
         self._heard_at = now
 
     @property
-    def _hush_s(self) -> float:
+    def _max_quiet_s(self) -> float:
         return self._profile.heartbeat_s + 2 * self._profile.trip_s
 
     def _mark_around(self, peer: str) -> None:
         """A member was accused, died or returned: mark the accused members that it observes, so
         that `run` computes their state again."""
-        if len(self._against) > (peer in self._against):
+        if any(subject != peer for subject in self._against):
             self._changed |= self._known.graph.nearby(peer) & self._against.keys()
 
     def run(self, now: float) -> None:
@@ -264,14 +268,14 @@ class Detector:
         """This process was stalled for `stalled_s` and could not receive refutations: extend the
         suspicion timeouts by that time."""
         self.health.lagged(stalled_s)
-        self._wait(stalled_s)
+        self._extend_timeouts(stalled_s)
 
     def reconnected(self, now: float) -> None:
         """This peer was cut off and has a link again. Restart the suspicion timeouts, because the
         refutations that it missed arrive only now."""
         self._since = dict.fromkeys(self._since, now)
 
-    def _wait(self, more_s: float) -> None:
+    def _extend_timeouts(self, more_s: float) -> None:
         self._since = {peer: since + more_s for peer, since in self._since.items()}
         self._due = {peer: due + more_s for peer, due in self._due.items()}
 
@@ -314,8 +318,8 @@ class Detector:
         elif len(counted) < len(accusers) and len(accusers) >= AGREEING and subject in self.missed:
             further = self.missed.observers(subject)
             counted = {o: a for o, a in accusers.items() if o in further}
-        least = 1 if is_alone else min(AGREEING, max(1, len(observers)))
-        if len(counted) < least:
+        min_accusers = 1 if is_alone else min(AGREEING, max(1, len(observers)))
+        if len(counted) < min_accusers:
             self._since.pop(subject, None)
             self._due.pop(subject, None)
             if table.state(subject) is State.SUSPECT:
@@ -324,11 +328,11 @@ class Detector:
         # The member's accusers cannot lower the majority by accusing its other observers too.
         authors = counted.keys() - {me}
         standing = sum(o in counted or against.get(o, {}).keys() <= authors for o in observers)
-        if subject != me and refusals >= max(least, quorum(standing)):
+        if subject != me and refusals >= max(min_accusers, quorum(standing)):
             self._declare(subject, counted, State.DEAD, now)
             return
         if subject == me:
-            self._answer(counted, now)
+            self._refute(counted, now)
             return
         since = self._since.setdefault(subject, now)
         if table.state(subject) is State.ALIVE:
@@ -346,12 +350,12 @@ class Detector:
         )
         slowness = self._profile.observed(self.health.trip_s).trip_s / self._profile.trip_s
         self._due[subject] = due = since + wait_s * max(self.health.patience, slowness)
-        if now >= due and not is_alone and now - self._heard_at > self._hush_s:
-            self._due[subject] = now + self._hush_s  # this peer may be cut off
+        if now >= due and not is_alone and now - self._heard_at > self._max_quiet_s:
+            self._due[subject] = now + self._max_quiet_s  # this peer may be cut off
         elif now >= due:
             self._declare(subject, counted, State.DEAD, now)
 
-    def _answer(self, accusers: dict[str, Accusation], now: float) -> None:
+    def _refute(self, accusers: dict[str, Accusation], now: float) -> None:
         """Refute the accusations against this peer with a new incarnation. Each refutation floods
         the network, so at most one is sent per half of the shortest suspicion timeout."""
         if now < self._answer_at:

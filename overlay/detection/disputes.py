@@ -1,4 +1,5 @@
-"""Members that are dead in one table and live in a neighbour's: this peer's own dial decides.
+"""Settles *disputes*: members that are dead in one member table, and live in a neighbour's. This
+peer dials such a member, and the result decides.
 
 Accusations settle nearly all failures. But after a large failure, a long cut or a restart with an
 old table, peers disagree about who observes whom, so the same accusations convince one peer and not
@@ -9,10 +10,10 @@ Rules kept here:
   it. After that, this peer dials the member;
 - a death elsewhere is accepted if two members have signed it and this peer's dial fails too;
 - a death here ends with a link to the member;
-- a peer that was cut off, alone or with a few others, has verdicts with few signatures, or holds
-  most members dead. When one of these turns out to have run all along, the peer withdraws its
-  verdicts wherever a neighbour's table contradicts them. Otherwise each of the members would need a
-  dial, or flood a refutation.
+- a peer that was cut off, alone or with a few others, has declared members dead with few
+  signatures, or has declared most members dead. If such a member turns out to be alive, the peer
+  withdraws all its verdicts that a neighbour's table contradicts. Otherwise each of those members
+  would need a dial, or flood a refutation.
 
 Pure: time is an argument.
 """
@@ -45,7 +46,7 @@ class Disputes:
         self._overruled_until = -math.inf
 
     def dead_elsewhere(self, fate: Fate, now: float) -> None:
-        """A neighbour holds a member dead."""
+        """Note that a neighbour's table has a member as dead."""
         peer = fate.peer_id
         record = self._table.live_record(peer)
         if record is None or fate.incarnation < record.incarnation:
@@ -56,10 +57,10 @@ class Disputes:
             peer, fate.incarnation, State.DEAD, tuple(votes.values())[:MAX_VOTES]
         )
         if len(votes) >= AGREEING:
-            self._look_in_time(peer, now)
+            self._dial_if_overdue(peer, now)
 
     def live_elsewhere(self, record: Record, now: float) -> None:
-        """A neighbour holds a member live."""
+        """Note that a neighbour's table has a member as live."""
         peer = record.peer_id
         fate = self._table.fate(peer)
         if fate is None or fate.state is not State.DEAD or record.incarnation != fate.incarnation:
@@ -67,7 +68,7 @@ class Disputes:
         if now < self._overruled_until:
             self._known.acquit(peer, now)
         else:
-            self._look_in_time(peer, now)
+            self._dial_if_overdue(peer, now)
 
     def take_looks(self) -> list[str]:
         """The members that this peer shall dial now."""
@@ -115,7 +116,7 @@ class Disputes:
         self._deaths.pop(peer, None)
         self._since.pop(peer, None)
 
-    def _look_in_time(self, peer: str, now: float) -> None:
+    def _dial_if_overdue(self, peer: str, now: float) -> None:
         self._since.setdefault(peer, now)
         if self._is_overdue(peer, now):
             self._looks.append(peer)

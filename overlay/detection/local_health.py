@@ -77,7 +77,8 @@ class LocalHealth:
         if silent == 1:
             self._has_held = False
         if silent >= 2 and 2 * silent > known and not self._has_held:
-            self._has_held, self.hold_until = True, now + self.memory_s
+            self._has_held = True
+            self.hold_until = now + self.memory_s
             self._troubled = True
             return True
         self._silences.append(now)

@@ -1,4 +1,4 @@
-"""The members that this peer misses, and whom it observes in their place.
+"""Tracks the members that do not answer this peer, and observes further members beyond them.
 
 A member is *missed* from this peer's own accusation until it has a link, a new incarnation or a
 verdict. Usually the verdict comes within a second. If it does not, the member's other observers may

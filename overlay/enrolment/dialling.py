@@ -78,7 +78,7 @@ async def with_member(
     send, answers = trio.open_memory_channel[tuple[str, bytes | Exception]](math.inf)
     async with open_unwrapping_nursery() as nursery:
         for address in ticket.addresses:
-            nursery.start_soon(_look_at, tcp, address, ticket.network, send)
+            nursery.start_soon(_fetch_authority, tcp, address, ticket.network, send)
         for _ in ticket.addresses:
             address, answer = await answers.receive()
             if isinstance(answer, bytes):
@@ -100,7 +100,8 @@ async def with_member(
                         denied = error
                     else:
                         raise
-            elif isinstance(answer, Denied):  # a stranger may use the same address at home
+            # In a private network, a stranger may have the same address.
+            elif isinstance(answer, Denied):
                 denied = denied or answer
             has_connected |= isinstance(answer, HandshakeFailed | ConnectionLost)
             reasons.append(f"{address}: {description(answer)}")
@@ -108,12 +109,12 @@ async def with_member(
         raise IssuerAway(AWAY)
     if denied is not None:
         raise denied
-    is_at_home = all(is_private(split_address(address)[0]) for address in ticket.addresses)
-    advice = ". " + HOME_ADVICE if is_at_home and not has_connected else ""
+    are_all_private = all(is_private(split_address(address)[0]) for address in ticket.addresses)
+    advice = ". " + HOME_ADVICE if are_all_private and not has_connected else ""
     raise Unreachable(f"no member that can enrol this peer answers: {'; '.join(reasons)}{advice}")
 
 
-async def _look_at(
+async def _fetch_authority(
     tcp: Tcp,
     address: str,
     network: str,
@@ -126,10 +127,10 @@ async def _look_at(
             async with open_enrolment(server, address) as (socket, authority):
                 await socket.close("compared")
         try:
-            found = id_of_key(authority_key(authority))
+            authority_id = id_of_key(authority_key(authority))
         except BadCertificate:
-            found = ""
-        if found != network:
+            authority_id = ""
+        if authority_id != network:
             raise Denied("authority", f"the peer at {address} is not in the ticket's network")
         send.send_nowait((address, authority))
     except (*FAILURES, Denied) as error:

@@ -1,4 +1,4 @@
-"""The messages of the enrolment protocol, and its refusals."""
+"""The messages by which a new peer exchanges its ticket for a certificate, and the refusals."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ MAX_ENROL_BYTES = 16 * 1024
 PART_BYTES = MAX_ENROL_BYTES - 64
 # A job with its columns and its code, as large as the learner reads it.
 MAX_PREVIEW_BYTES = 1 << 23
-MAX_OTHERS, MAX_NAME = 20, 128  # names of jobs in one message, and characters of each
+MAX_OTHERS = 20  # names of other jobs in one message
+MAX_NAME = 128  # characters of a job's name
 Name = Annotated[str, msgspec.Meta(max_length=MAX_NAME)]
 AWAY = "an issuer is not online, and no other member knows this ticket"
 
@@ -151,5 +152,5 @@ ENROL = Codec(
 
 
 def refusal(error: Denied) -> bytes:
-    """The message that tells the other side."""
+    """Encode the message that reports a refusal to the other side."""
     return ENROL.encode(Refused(error.kind, str(error)[:500]))

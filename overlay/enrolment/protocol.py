@@ -113,7 +113,8 @@ async def serve_enrolment(
                 await forward(socket, handshake_done)
                 return
             if isinstance(message, Ask):
-                # A member asks for somebody else already: it goes no further.
+                # A client with a certificate is a member that passes the request on. Do not pass it
+                # further.
                 show = partial(registrar.show_job, message, passes_on=not client.certificate)
                 await serve_preview(socket, show, handshake_done)
             else:
@@ -134,7 +135,8 @@ async def _grant(message: object, registrar: Registrar, client: PeerStream) -> C
                 try:
                     return await registrar.admit(message.secret, read_request(message.request))
                 except Denied as error:
-                    # A member asks for somebody else already: it goes no further.
+                    # A client with a certificate is a member that passes the request on. Do not
+                    # pass it further.
                     if client.certificate or error.kind not in ("unknown", "role"):
                         raise
                 return await registrar.ask_issuers(message)
@@ -219,9 +221,9 @@ def _granted(data: bytes, authority: bytes, key: Ed25519PrivateKey | Ed25519Publ
     if not isinstance(answer, Granted):
         raise HandshakeFailed("the answer is not a certificate")
     try:
-        made = check_chain(answer.chain, authority, time.time())
+        certified = check_chain(answer.chain, authority, time.time())
     except BadCertificate as error:
         raise HandshakeFailed(f"sent an invalid certificate: {error}") from None
-    if made.peer_id != key_id(key):
+    if certified.peer_id != key_id(key):
         raise HandshakeFailed("sent a certificate for another key")
     return answer.chain

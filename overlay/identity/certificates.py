@@ -11,8 +11,8 @@ Rules kept here:
   protocol version 20 would take a new role for a forgery; they ignore the title;
 - a chain is the member's certificate and, if an issuer made it, that issuer's: as DER, without the
   authority's own;
-- nothing outlives who certified it, and everything begins `BACKDATED` ago: the clock of who
-  certifies may be ahead, and those of others behind.
+- a certificate expires no later than its issuer's. Its validity begins `BACKDATED` ago, because
+  the issuer's clock may be ahead, and those of others behind.
 """
 
 from __future__ import annotations
@@ -62,18 +62,16 @@ class BadCertificate(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Certified:
-    """What a valid chain says: times are Unix seconds; `issuers` are the ids of the members who
-    certified this one (none: the authority itself); `site` is the institution for which
-    its issuer has certified it, or ''; `is_relay`: it only passes on connections."""
+    """The contents of a valid chain. Times are Unix seconds."""
 
     peer_id: str
     public_key: bytes
     role: Role
     begins_at: float
     expires_at: float
-    issuers: tuple[str, ...]
-    site: str = ""
-    is_relay: bool = False
+    issuers: tuple[str, ...]  # the ids of the members that certified it; empty if the authority did
+    site: str = ""  # the institution for which its issuer has certified it
+    is_relay: bool = False  # whether the member only passes on connections
 
 
 def found_authority(key: Ed25519PrivateKey) -> bytes:
@@ -104,25 +102,30 @@ def certify(
     end = min(now + datetime.timedelta(seconds=lifetime_s), by.not_valid_after_utc)
     path_length = None if role == "member" else 0
     name = _name(key_id(public_key), role, site, is_relay=is_relay)
-    made = _build(name, by.subject, public_key, issuer_key, now, end, path_length=path_length)
-    return (made, *issuer)
+    certificate = _build(
+        name, by.subject, public_key, issuer_key, now, end, path_length=path_length
+    )
+    return (certificate, *issuer)
 
 
 def check_chain(chain: Chain, authority: bytes, now: float) -> Certified:
-    """What the chain says of its owner at Unix time `now`. Raises BadCertificate."""
-    found = _verified(chain, authority)
-    if now >= found.expires_at:
-        raise BadCertificate("expired", f"the certificate of {short(found.peer_id)} has expired")
-    if now < found.begins_at:
+    """Verify a chain at Unix time `now`, and return its contents. Raises BadCertificate."""
+    certified = _verified(chain, authority)
+    if now >= certified.expires_at:
         raise BadCertificate(
-            "early", f"the certificate of {short(found.peer_id)} is not valid yet: compare clocks"
+            "expired", f"the certificate of {short(certified.peer_id)} has expired"
         )
-    return found
+    if now < certified.begins_at:
+        raise BadCertificate(
+            "early",
+            f"the certificate of {short(certified.peer_id)} is not valid yet: compare clocks",
+        )
+    return certified
 
 
 @functools.lru_cache(maxsize=4096)
 def read_chain(chain: Chain) -> Certified:
-    """What a chain says, unverified: for one that was checked before. Raises BadCertificate."""
+    """Return the contents of a chain that was verified before. Raises BadCertificate."""
     return _read(_parsed_chain(chain))
 
 
@@ -146,17 +149,18 @@ def request(key: Ed25519PrivateKey) -> bytes:
 def read_request(der: bytes) -> Ed25519PublicKey:
     """The public key of a signing request. Raises BadCertificate (malformed)."""
     try:
-        found = x509.load_der_x509_csr(der)
-        key = found.public_key()
-        if found.is_signature_valid and isinstance(key, Ed25519PublicKey):
+        signing_request = x509.load_der_x509_csr(der)
+        key = signing_request.public_key()
+        if signing_request.is_signature_valid and isinstance(key, Ed25519PublicKey):
             return key
-    except Exception:  # the parser has many ways to say that bytes are nonsense
+    except Exception:  # the parser raises many kinds of errors for invalid bytes
         pass
     raise BadCertificate("malformed", "that is no signing request for an Ed25519 key")
 
 
 def founded_at(authority: bytes) -> float:
-    """When the network of an authority (DER) began, Unix seconds: no right clock shows less."""
+    """Return when the network of an authority (DER) began, in Unix seconds. A clock that shows less
+    is wrong."""
     return _load(authority).not_valid_before_utc.timestamp()
 
 
@@ -177,42 +181,45 @@ def authority_key(authority: bytes) -> bytes:
 def to_pem(*certificates: bytes) -> bytes:
     """DER certificates as one PEM text."""
     loaded = [_load(der) for der in certificates]
-    return b"".join(one.public_bytes(serialization.Encoding.PEM) for one in loaded)
+    return b"".join(certificate.public_bytes(serialization.Encoding.PEM) for certificate in loaded)
 
 
 def from_pem(text: bytes) -> Chain:
     """The DER certificates of a PEM text. Raises ValueError."""
-    found = x509.load_pem_x509_certificates(text)
-    return tuple(one.public_bytes(serialization.Encoding.DER) for one in found)
+    certificates = x509.load_pem_x509_certificates(text)
+    return tuple(
+        certificate.public_bytes(serialization.Encoding.DER) for certificate in certificates
+    )
 
 
 @functools.lru_cache(maxsize=4096)
 def _verified(chain: Chain, authority: bytes) -> Certified:
-    """The chain's word, its signatures checked: once, for records come again and again."""
+    """Verify a chain's signatures and return its contents. Cached, because records arrive
+    repeatedly."""
     parsed = _parsed_chain(chain)
     for below, above in zip(parsed, (*parsed[1:], _load(authority)), strict=True):
         try:
             below.verify_directly_issued_by(above)
-        except Exception:  # no signature of theirs, or of a kind that the parser does not know
+        except Exception:  # a wrong signature, or one of a kind that the parser does not know
             raise BadCertificate("foreign", "certified by another network's authority") from None
     if any(_path_length(above) is None for above in parsed[1:]):
         raise BadCertificate("foreign", "certified by a member that may not certify anybody")
-    found = _read(parsed)
-    if found.role != "member" and len(parsed) > 1:
+    certified = _read(parsed)
+    if certified.role != "member" and len(parsed) > 1:
         raise BadCertificate("foreign", "an issuer appointed by an issuer")
-    return found
+    return certified
 
 
 def _read(parsed: tuple[x509.Certificate, ...]) -> Certified:
     try:
-        return _said(parsed)
+        return _contents_of(parsed)
     except BadCertificate:
         raise
     except Exception:  # the parser reads parts only when they are asked for
         raise BadCertificate("malformed", "that is no certificate") from None
 
 
-def _said(parsed: tuple[x509.Certificate, ...]) -> Certified:
+def _contents_of(parsed: tuple[x509.Certificate, ...]) -> Certified:
     leaf = parsed[0]
     key = leaf.public_key()
     if not isinstance(key, Ed25519PublicKey):
@@ -234,8 +241,8 @@ def _said(parsed: tuple[x509.Certificate, ...]) -> Certified:
         key_id(key),
         public_bytes(key),
         role,
-        max(one.not_valid_before_utc.timestamp() for one in parsed),
-        min(one.not_valid_after_utc.timestamp() for one in parsed),
+        max(certificate.not_valid_before_utc.timestamp() for certificate in parsed),
+        min(certificate.not_valid_after_utc.timestamp() for certificate in parsed),
         tuple(issuers),
         site if len(site) <= MAX_SITE and site.isprintable() else "",  # terminals show it
         any(title.value == RELAY for title in titles),
@@ -243,12 +250,13 @@ def _said(parsed: tuple[x509.Certificate, ...]) -> Certified:
 
 
 def _path_length(certificate: x509.Certificate) -> int | None:
-    """How many authorities may follow below; None for a certificate that certifies nobody."""
+    """Return how many authorities may follow below,
+    or None if the certificate may not issue any."""
     try:
-        found = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
+        constraints = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
     except (x509.ExtensionNotFound, ValueError):
         return None
-    return found.path_length if found.ca else None
+    return constraints.path_length if constraints.ca else None
 
 
 def _parsed_chain(chain: Chain) -> tuple[x509.Certificate, ...]:
@@ -262,7 +270,7 @@ def _parsed(der: bytes) -> x509.Certificate:
         raise BadCertificate("malformed", "a certificate of more than 2 KiB")
     try:
         return _load(der)
-    except Exception:  # the parser has many ways to say that bytes are nonsense
+    except Exception:  # the parser raises many kinds of errors for invalid bytes
         raise BadCertificate("malformed", "that is no certificate") from None
 
 
@@ -295,7 +303,7 @@ def _build(
     *,
     path_length: int | None,
 ) -> bytes:
-    """`path_length` None: one that certifies nobody."""
+    """Build and sign a certificate (DER). With `path_length` None, it may not issue others."""
     may_issue = path_length is not None
     usage = x509.KeyUsage(
         digital_signature=True,
@@ -319,8 +327,8 @@ def _build(
             critical=False,
         )
     )
-    if path_length != 1:  # all but the authority itself speak on links
+    if path_length != 1:  # all but the authority itself are used for TLS
         purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         builder = builder.add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
-    made = builder.sign(issuer_key, None)
-    return made.public_bytes(serialization.Encoding.DER)
+    certificate = builder.sign(issuer_key, None)
+    return certificate.public_bytes(serialization.Encoding.DER)

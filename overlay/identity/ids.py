@@ -1,10 +1,11 @@
-"""Names of things: peer ids, network ids, and how people see them.
+"""Peer ids and network ids, and their written form for people.
 
-An id is the SHA-256 of an Ed25519 public key (a peer's; a network's is that of its certificate
-authority) in lower-case base32: 52 characters, no padding. Whoever holds the key can prove it on a
-link; a name is a label and never an identity. For people an id is written with two check digits in
-groups of six (ISO/IEC 7064, MOD 1271-36), so that a slip of the hand is found. A network of plain
-links has random ids, which nobody proves.
+An id is the SHA-256 of an Ed25519 public key in lower-case base32: 52 characters, no padding. A
+peer's id is that of its own key, and a network's that of its certificate authority. The owner of
+the key can prove the id on a link; a name is only a label.
+
+For people, an id is written in groups of six with two check digits (ISO/IEC 7064, MOD 1271-36),
+which detect typing errors. A network without TLS has random ids, which cannot be proved.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ def new_id() -> str:
 
 
 def id_of_key(public_key: bytes) -> str:
-    """The id of whoever holds the private key to this raw Ed25519 public key (32 bytes)."""
+    """Return the id of a raw Ed25519 public key (32 bytes)."""
     return _base32(hashlib.sha256(public_key).digest())
 
 

@@ -4,7 +4,7 @@ Rules kept here:
 - a private key is written once, to a private file that appears whole or not at all, and a file
   that others may read is refused;
 - what is signed is the msgpack of a list that begins with what it is for and the network's id, so
-  that no signature serves in another place or another network.
+  that no signature is valid for another purpose or network.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from overlay.identity.ids import id_of_key
 
 KEY_BYTES = 32  # a public key
 
-# Longer words are checked anew each time: 8192 of these are 16 MB, and of the longest record that
-# there may be 100 MB. An honest record has a third of it.
+# The checks of longer messages are not cached. 8192 messages of this size are 16 MB, but of the
+# longest allowed record 100 MB. An honest record has a third of this size.
 MAX_REMEMBERED_BYTES = 2048
 
 
@@ -61,7 +61,8 @@ def sign(key: Ed25519PrivateKey, purpose: str, network: str, words: Sequence[obj
 def is_signed(
     public_key: bytes, signature: bytes, purpose: str, network: str, words: Sequence[object]
 ) -> bool:
-    """Whether the holder of the key signed just this."""
+    """Return whether `signature` is the key's signature of `words`,
+    for this purpose and network."""
     data = _signed_bytes(purpose, network, words)
     check = _is_valid if len(data) <= MAX_REMEMBERED_BYTES else _is_valid.__wrapped__
     return check(public_key, signature, data)
@@ -101,8 +102,8 @@ def write_secret(path: Path, data: bytes) -> None:
 
 @functools.lru_cache(maxsize=2048)
 def _is_valid(public_key: bytes, signature: bytes, data: bytes) -> bool:
-    """A flood brings the same words on every link, and a signature takes a tenth of a millisecond
-    to check."""
+    """Verify a signature. Cached, because flooding brings the same message on every link, and a
+    check takes 0.1 ms."""
     try:
         Ed25519PublicKey.from_public_bytes(public_key).verify(signature, data)
     except (InvalidSignature, ValueError):

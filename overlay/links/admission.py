@@ -23,7 +23,7 @@ import trio
 from overlay.addresses import is_loopback
 from overlay.transport.endpoints import remote_end
 
-MAX_ADDRESSES = 4096  # whose rate is known; those that are quiet are forgotten first
+MAX_ADDRESSES = 4096  # the most whose rate is tracked; quiet ones are forgotten first
 
 
 @dataclass(frozen=True, slots=True)

@@ -136,7 +136,7 @@ class Connector:
         self._answer_join(dial.target, JoinFailed(outcome, reason))
 
     def _keep_failure(self, target: str, errors: list[Exception]) -> None:
-        """Remember what a dial has met on its ways; the errors that say most come first."""
+        """Remember the errors of a dial, the most informative first."""
         self.failures.pop(target, None)
         if not errors:
             return
@@ -209,7 +209,7 @@ class Connector:
         )
         form = FIRST_VERSION if target in self._unanswered else None
         self._unanswered.discard(target)
-        links.adopting += adopting
+        links.adopting += int(adopting)
         try:
             await socket.send(CONTROL.encode(hello, form))
             answer = CONTROL.decode(await socket.receive())
@@ -218,7 +218,7 @@ class Connector:
                 self._unanswered.add(target)
             raise
         finally:
-            links.adopting -= adopting
+            links.adopting -= int(adopting)
         if isinstance(answer, Refuse):
             if answer.kind == "version" and (spoken := read_versions(answer.reason)):
                 address = "" if is_id(target) else target
@@ -257,7 +257,7 @@ class Connector:
 
 
 def _is_silence(error: Exception) -> bool:
-    """Whether an error only shows that no daemon has answered, and nothing of the way to it."""
+    """Return whether an error only shows that no daemon has answered, and no fault on the route."""
     if isinstance(error, DialRefused):
         return not error.has_proxy_failed
     return isinstance(error, TimeoutError)

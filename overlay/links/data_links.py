@@ -60,12 +60,12 @@ class DataLinks:
         self._resources = resources
 
     async def keep_open(self, link: Link, address: str) -> None:
-        """Dial the data link of a control link that this peer dialled, again after each loss. The
-        control link ends if the way through routers cannot be found again."""
+        """Dial the data link of a control link that this peer dialled, and again after each loss.
+        If hole punching fails PUNCHES times in a row, end the control link too."""
         await link.data_wanted.wait()
-        left = PUNCHES
-        while left or way_of(address) != "punched":
-            left = max(0, left - 1)
+        punches_left = PUNCHES
+        while punches_left or way_of(address) != "punched":
+            punches_left = max(0, punches_left - 1)
             connection = open_connection(
                 self._links.network, address, path=DATA_PATH, max_message_bytes=MAX_DATA_BYTES
             )
@@ -83,7 +83,7 @@ class DataLinks:
                         if answer is None or not isinstance(DATA.decode(answer), DataWelcome):
                             raise HandshakeFailed("the answer to the data hello is not a welcome")
                         scope.deadline = float("inf")
-                        left = PUNCHES
+                        punches_left = PUNCHES
                         await self.run(link, socket)
             except (
                 OSError, DialRefused, HandshakeFailed, ConnectionLost, WireError, trio.TooSlowError,

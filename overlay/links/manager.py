@@ -182,8 +182,8 @@ class LiveLinks:
         return math.ceil(self._penalties.remaining_s(peer, trio.current_time()))
 
     def speaks_otherwise(self, peer: str, name: str, oldest: int, newest: int) -> None:
-        """A peer has no protocol version in common with this one. `name` is for its owner, if it is
-        no member."""
+        """Report a peer that has no protocol version in common with this one. `name` is shown to
+        the owner if that peer is no member."""
         record = self.machine.table.get(peer)
         name = (record.name if record else "") or name or short(peer)
         conflict = VersionConflict(peer, name, oldest, newest, trio.current_time())
@@ -290,7 +290,7 @@ class LiveLinks:
             raise WireError("a handshake message after the handshake")
         now = trio.current_time()
         if exceeded := link.rates.count_message(type(message), len(data), now):
-            if isinstance(message, Ring):  # those who call are to blame, not the relay
+            if isinstance(message, Ring):  # the callers exceed the limit, not the relay
                 return
             raise WireError(exceeded)
         match message:

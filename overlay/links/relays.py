@@ -135,7 +135,7 @@ class RelayedNetwork:
         talk: Callable[[WebSocket], Awaitable[trio.abc.Stream | None]] = (
             partial(_meet, pick) if ring.punched else partial(_pick, pick)
         )
-        return await self._ask(relay, talk, only_reached=True)  # or it could name strangers
+        return await self._ask(relay, talk, only_reached=True)  # or the relay could name any host
 
     async def _ask(
         self,
@@ -272,7 +272,7 @@ class Relay:
 
         async def answer(relay: str, ring: Ring) -> None:
             try:
-                with trio.fail_after(RING_S + ring.punched * PUNCH_S):
+                with trio.fail_after(RING_S + PUNCH_S if ring.punched else RING_S):
                     stream = await self._network.answer(relay, ring)
             except (OSError, trio.TooSlowError) as error:
                 log.debug("a call is not answered: %s", error)
@@ -364,12 +364,14 @@ class Relay:
 
     def _refusal(self, target: str, caller: str) -> str:
         """Why a call is not passed on, '' if it is."""
-        most = self._resources.relayed
+        max_connections = self._resources.relayed
         if target not in self._links:
             return "has no link to that peer"
         if not self._is_member(caller):
             return "does not know you yet"
-        is_busy = self._callers.total() >= most or self._callers[caller] >= -(-most // MEMBERS_PART)
+        is_busy = self._callers.total() >= max_connections or self._callers[caller] >= -(
+            -max_connections // MEMBERS_PART
+        )
         now = trio.current_time()
         if is_busy or self._rates.of(caller).count(CALL, 1, now):
             return "has too many connections of you"
@@ -377,12 +379,13 @@ class Relay:
             return "has too many connections"
         return ""
 
-    async def _introduce(self, one: WebSocket, other: WebSocket) -> None:
-        """Tell two peers from where the other one dials, until both have hung up."""
-        its = remote_end(one.stream)
-        others = remote_end(other.stream)
-        if its is None or others is None or its[0] == others[0]:
-            its = others = ("", 0)
+    async def _introduce(self, caller: WebSocket, target: WebSocket) -> None:
+        """Tell each of two peers from which address the other dials,
+        and wait until both hang up."""
+        caller_end = remote_end(caller.stream)
+        target_end = remote_end(target.stream)
+        if caller_end is None or target_end is None or caller_end[0] == target_end[0]:
+            caller_end = target_end = ("", 0)
 
         async def tell(socket: WebSocket, end: Endpoint) -> None:
             with suppress(ConnectionLost):
@@ -391,11 +394,11 @@ class Relay:
 
         with trio.move_on_after(2 * PUNCH_S):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(tell, one, others)
-                nursery.start_soon(tell, other, its)
+                nursery.start_soon(tell, caller, target_end)
+                nursery.start_soon(tell, target, caller_end)
 
-    async def _join(self, one: trio.abc.Stream, other: trio.abc.Stream) -> None:
-        ends = end_of(one), end_of(other)
+    async def _join(self, caller: trio.abc.Stream, callee: trio.abc.Stream) -> None:
+        ends = end_of(caller), end_of(callee)
 
         async def pass_on(source: End, target: End) -> None:
             with suppress(OSError, trio.ClosedResourceError):

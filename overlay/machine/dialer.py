@@ -1,6 +1,9 @@
 """Decides which peers to dial and when: missing neighbours, seeds, absent members, and members
 whose failure must be verified.
 
+A *seed* is an address through which this peer joins the network. Two dials *cross* if both peers
+dial each other at the same time.
+
 Rules kept here:
 - one dial per target at a time; the wait after a failure grows exponentially, with jitter;
 - of two neighbours, one dials at once, the other one after `courtesy_s`. A peer that others cannot
@@ -128,7 +131,8 @@ class Dialler:
             self._attempts[peer] = _Attempt(now, self._profile.redial_first_s)
 
     def look(self, peer: str) -> None:
-        """Dial a member once, to check whether it is alive, unless that is known by then."""
+        """Plan one dial to check whether a member is alive. It is skipped if its state changes
+        first."""
         self._checks[peer] = self._view_of(peer)
 
     def is_retry(self, target: str) -> bool:
@@ -168,7 +172,7 @@ class Dialler:
         return False
 
     def homeless(self, seed: str, now: float) -> None:
-        """A seed answered that it has no network yet: dial it again soon."""
+        """Dial a seed again soon, because it answered that it has no network yet."""
         self._end_dial(seed)
         if (attempt := self._seeds.get(seed)) is not None:
             attempt.wait_s = self._profile.redial_first_s

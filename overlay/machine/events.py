@@ -1,4 +1,9 @@
-"""The inputs (events) and outputs (effects) of the overlay machine."""
+"""The inputs (events) and outputs (effects) of the overlay machine.
+
+The *machine* (`machine.machine`) makes the overlay's decisions without I/O. A *driver*, the runtime
+or the simulator, passes it events and performs its effects. A peer is *homeless* while it has no
+network yet.
+"""
 
 from __future__ import annotations
 

@@ -56,7 +56,8 @@ class Founding:
         """Another peer without a network sent its candidacy."""
         self._forget_gone(now)
         hop_s = HOP_SHARE * self._wait_s
-        self._met_at, self._since = now, min(self._since, now)
+        self._met_at = now
+        self._since = min(self._since, now)
         self._hold_until = max(self._hold_until, now + candidacy.hold_s - hop_s)
         sent_at = now - candidacy.age_s - hop_s
         if now - sent_at > GONE_AFTER * self._wait_s:

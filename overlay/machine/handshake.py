@@ -51,11 +51,11 @@ def version_refusal(hello: Hello, me: Record) -> Refuse | None:
     oldest = hello.oldest or hello.version
     if hello.version >= OLDEST_VERSION and oldest <= PROTOCOL_VERSION:
         return None
-    mine, theirs = (record.name or short(record.peer_id) for record in (me, hello.record))
+    own_name, other_name = (record.name or short(record.peer_id) for record in (me, hello.record))
     reason = (
-        f"{speaks(mine, OLDEST_VERSION, PROTOCOL_VERSION)},"
-        f" {speaks(theirs, oldest, hello.version)}: upgrade gossipd at"
-        f" {theirs if hello.version < OLDEST_VERSION else mine}"
+        f"{speaks(own_name, OLDEST_VERSION, PROTOCOL_VERSION)},"
+        f" {speaks(other_name, oldest, hello.version)}: upgrade gossipd at"
+        f" {other_name if hello.version < OLDEST_VERSION else own_name}"
     )
     return Refuse("version", reason)
 
@@ -63,7 +63,7 @@ def version_refusal(hello: Hello, me: Record) -> Refuse | None:
 def refusal(
     hello: Hello, machine: OverlayMachine, *, is_adopting: bool, now: float
 ) -> Refuse | None:
-    """Why the author of `hello` gets no link to this peer now, or None.
+    """Return the reason to refuse the author of `hello`, or None to accept it.
 
     `is_adopting`: this peer has dialled a peer whose network it would join. After a result of None,
     a peer without a network joins the author's network, as `OverlayMachine.follows` allowed.
@@ -136,9 +136,9 @@ def revocation_of(record: Record, table: Membership) -> Revocation | None:
     return revocations.against(read_chain(record.chain), known=known)
 
 
-def _other_network(theirs: str, mine: str) -> str:
-    """The reason for refusing a link between two networks, worded for the peer in `mine`."""
+def _other_network(other_network: str, own_network: str) -> str:
+    """Explain a refused link between two networks, for the peer in `own_network`."""
     return (
-        f"that peer belongs to network {short(theirs)}, this one to {short(mine)}; to change"
+        f"that peer belongs to network {short(other_network)}, this one to {short(own_network)}; to change"
         " networks start with another --data-dir"
     )

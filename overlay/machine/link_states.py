@@ -28,7 +28,8 @@ from overlay.timing import Profile
 GUEST_BEATS = 20
 # For how many heartbeats two changing tables may differ before they are repaired.
 DIFFERENT_BEATS = 5
-# What each heartbeat leaves of an earlier one's delay: half after 14. Load comes in bursts.
+# The factor by which each heartbeat reduces the remembered delay: to half after 14. It decays
+# slowly, because load comes in bursts.
 LATE_DECAY = 0.95
 
 
@@ -90,7 +91,7 @@ class Links:
         pulse = Pulse(now, interval_s, interval_s / 2)
         link = LinkState(pulse, now, dialled, instance, way, relays)
         self._links[peer] = link
-        self._look_in_time(link)
+        self._schedule_check(link)
 
     def drop(self, peer: str) -> LinkState | None:
         """A link has ended; returns its last state."""
@@ -104,7 +105,8 @@ class Links:
         if beat:
             link.pulse.beat(now)
             late_s = now - link.beaten_at - self._profile.heartbeat_s
-            link.beaten_at, link.late_s = now, max(late_s, LATE_DECAY * link.late_s)
+            link.beaten_at = now
+            link.late_s = max(late_s, LATE_DECAY * link.late_s)
         else:
             link.pulse.last_heard_s = now
 
@@ -114,7 +116,7 @@ class Links:
         link = self._links.get(peer)
         if link is not None and now - link.pulse.last_heard_s >= self._profile.probe_s:
             link.asked_at = min(link.asked_at, now)
-            self._look_in_time(link)
+            self._schedule_check(link)
 
     def silent(self, now: float) -> list[str]:
         """The peers whose links are silent."""
@@ -131,7 +133,7 @@ class Links:
         if now >= self.look_at:
             self.look_at = math.inf
             for link in self._links.values():
-                self._look_in_time(link)
+                self._schedule_check(link)
         return self.look_at
 
     def look_again(self) -> None:
@@ -155,17 +157,17 @@ class Links:
 
     # Member tables.
 
-    def differs(self, link: LinkState, theirs: int, mine: int, now: float) -> bool:
+    def differs(self, link: LinkState, their_digest: int, own_digest: int, now: float) -> bool:
         """Whether the other peer's table needs a repair; called with each heartbeat's digest."""
         period = self._profile.heartbeat_s
-        if theirs == mine:
+        if their_digest == own_digest:
             link.differs_since = math.inf
             return False
         link.differs_since = min(link.differs_since, now)
         if now - link.compared_at < period / 2:  # an extra heartbeat that refutes a suspicion
             return False
-        unchanged = link.compared == (mine, theirs)
-        link.compared = (mine, theirs)
+        unchanged = link.compared == (own_digest, their_digest)
+        link.compared = (own_digest, their_digest)
         link.compared_at = now
         if unchanged or now - link.differs_since > DIFFERENT_BEATS * period:
             link.compared = (0, 0)
@@ -202,7 +204,7 @@ class Links:
                 self.drain_at = min(self.drain_at, ends)
         return drained
 
-    def _look_in_time(self, link: LinkState) -> None:
+    def _schedule_check(self, link: LinkState) -> None:
         self.look_at = min(self.look_at, self._silent_at(link))
 
 

@@ -1,4 +1,4 @@
-"""What follows when a link opens, ends or falls silent, and which links to dial or close.
+"""Reacts when a link opens, ends or falls silent, and decides which links to dial or close.
 
 The member table determines which links this peer needs. `reconcile` compares them with the existing
 links, and asks the driver to dial or to close. A lost link is re-dialled at once; if that fails,
@@ -120,14 +120,17 @@ class Linking:
         target = event.target
         is_retry = self._dialler.is_retry(target)
         is_first = self._dialler.failed(target, now, crossed=event.crossed)
-        mere_look = is_first and event.outcome == "unreachable"
+        is_inconclusive = is_first and event.outcome == "unreachable"
         if not is_id(target):
-            heard = event.outcome == "declined"
-            (self._founding.reached if heard else self._founding.missed)(target)
+            has_answered = event.outcome == "declined"
+            if has_answered:
+                self._founding.reached(target)
+            else:
+                self._founding.missed(target)
             # If the dials crossed, the other peer's dial makes the link.
             if not event.crossed and not is_retry:
                 self._known.report("dial.failed", "", address=target, reason=event.reason)
-        elif target not in self._links and event.outcome != "declined" and not mere_look:
+        elif target not in self._links and event.outcome != "declined" and not is_inconclusive:
             self._not_found(target, refused=event.outcome == "refused", now=now)
 
     def _not_found(self, peer: str, *, refused: bool, now: float) -> None:

@@ -1,11 +1,13 @@
-"""How this peer reaches other members, and how they reach it.
+"""Chooses between direct and relayed connections, to other members and to this peer.
+
+A peer is *hidden* if others cannot dial it, for example behind a router.
 
 Theory of operation. Members that observe each other dial each other back once (`reachability`). So
 a peer notices if others cannot dial it: at least half of its observers never connect to its own
 addresses. It then announces two relays: members that it has dialled itself and that forward
 connections. It keeps links to them, and others reach it through them. While a link is relayed, the
-peer tries a direct connection from time to time. The peer takes no member's word for whether it can
-be dialled, so a lying member can only withhold its own connection.
+peer tries a direct connection from time to time. The peer counts only the connections that arrive,
+and trusts no report, so a malicious member can only withhold its own connection.
 
 Pure: time is an argument, randomness is injected.
 """
@@ -160,7 +162,7 @@ class Reach:
             return [*self._dial_backs()]
         self._judge_own_reach(now)
         self._announce_relays(now)
-        return [*self._dial_backs(), *self._direct_ways(now)]
+        return [*self._dial_backs(), *self._upgrade_dials(now)]
 
     def _judge_own_reach(self, now: float) -> None:
         """Decide whether others can dial this peer. A linked observer that has not connected to
@@ -198,7 +200,8 @@ class Reach:
         others.sort(key=lambda peer: peer not in self._graph.all_wanted)
         relays = (*held, *others)[:RELAYS]
         if len(held) < len(before) or len(relays) == RELAYS:
-            self._look_at, self._look_wait_s = now, self._profile.heartbeat_s
+            self._look_at = now
+            self._look_wait_s = self._profile.heartbeat_s
             self._looked_at.clear()
         if len(relays) < RELAYS and now >= self._look_at:
             self._look_for_relays()
@@ -247,11 +250,11 @@ class Reach:
             if link is not None and record is not None:
                 places[peer] = (link.instance, record.own_addresses)
         timeout_s = self._profile.dial_timeout_s
-        found = self.others.to_dial_back(places)
+        peers = self.others.to_dial_back(places)
         self.others.forget([*watched, *self._links])
-        return [DialBack(peer, places[peer][1], timeout_s) for peer in found]
+        return [DialBack(peer, places[peer][1], timeout_s) for peer in peers]
 
-    def _direct_ways(self, now: float) -> list[Dial]:
+    def _upgrade_dials(self, now: float) -> list[Dial]:
         """Dials that try to replace relayed links by direct ones, at growing intervals."""
         dials = []
         for peer in [peer for peer in self._upgrades if not self._table.is_live(peer)]:

@@ -3,9 +3,9 @@
 Rules kept here:
 - a member that is dead, has left or is a former member is dialled ever more rarely, but for as long
   as this peer knows it (`Profile.redial_absent_s`);
-- that pace holds for a dead member that this peer has reached before. All live members share the
-  dials of any other: its address may be that of an unrelated host, and a member that has left
-  dials by itself when it starts again;
+- each peer dials at that rate only the dead members that it has reached before. For any other
+  absent member, that is the rate of all live members together: its address may now belong to an
+  unrelated host, and a member that has left dials by itself when it starts again;
 - at most two members are dialled every `heal_s`, however many are absent: the one that has gone
   last, so that a new split heals soon, and the one that is most overdue, so that each has its turn;
 - after a start, each absent member is dialled once more, FIRST_DIALS at a time: this peer may have

@@ -1,4 +1,5 @@
-"""Which protocol version a link speaks, and the peers that have none in common with this one.
+"""Chooses the protocol version of a link, and remembers the peers that have no version in common
+with this one.
 
 Rules kept here:
 - a version conflict is forgotten when a link to the peer opens, or FORGET_S after the peer's last
@@ -20,13 +21,13 @@ MAX_CONFLICTS = 32
 SPOKEN = re.compile(r"speaks (?:the )?protocol versions? ([0-9]{1,9})(?: to ([0-9]{1,9}))?")
 
 
-def common_version(theirs: int) -> int:
-    """The protocol version of a link to a peer that announces the version `theirs`."""
-    return max(OLDEST_VERSION, min(theirs, PROTOCOL_VERSION))
+def common_version(announced: int) -> int:
+    """The protocol version of a link to a peer that announces this version."""
+    return max(OLDEST_VERSION, min(announced, PROTOCOL_VERSION))
 
 
 def speaks(name: str, oldest: int, newest: int) -> str:
-    """'bob speaks the protocol versions 12 to 13'"""
+    """Describe a range of versions: 'bob speaks the protocol versions 12 to 13'."""
     if oldest == newest:
         return f"{name} speaks protocol version {newest}"
     return f"{name} speaks the protocol versions {oldest} to {newest}"
@@ -45,8 +46,8 @@ class VersionConflict:
     @property
     def found(self) -> str:
         """A description of the conflict that the owners of both peers can understand."""
-        mine = speaks("this peer", OLDEST_VERSION, PROTOCOL_VERSION)
-        return f"{speaks(self.name, self.oldest, self.newest)}, {mine}"
+        own_versions = speaks("this peer", OLDEST_VERSION, PROTOCOL_VERSION)
+        return f"{speaks(self.name, self.oldest, self.newest)}, {own_versions}"
 
     @property
     def remedy(self) -> str:
@@ -81,6 +82,6 @@ class VersionConflicts:
 def read_versions(reason: str) -> tuple[int, int] | None:
     """The oldest and the newest version that the author of a refusal speaks; None if it does not
     say."""
-    if (said := SPOKEN.search(reason)) is None:
+    if (match := SPOKEN.search(reason)) is None:
         return None
-    return int(said[1]), int(said[2] or said[1])
+    return int(match[1]), int(match[2] or match[1])

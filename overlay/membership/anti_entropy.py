@@ -1,5 +1,8 @@
 """Repairs differences between two member tables, part by part.
 
+A table has each member's *record* (its signed name and addresses) and, unless the member is alive,
+its *fate* (suspect, dead or left). A *page* is one message with such entries.
+
 News is sent only once, so a peer misses it if a link breaks or the network is partitioned. The
 digests in heartbeats show that two tables differ (`link_states`). One peer then sends the digests
 of all parts of its table, and the other one answers with its entries in the parts that differ.
@@ -97,7 +100,8 @@ class AntiEntropy:
         return live
 
     def corrections(self, live: Iterable[Record]) -> list[SyncPage]:
-        """The entries of absent members of which a neighbour holds earlier records `live`."""
+        """Build pages with the entries of absent members that a neighbour still has as `live`, in
+        an earlier incarnation."""
         table = self._known.table
         entries = []
         for record in live:

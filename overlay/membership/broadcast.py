@@ -1,5 +1,8 @@
 """Collects news for all neighbours and sends it in batches.
 
+*News* is changed records of members, fates (suspect, dead, left), accusations and revocations. A
+*page* is as much news as fits into one message.
+
 Rules kept here:
 - after a pause, news is sent at once; further news is sent in batches, at most every `interval_s`.
   So a crash spreads as fast as the network allows, and a thousand crashes do not need a thousand

@@ -8,7 +8,7 @@ from overlay.topology.rings import IsMember, Rings
 
 
 class JobGraph:
-    """The graph is computed from the member table. Call `invalidate` when the members change."""
+    """Computes the graph from the member table. Call `invalidate` when the members change."""
 
     def __init__(
         self, table: Membership, rings: Rings, choice: Choice, takes_part: IsMember, *, seed: str

@@ -89,7 +89,7 @@ class Neighbourhood:
 
     def graph(self, job: str) -> JobGraph:
         """The mixing graph of a job; an empty one if this peer does not train it."""
-        return self._graphs.get(job) or self._made(Choice(), lambda peer: False)
+        return self._graphs.get(job) or self._job_graph(Choice(), lambda peer: False)
 
     def average_exactly(self, but: frozenset[str] | None, job: str = "") -> None:
         """See `JobGraph.average_exactly`."""
@@ -216,15 +216,15 @@ class Neighbourhood:
             return lambda peer: peer in allowed and takes_part(peer)
 
         before = self._graphs
-        self._graphs = {MAIN: self._made(self._choice, limited(MAIN, self._trains))}
+        self._graphs = {MAIN: self._job_graph(self._choice, limited(MAIN, self._trains))}
         for job, (choice, members) in self._added.items():
-            self._graphs[job] = self._made(choice, limited(job, trains(members)))
+            self._graphs[job] = self._job_graph(choice, limited(job, trains(members)))
         for job, members in self._limits.items():  # for their links alone; no job mixes by them
-            self._graphs[f"members of {job}"] = self._made(Choice(), trains(members))
+            self._graphs[f"members of {job}"] = self._job_graph(Choice(), trains(members))
         for job in self._graphs.keys() & before.keys():
             self._graphs[job].average_exactly(before[job].but)
 
-    def _made(self, choice: Choice, takes_part: IsMember) -> JobGraph:
+    def _job_graph(self, choice: Choice, takes_part: IsMember) -> JobGraph:
         return JobGraph(self._table, self._rings, choice, takes_part, seed=self._network_id)
 
     def _is_unaffected_by(self, changes: Sequence[Change]) -> bool:

@@ -163,9 +163,9 @@ class MemberSigner:
         return check_chain(chain, self.authority, self._clock())
 
     def record(self, record: Record) -> Record:
-        mine = msgspec.structs.replace(record, chain=self.chain, signature=b"")
-        signature = sign(self._key, RECORD, self.network, mine.words)
-        return msgspec.structs.replace(mine, signature=signature)
+        unsigned = msgspec.structs.replace(record, chain=self.chain, signature=b"")
+        signature = sign(self._key, RECORD, self.network, unsigned.words)
+        return msgspec.structs.replace(unsigned, signature=signature)
 
     def accusation(self, subject: str, incarnation: int, refused: bool) -> bytes:
         return sign(self._key, ACCUSATION, self.network, (subject, incarnation, refused))
@@ -219,8 +219,8 @@ class MemberSigner:
 
     def has_left(self, record: Record, fate: Fate) -> bool:
         words = (fate.peer_id, fate.incarnation)
-        told = [(vote.observer, vote.incarnation, vote.refused) for vote in fate.votes]
-        if fate.state is not State.LEFT or told != [(*words, True)]:
+        claims = [(vote.observer, vote.incarnation, vote.refused) for vote in fate.votes]
+        if fate.state is not State.LEFT or claims != [(*words, True)]:
             return False
         key = read_chain(record.chain).public_key
         return is_signed(key, fate.votes[0].signature, GOODBYE, self.network, words)

@@ -31,7 +31,7 @@ from overlay.membership.signatures import NoSigner, Signer
 from overlay.wire.records import AGREEING, MAX_VOTES, Fate, Member, Record, State, Vote
 from overlay.wire.revocation import Revocation
 
-# So long, jobs and owners still see an absent member, and new members learn of it.
+# For so long, jobs and owners still see an absent member, and new members learn of it.
 FORGET_S = 24 * 3600.0
 # An honest incarnation never reaches this. Higher ones are rejected, so that a member can always
 # refute a false claim: a fate must be below this limit, and the refuting record may equal it.
@@ -231,15 +231,15 @@ class Membership:
         through_me = RELAYED + self.my_id
         return {peer for peer, record in self._records.items() if through_me in record.addresses}
 
-    def differing(self, theirs: Sequence[int]) -> list[int]:
+    def differing(self, their_digests: Sequence[int]) -> list[int]:
         """The parts of the table in which another peer's digests differ from this table's."""
-        return [part for part, digest in enumerate(self.digests) if digest != theirs[part]]
+        return [part for part, digest in enumerate(self.digests) if digest != their_digests[part]]
 
     def parts(self, numbers: Iterable[int]) -> list[Member]:
         """The members in some parts of the table, in the order of the peer ids."""
         wanted = set(numbers)
-        mine = sorted(peer for peer in self._records if part_of(peer) in wanted)
-        return [Member(self._records[peer], self._state_of(peer)) for peer in mine]
+        peers = sorted(peer for peer in self._records if part_of(peer) in wanted)
+        return [Member(self._records[peer], self._state_of(peer)) for peer in peers]
 
     # Updates.
 
@@ -262,10 +262,10 @@ class Membership:
         if peer in self._revocations:
             return None
         if peer == self.my_id:
-            if not self._is_doubted(record):
+            if not self._must_refute(record):
                 return None
             is_due = self.duplicate.hear(record, now)
-            return self._rise_above(record.incarnation, by=LEAP) if is_due else None
+            return self._refute(record.incarnation, by=LEAP) if is_due else None
         is_revived = held is not None and self._revives(held, record)
         if held is not None and record.incarnation <= held.incarnation and not is_revived:
             return None
@@ -298,7 +298,7 @@ class Membership:
         if fate.state is State.REVOKED or peer in self._revocations:
             return None  # only `revoke` changes the state of a revoked member
         if peer == self.my_id:
-            return None if self.has_left else self._rise_above(fate.incarnation)
+            return None if self.has_left else self._refute(fate.incarnation)
         held = self._fates.get(peer)
         if not fate.graver_than(held):
             return None
@@ -362,9 +362,9 @@ class Membership:
         self.version += 1
         for peer in excluded:
             self.former.pop(peer)
-        for one in (held, revocation):
-            if one is not None:
-                self._digests.toggle_revocation(one)
+        for toggled in (held, revocation):
+            if toggled is not None:
+                self._digests.toggle_revocation(toggled)
         records = [self._records[peer] for peer in excluded if peer in self._records]
         return [
             self._expel(record, now)
@@ -459,13 +459,13 @@ class Membership:
         except BadCertificate:  # a record that is not verified yet
             return False
 
-    def _is_doubted(self, record: Record) -> bool:
+    def _must_refute(self, record: Record) -> bool:
         """Whether this peer must refute a record of itself: the record differs from the current one
         and has the same or a higher incarnation."""
-        mine = self.me
-        return record != mine and record.incarnation >= mine.incarnation and not self.has_left
+        current = self.me
+        return record != current and record.incarnation >= current.incarnation and not self.has_left
 
-    def _rise_above(self, incarnation: int, *, by: int = 1) -> Change | None:
+    def _refute(self, incarnation: int, *, by: int = 1) -> Change | None:
         """Refute: take an incarnation above that of a suspicion, or of a record from before a
         restart."""
         if incarnation >= MAX_HEARD_INCARNATION:

@@ -79,7 +79,9 @@ def _records(records: tuple[Record, ...], signer: Signer, table: Membership) -> 
         return tuple(
             record
             for record in records
-            if table.would_learn(record) and signer.knows(record) and not _is_out(record, table)
+            if table.would_learn(record)
+            and signer.knows(record)
+            and not _has_revoked_issuer(record, table)
         )
     except BadCertificate as error:
         raise Forged(f"a member entry without a valid certificate: {error}") from None
@@ -90,7 +92,7 @@ def _is_disputed(record: Record, table: Membership) -> bool:
     return table.state(record.peer_id) in (State.DEAD, State.LEFT) and not table.would_learn(record)
 
 
-def _is_out(record: Record, table: Membership) -> bool:
+def _has_revoked_issuer(record: Record, table: Membership) -> bool:
     """Whether the record belongs to an unknown member whose issuer has been revoked."""
     if not record.chain or not table.revocations or table.get(record.peer_id) is not None:
         return False
@@ -118,7 +120,7 @@ def _fate(fate: Fate, signer: Signer, known: _Known) -> Fate | None:
         return fate
     if record is None or fate.incarnation > record.incarnation:
         return None
-    votes = tuple(v for v in fate.votes if _counts(fate.peer_id, v, signer, known))
+    votes = tuple(v for v in fate.votes if _is_vote_valid(fate.peer_id, v, signer, known))
     return Fate(fate.peer_id, fate.incarnation, fate.state, votes)
 
 
@@ -126,15 +128,15 @@ def _accusations(
     accusations: Iterable[Accusation], signer: Signer, known: _Known
 ) -> tuple[Accusation, ...]:
     return tuple(
-        one
-        for one in accusations
-        if _counts(one.subject, one.vote, signer, known)
-        and (observer := known.get(one.vote.observer)) is not None
+        accusation
+        for accusation in accusations
+        if _is_vote_valid(accusation.subject, accusation.vote, signer, known)
+        and (observer := known.get(accusation.vote.observer)) is not None
         and not signer.has_expired(observer)
     )
 
 
-def _counts(subject: str, vote: Vote, signer: Signer, known: _Known) -> bool:
+def _is_vote_valid(subject: str, vote: Vote, signer: Signer, known: _Known) -> bool:
     record = known.get(subject)
     observer = known.get(vote.observer)
     if record is None or observer is None or vote.incarnation != record.incarnation:

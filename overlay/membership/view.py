@@ -87,11 +87,11 @@ class Knowledge:
         peers derive them on their own."""
         changes = self.table.judge_many(fates, now)
         me = self.table.my_id
-        mine = [change for change in changes if change.record.peer_id == me]
-        others = [c for c in changes if c.record.peer_id != me] if mine else changes
-        if mine:  # each was refuted; the last refutation has the highest incarnation
+        refutations = [change for change in changes if change.record.peer_id == me]
+        others = [c for c in changes if c.record.peer_id != me] if refutations else changes
+        if refutations:  # each was refuted; the last refutation has the highest incarnation
             self._doubted = True
-            self._take(mine[-1], "", now)
+            self._take(refutations[-1], "", now)
         if tell:
             self.outbox.add_fates([self.table.fates[c.record.peer_id] for c in others], source)
         self._follow(others, now)
@@ -142,8 +142,8 @@ class Knowledge:
 
     def _take(self, change: Change, source: str, now: float) -> None:
         # This peer's refutation goes to all neighbours, including the one that sent the claim.
-        mine = change.record.peer_id == self.table.my_id
-        self.outbox.add_record(change.record, "" if mine else source)
+        is_own = change.record.peer_id == self.table.my_id
+        self.outbox.add_record(change.record, "" if is_own else source)
         self._follow([change], now)
 
     def _follow(self, changes: list[Change], now: float) -> None:

@@ -57,24 +57,24 @@ _rate = _number(float, lambda value: 0 <= value < 1e4, "a number per second, 0 o
 
 def main(arguments: list[str] | None = None) -> int:
     """Run the simulation that the command line describes; returns the exit code."""
-    given = _parser().parse_args(arguments)
-    named = {field.name: getattr(given, field.name) for field in fields(Options)}
+    parsed = _parser().parse_args(arguments)
+    named = {field.name: getattr(parsed, field.name) for field in fields(Options)}
     options = Options(**{name: value for name, value in named.items() if value is not None})
     settings = Settings(
-        given.peers,
-        given.seed,
-        given.scenario,
+        parsed.peers,
+        parsed.seed,
+        parsed.scenario,
         options,
-        given.profile,
-        given.latency,
-        given.loss,
-        given.hidden,
+        parsed.profile,
+        parsed.latency,
+        parsed.loss,
+        parsed.hidden,
     )
     # There are millions of small objects without reference cycles; garbage collection would take
     # most of the time.
     gc.disable()
     report = simulate(settings)
-    print(json.dumps(report, sort_keys=True) if given.json else table(report))
+    print(json.dumps(report, sort_keys=True) if parsed.json else table(report))
     return 0
 
 

@@ -1,8 +1,8 @@
 """How simulated peers open links: dials, directly or through another peer, and handshakes.
 
 As in the running overlay, `machine.reach` says which addresses a dial tries in order, and
-`machine.handshake` which peers get a link. Nobody can dial a hidden peer, as behind a router; holes
-are never punched, as with routers that use random ports.
+`machine.handshake` which peers get a link. A hidden peer cannot be dialled, as behind a
+router. Hole punching always fails, as with routers that use random ports.
 """
 
 from __future__ import annotations
@@ -152,25 +152,25 @@ class Dials:
         if other.stopped or network.is_cut(peer.id, other.id):
             self._fail(peer, dial, dial.timeout_s, "unreachable")
             return
-        mine = peer.machine
-        theirs = other.machine
+        dialling = peer.machine
+        accepting = other.machine
         hello = make_hello(
-            mine,
+            dialling,
             instance=peer.instance,
             link_id=NO_LINK_ID,
-            adopting=not mine.network_id,
+            adopting=not dialling.network_id,
             now=network.now,
         )
         if not relay:
             network.handle(other, Arrived(peer.id))
-        refuse = refusal(hello, theirs, is_adopting=False, now=network.now)
+        refuse = refusal(hello, accepting, is_adopting=False, now=network.now)
         if refuse is not None:
             self._decline(peer, other, dial, hello, refuse, back_s)
             return
-        if not theirs.network_id:
-            theirs.adopt_network(hello.network)
+        if not accepting.network_id:
+            accepting.adopt_network(hello.network)
         connection = Connection(peer.id, network.now, relay)
-        welcome = make_welcome(theirs, other.instance)
+        welcome = make_welcome(accepting, other.instance)
         network.open_link(other, peer, connection, link_up(hello, "", connection.way))
         network.later(back_s, peer.do, self._on_welcome, peer, other, connection, dial, welcome)
 

@@ -79,7 +79,7 @@ class SimulatedNetwork(Timeline):
         self._transport = Transport(self, conditions, self._rng)
         # The group of each peer in a partition, by id; 0 if missing, negative for a cut-off peer.
         self._groups: dict[str, int] = {}
-        self.hidden: set[str] = set()  # ids of peers that nobody can dial
+        self.hidden: set[str] = set()  # ids of peers that cannot be dialled
         self._by_id: dict[str, SimulatedPeer] = {}
         self._by_address: dict[str, SimulatedPeer] = {}
 
@@ -149,10 +149,10 @@ class SimulatedNetwork(Timeline):
             self.close_other_end(other_id, peer.id, connection, orderly)
         peer.connections.clear()
         if self.hidden:
-            for one in self.peers.values():
-                for other_id, connection in list(one.connections.items()):
+            for member in self.peers.values():
+                for other_id, connection in list(member.connections.items()):
                     if connection.relay == peer.id:
-                        self.close_other_end(one.id, other_id, connection, False)
+                        self.close_other_end(member.id, other_id, connection, False)
 
     def free_machines(self, *numbers: int) -> None:
         """Free the memory of killed peers."""
@@ -257,16 +257,16 @@ class SimulatedNetwork(Timeline):
             self._by_address[address] = peer
         return peer
 
-    def is_cut(self, one: str, other: str) -> bool:
+    def is_cut(self, first: str, second: str) -> bool:
         """Whether packets between two peers are dropped now."""
         groups = self._groups
-        return bool(groups) and groups.get(one) != groups.get(other)
+        return bool(groups) and groups.get(first) != groups.get(second)
 
-    def is_stuck(self, connection: Connection, one: str, other: str) -> bool:
+    def is_stuck(self, connection: Connection, first: str, second: str) -> bool:
         """Whether messages on a connection between two peers do not get through now."""
         relay = connection.relay
-        return self.is_cut(one, other) or (
-            bool(relay) and (self.is_cut(one, relay) or self.is_cut(relay, other))
+        return self.is_cut(first, second) or (
+            bool(relay) and (self.is_cut(first, relay) or self.is_cut(relay, second))
         )
 
     def handle(self, peer: SimulatedPeer, event: Event) -> None:

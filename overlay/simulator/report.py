@@ -40,7 +40,7 @@ class Settings:
     profile: str = "lan"
     latency: str = "lan"
     loss: float = 0.0
-    hidden: float = 0.0  # the share of peers that nobody can dial
+    hidden: float = 0.0  # the share of peers that cannot be dialled
 
 
 def simulate(settings: Settings) -> dict[str, Any]:
@@ -155,8 +155,8 @@ def _round(value: Any) -> Any:
 
 
 def _hide(records: list[Record], settings: Settings, hidden: set[str]) -> list[Record]:
-    """The same with a share of peers that nobody can dial, which announce relays; adds them to
-    `hidden`."""
+    """Hide a share of the peers, so that they cannot be dialled and announce relays. Add their ids
+    to `hidden`, and return the new records."""
     rng = Random(f"hidden {settings.seed}")
     count = min(round(settings.hidden * len(records)), len(records) - 1)
     hidden |= {record.peer_id for record in rng.sample(records, count)}

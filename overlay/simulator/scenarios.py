@@ -64,12 +64,12 @@ class Run:
         wanted = network.neighbours_of_all(self.survivors())
         measured: Measurements = {"one_component_s": None, "full_degree_s": None, "healed_s": None}
         while network.now - since < self.options.limit_s:
-            one, full = network.is_whole(wanted)
+            is_connected, full = network.is_whole(wanted)
             took = network.now - since
-            for name, holds in (("one_component_s", one), ("full_degree_s", full)):
+            for name, holds in (("one_component_s", is_connected), ("full_degree_s", full)):
                 if holds and measured[name] is None:
                     measured[name] = took
-            if one and full and measured["healed_s"] is None:
+            if is_connected and full and measured["healed_s"] is None:
                 measured["healed_s"] = took
             if measured["healed_s"] is not None and also():
                 break

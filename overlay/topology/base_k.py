@@ -116,7 +116,7 @@ def _hyper_hypercube(members: Members, base: int) -> list[Edges]:
 
 def _clique(members: Members) -> Edges:
     """All pairs of these members: they have the exact average after one round."""
-    return [(one, other, 1 / len(members)) for one, other in itertools.combinations(members, 2)]
+    return [(first, other, 1 / len(members)) for first, other in itertools.combinations(members, 2)]
 
 
 def _blocks(members: Members, base: int) -> list[Block]:

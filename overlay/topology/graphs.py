@@ -108,8 +108,8 @@ def erdos_renyi(n: int, probability: float, seed: str) -> Schedule:
         if len(components) <= 1:
             break
     bridges = [
-        (_choice(one, random), _choice(other, random))
-        for one, other in itertools.pairwise(components)
+        (_choice(first, random), _choice(second, random))
+        for first, second in itertools.pairwise(components)
     ]
     return from_edges(n, edges + bridges)
 
@@ -153,31 +153,35 @@ def static(n: int, edges: Iterable[Edge]) -> Schedule:
     """
     rows: list[dict[int, float | None]] = [{} for _ in range(n)]
     for edge in edges:
-        one, other, weight, one_way = edge
+        first, second, weight, one_way = edge
         _check_edge(n, edge)
-        for receiver, sender in [(other, one)] if one_way else [(other, one), (one, other)]:
+        for receiver, sender in (
+            [(second, first)] if one_way else [(second, first), (first, second)]
+        ):
             if sender in rows[receiver]:
-                raise ValueError(f"edge {one}-{other} is given twice")
+                raise ValueError(f"edge {first}-{second} is given twice")
             rows[receiver][sender] = weight
     _check_weights(rows)
     return Schedule((tuple(rows),))
 
 
 def _check_edge(n: int, edge: Edge) -> None:
-    one, other, weight, _ = edge
-    if not (0 <= one < n and 0 <= other < n):
-        raise ValueError(f"edge {one}-{other} is outside the graph; positions are 0 to {n - 1}")
-    if one == other:
-        raise ValueError(f"edge {one}-{other} is a loop; a position's own weight is set implicitly")
+    first, second, weight, _ = edge
+    if not (0 <= first < n and 0 <= second < n):
+        raise ValueError(f"edge {first}-{second} is outside the graph; positions are 0 to {n - 1}")
+    if first == second:
+        raise ValueError(
+            f"edge {first}-{second} is a loop; a position's own weight is set implicitly"
+        )
     if weight is not None and not 0 < weight <= 1:
-        raise ValueError(f"edge {one}-{other} has weight {weight}; it must be in (0, 1]")
+        raise ValueError(f"edge {first}-{second} has weight {weight}; it must be in (0, 1]")
 
 
 def _check_weights(rows: Sequence[dict[int, float | None]]) -> None:
-    given = [[weight for weight in row.values() if weight is not None] for row in rows]
-    if 0 < sum(map(len, given)) < sum(map(len, rows)):
+    explicit = [[weight for weight in row.values() if weight is not None] for row in rows]
+    if 0 < sum(map(len, explicit)) < sum(map(len, rows)):
         raise ValueError("only some edges have a weight; give a weight to all edges or to none")
-    for position, weights in enumerate(given):
+    for position, weights in enumerate(explicit):
         if math.fsum(weights) > 1 + SUM_TOLERANCE:
             total = math.fsum(weights)
             raise ValueError(
@@ -205,10 +209,10 @@ def _random_edges(n: int, probability: float, random: Random) -> Iterator[Pair]:
     of pairs: the number of skipped pairs is drawn at once (geometric distribution)."""
     skipped = _geometric(1 - probability, math.comb(n, 2), random)
     at = skipped()
-    for one in range(n):
-        others = n - 1 - one
+    for first in range(n):
+        others = n - 1 - first
         while at < others:
-            yield one, one + 1 + at
+            yield first, first + 1 + at
             at += 1 + skipped()
         at -= others
 
@@ -261,12 +265,12 @@ def _paired(degrees: Sequence[int], random: Random) -> list[Pair] | None:
     edges: list[Pair] = []
     known: set[frozenset[int]] = set()
     invalid: list[Pair] = []
-    for one, other in zip(ends[::2], ends[1::2], strict=True):
-        pair = frozenset((one, other))
-        if one == other or pair in known:
-            invalid.append((one, other))
+    for first, second in zip(ends[::2], ends[1::2], strict=True):
+        pair = frozenset((first, second))
+        if first == second or pair in known:
+            invalid.append((first, second))
         else:
-            edges.append((one, other))
+            edges.append((first, second))
             known.add(pair)
     return edges if all(_swap_ends(pair, edges, known, random) for pair in invalid) else None
 
@@ -280,11 +284,15 @@ def _swap_ends(
     for _ in range(tries if edges else 0):
         at = _below(len(edges), random)
         c, d = edges[at] if random.random() < 1 / 2 else edges[at][::-1]
-        one = frozenset((a, c))
+        first_edge = frozenset((a, c))
         other = frozenset((b, d))
-        if len(one) == len(other) == 2 and one != other and not {one, other} & known:
+        if (
+            len(first_edge) == len(other) == 2
+            and first_edge != other
+            and not {first_edge, other} & known
+        ):
             known.remove(frozenset((c, d)))
-            known.update((one, other))
+            known.update((first_edge, other))
             edges[at] = (a, c)
             edges.append((b, d))
             return True
@@ -294,9 +302,9 @@ def _swap_ends(
 def _components(n: int, edges: Iterable[Pair]) -> list[list[int]]:
     """The connected components, each in ascending order, the one with the lowest position first."""
     neighbours: list[list[int]] = [[] for _ in range(n)]
-    for one, other in edges:
-        neighbours[one].append(other)
-        neighbours[other].append(one)
+    for first, second in edges:
+        neighbours[first].append(second)
+        neighbours[second].append(first)
     components = []
     seen = [False] * n
     for start in range(n):
@@ -304,10 +312,10 @@ def _components(n: int, edges: Iterable[Pair]) -> list[list[int]]:
             seen[start] = True
             component = [start]
             for position in component:  # the loop also visits the positions added below
-                for other in neighbours[position]:
-                    if not seen[other]:
-                        seen[other] = True
-                        component.append(other)
+                for second in neighbours[position]:
+                    if not seen[second]:
+                        seen[second] = True
+                        component.append(second)
             components.append(sorted(component))
     return components
 

@@ -207,15 +207,16 @@ def make(
 
 
 def exact(choice: Choice, usual: Topology, rings: Rings, is_member: IsMember) -> Scheduled:
-    """A graph with one partner in a round whose period gives all members their exact average. If
-    the lines of the `usual` graph were given, it has no others."""
+    """Build a graph with one partner in each round, whose period gives all members their exact
+    average. If the user has defined the `usual` graph, only its edges are used."""
 
     def make_schedule(members: Sequence[str]) -> Schedule:
         if choice.name != "static" and choice.own is None:
             return base_k(len(members), 1)
         positions = {peer: position for position, peer in enumerate(members)}
         return spanning_tree(
-            len(members), lambda one: [positions[p] for p in usual.links(members[one]) & {*members}]
+            len(members),
+            lambda position: [positions[p] for p in usual.links(members[position]) & {*members}],
         )
 
     return Scheduled(rings, is_member, make_schedule)
@@ -246,8 +247,8 @@ def graph(choice: Choice, count: int, number: int, *, seed: str = "") -> nx.Grap
     an unknown name, and for `static`, whose members have names.
     """
     if choice.name in BY_COUNT:
-        made = BY_COUNT[choice.name](count, choice, seed)
-        return schedule_graph(made, number, range(count))
+        schedule = BY_COUNT[choice.name](count, choice, seed)
+        return schedule_graph(schedule, number, range(count))
     if choice.name != "expander":
         raise ValueError(f"there is no {choice.name!r} graph of {count} members")
     rings = Rings(seed, choice.rings)
@@ -273,17 +274,17 @@ def _static(
     for edge in choice.edges:
         if edge.one not in positions or edge.other not in positions:
             continue
-        one = positions[edge.one]
+        first = positions[edge.one]
         other = positions[edge.other]
-        directions = [(other, one)] if edge.one_way else [(other, one), (one, other)]
+        directions = [(other, first)] if edge.one_way else [(other, first), (first, other)]
         weight = edge.weight or 0.0
         # Members choose their names freely: two may have the same name, and a name may be another
         # member's id. Edges that become invalid in this way are skipped.
         fits = all(totals.get(to, 0.0) + weight <= 1 + SUM_TOLERANCE for to, _ in directions)
-        if one == other or not fits or not known.isdisjoint(directions):
+        if first == other or not fits or not known.isdisjoint(directions):
             continue
         known.update(directions)
         for receiver, _ in directions:
             totals[receiver] = totals.get(receiver, 0.0) + weight
-        edges.append((one, other, edge.weight, edge.one_way))
+        edges.append((first, other, edge.weight, edge.one_way))
     return graphs.static(len(members), edges)

@@ -28,8 +28,10 @@ def own_schedule(function: OwnGraph, n: int, name: str) -> Schedule:
     if n < 2:
         return from_edges(n, ())
     try:
-        made: Any = function(n)
-        schedule = made if isinstance(made, Schedule) else from_edges(n, _pairs(made, n))
+        returned: Any = function(n)
+        schedule = (
+            returned if isinstance(returned, Schedule) else from_edges(n, _pairs(returned, n))
+        )
         _check(schedule, n)
     except Exception as error:
         raise GraphImpossible(f"{name} gives no graph of {n} peers: {error}") from error
@@ -38,7 +40,7 @@ def own_schedule(function: OwnGraph, n: int, name: str) -> Schedule:
 
 def _pairs(edges: Any, n: int) -> list[tuple[int, int]]:
     try:
-        pairs = [(index(one), index(other)) for one, other in edges]
+        pairs = [(index(first), index(second)) for first, second in edges]
     except (TypeError, ValueError):
         raise ValueError(
             f"it must return a list of pairs of positions, as in [(0, 1), (1, 2)], or a Schedule,"

@@ -69,7 +69,7 @@ class Rings:
     ) -> frozenset[str]:
         """The members within `places` places of a peer on the first `count` rings; all members if
         there are at most 2 * `count` others."""
-        found: set[str] = set()
+        nearby: set[str] = set()
         for ring, at in zip(self._rings[:count], self._indices_of(peer), strict=False):
             size = len(ring)
             # Negative indices wrap around the ring.
@@ -77,14 +77,14 @@ class Rings:
                 missing = places
                 for index in indices:
                     if is_member(other := ring[index][1]):
-                        found.add(other)
+                        nearby.add(other)
                         if not (missing := missing - 1):
                             break
-        found.discard(peer)
-        if len(found) >= 2 * count and is_member(peer):
-            return frozenset(found)  # also correct if these are all members
+        nearby.discard(peer)
+        if len(nearby) >= 2 * count and is_member(peer):
+            return frozenset(nearby)  # also correct if these are all members
         members = self._members_up_to(2 * count + 1, is_member)
-        return frozenset(found) if members is None else frozenset(members) - {peer}
+        return frozenset(nearby) if members is None else frozenset(members) - {peer}
 
     def up_to(
         self, peer: str, count: int, is_member: IsMember, passed: Container[str]

@@ -90,14 +90,14 @@ class Schedule:
 def mutual_rows(n: int, edges: Iterable[tuple[int, int, float | None]]) -> Rows:
     """One round of undirected edges (one end, other end, weight or None)."""
     rows: list[dict[int, float | None]] = [{} for _ in range(n)]
-    for one, other, weight in edges:
-        rows[one][other] = rows[other][one] = weight
+    for first, second, weight in edges:
+        rows[first][second] = rows[second][first] = weight
     return tuple(rows)
 
 
 def from_edges(n: int, edges: Iterable[tuple[int, int]]) -> Schedule:
     """The same undirected graph in every round; the job's rule sets the weights."""
-    return Schedule((mutual_rows(n, ((one, other, None) for one, other in edges)),))
+    return Schedule((mutual_rows(n, ((first, second, None) for first, second in edges)),))
 
 
 def graph(schedule: Schedule, round: int, names: Sequence[Hashable]) -> nx.Graph:
@@ -148,4 +148,4 @@ def _one_way_receivers(rounds: Iterable[Rows]) -> dict[int, frozenset[int]]:
             for sender in row:
                 if position not in rows[sender]:
                     receivers[sender].add(position)
-    return {position: frozenset(found) for position, found in receivers.items()}
+    return {position: frozenset(positions) for position, positions in receivers.items()}

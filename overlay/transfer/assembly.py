@@ -1,7 +1,7 @@
-"""A blob that is being received, and its chunks on the wire.
+"""Assembles a received *blob* (large data, such as a model) from its chunks, and frames chunks.
 
-A chunk is an ordinary message, but its data go from the socket into the blob's memory, and are sent
-from memory, without a copy. So its head is read and written here by itself.
+A chunk is an ordinary msgpack message. But its data are received directly into the blob's memory,
+and sent from memory, without a copy. So this module reads and writes the chunk's header by hand.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ def chunk_at(request: int, data: memoryview, offset: int, *, has_checksums: bool
 
 
 def read_head(start: memoryview, size: int) -> tuple[Chunk, int] | None:
-    """A chunk without its data, and where in the message these begin, from the message's first
-    bytes and its size. None for any other message."""
+    """Parse a chunk's header from the first bytes of a message of `size` bytes. Return the chunk
+    without its data, and the offset of the data. Return None for any other message."""
     if start[: len(CHUNK_START)] != CHUNK_START:
         return None
     unpacker = msgpack.Unpacker(max_buffer_size=len(start))
@@ -64,8 +64,8 @@ class Assembly:
 
     def is_of(self, offer: Offer) -> bool:
         """Whether the offer is for the same blob."""
-        mine = self.offer
-        return (mine.digest, mine.size_bytes) == (offer.digest, offer.size_bytes)
+        own = self.offer
+        return (own.digest, own.size_bytes) == (offer.digest, offer.size_bytes)
 
     @property
     def complete(self) -> bool:

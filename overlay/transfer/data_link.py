@@ -1,4 +1,5 @@
-"""Transfers blobs over a data link: the receiver requests them and gets them in chunks.
+"""Transfers *blobs* (large data, such as models) between two neighbours. The receiver requests
+them, and gets them in chunks.
 
 The receiver sends a Want, and gets an Offer and the Chunks. It compares the Offer with its own
 layout before it allocates memory, and ends a transfer that it does not want with Finish. A Want may
@@ -251,9 +252,9 @@ class DataLink:
 
     def _place(self, start: memoryview, size: int) -> memoryview | None:
         """Where the rest of a chunk belongs. May run in a thread, like `_placed`."""
-        if (found := read_head(start, size)) is None:
+        if (head := read_head(start, size)) is None:
             return None
-        chunk, begin = found
+        chunk, begin = head
         fetch = self._fetches.get(chunk.request)
         if fetch is None or fetch.offer is None or fetch.assembly is None:
             return None
@@ -264,7 +265,8 @@ class DataLink:
         return space[len(first) :]
 
     def _placed(self) -> None:
-        filled, self._filled = self._filled, None  # or it would keep the memory
+        filled = self._filled
+        self._filled = None  # or it would keep the memory
         assert filled is not None
         self._arrived(*filled)
 
@@ -335,7 +337,8 @@ class DataLink:
             self._end_upload(upload)
 
     def _end_upload(self, upload: Upload) -> None:
-        """Its place is free at once, because the next Want may follow immediately."""
+        """End an upload, and free its slot at once,
+        because the next Want may follow immediately."""
         upload.scope.cancel()
         self._sender.remove(upload)
         if self._uploads.get(upload.want.request) is upload:

@@ -1,5 +1,7 @@
-"""A blob on its way to this peer. The link's reader does the work, so the task that fetches wakes
-only once."""
+"""The state of one download of a blob over a data link (`data_link`).
+
+The link's reader task does the work, so the task that has asked for the blob wakes only once.
+"""
 
 from __future__ import annotations
 

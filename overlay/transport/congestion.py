@@ -1,4 +1,4 @@
-"""Keeps TCP's window over the pause between two rounds.
+"""Keeps TCP's congestion window large over the pause between two rounds, by asking for BBR.
 
 After a pause, Linux starts the window of cubic and reno anew (RFC 5681, section 4.1), so 400 kB
 need five to seven round trips in every round. BBR keeps its window. Sending a few bytes in a pause
@@ -6,7 +6,7 @@ would not help: the window also shrinks while it is not filled (RFC 2861).
 
 Rules kept here:
 - the system's choice stays where BBR gains nothing and its pacing would cost processor time: on a
-  short way, and where the system keeps windows anyway. Only cubic and reno are replaced;
+  short path, and where the system keeps windows anyway. Only cubic and reno are replaced;
 - a system may refuse: BBR is a module, and other users than root get only what is listed in
   `net.ipv4.tcp_allowed_congestion_control`. Other systems than Linux have no such choice.
 """

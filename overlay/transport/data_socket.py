@@ -43,7 +43,7 @@ BURST_S = 0.05
 PATIENCE_S = 0.005
 # The first bytes of a message, from which its place in memory is known. A multiple of the mask's 4.
 START_BYTES = 64
-# How often a slow connection's progress within a message is told.
+# How often the progress within one message is reported on a slow connection.
 SLOW_NEWS_S = 1.0
 # Pings and pongs in a row. A peer of this project sends none, other clients may.
 MAX_IDLE_FRAMES = 64
@@ -163,7 +163,7 @@ class DataSocket:
         self._turn_began = time.perf_counter()
 
     def _is_slowly_placing(self) -> bool:
-        """Whether to say, once a second, that a part of a message was placed."""
+        """Return True, at most once a second, if a part of a message has been placed."""
         now = time.perf_counter()
         if not self._is_placing or now < self._told_at + SLOW_NEWS_S:
             return False
@@ -173,7 +173,8 @@ class DataSocket:
         return has_grown
 
     def _read(self, patience_s: float) -> State:
-        """Read until a message is complete that was not placed; Trio reads with no patience."""
+        """Read until a message is complete that is not placed into a blob's memory. A thread waits
+        up to `patience_s` for more data; Trio passes 0."""
         until = time.perf_counter() + BURST_S
         left = INLINE_BYTES
         while not self._received:

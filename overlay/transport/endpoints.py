@@ -1,4 +1,4 @@
-"""Both ends of a connection, as the kernel knows them."""
+"""Finds the IP addresses and ports of both ends of a stream."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def local_end(stream: Any) -> Endpoint | None:
 
 
 def remote_end(stream: Any) -> Endpoint | None:
-    """The other end."""
+    """The other end of a stream; see `local_end`."""
     return _end_of(stream, "getpeername")
 
 

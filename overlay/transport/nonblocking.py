@@ -1,4 +1,4 @@
-"""Ends of a connection that never wait, so that both Trio and a thread can use them.
+"""Non-blocking wrappers of TCP and TLS connections (*ends*), which both Trio and threads can use.
 
 Rules kept here:
 - `read_into` and `write` return at once. A task then awaits `readable` or `writable`; a thread

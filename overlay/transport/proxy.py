@@ -90,8 +90,9 @@ class _Answer:
 
 
 @dataclass(slots=True)
-class _Experience:
-    """With the proxy. `failure`: the last one since a success. `reaches`: hosts and ports."""
+class _ProxyState:
+    """What this process has learnt about the proxy. `failure` is the last one since a success.
+    `reaches` has the hosts and ports that were reached through the proxy."""
 
     failure: Failure | None = None
     refusal: Failure | None = None  # of the password
@@ -101,18 +102,18 @@ class _Experience:
     reaches: set[tuple[str, int]] = field(default_factory=set)
 
 
-_experience = trio.lowlevel.RunVar[_Experience]("proxy")
+_proxy_state = trio.lowlevel.RunVar[_ProxyState]("proxy")
 
 
-def _known() -> _Experience:
-    experience = _experience.get(_Experience())
-    _experience.set(experience)
+def _state() -> _ProxyState:
+    experience = _proxy_state.get(_ProxyState())
+    _proxy_state.set(experience)
     return experience
 
 
 def last_failure() -> Failure | None:
     """Return why the last connection through the proxy has failed, None if it has not."""
-    return _known().failure
+    return _state().failure
 
 
 async def open_stream(host: str, port: int) -> trio.abc.Stream:
@@ -120,10 +121,10 @@ async def open_stream(host: str, port: int) -> trio.abc.Stream:
     the last time. Raises ProxyFailed, or OSError like trio.open_tcp_stream."""
     if not (proxy := proxy_for(host)):
         return await trio.open_tcp_stream(host, port)
-    known = _known()
+    known = _state()
     direct = None
     if (host, port) not in known.reaches:
-        with trio.move_on_after(DIRECT_S if _parts(proxy) else math.inf):
+        with trio.move_on_after(DIRECT_S if _parse_url(proxy) else math.inf):
             try:
                 return await trio.open_tcp_stream(host, port)
             except OSError as error:
@@ -167,23 +168,23 @@ def _is_in_range(host: str, exception: str) -> bool:
         return False
 
 
-def _parts(proxy: str) -> SplitResult | None:
-    """None, with a warning, for a URL that cannot be used."""
+def _parse_url(proxy: str) -> SplitResult | None:
+    """Parse the proxy's URL. Warn and return None if it cannot be used."""
     with contextlib.suppress(ValueError):
         parts = urlsplit(proxy)
         if parts.scheme in PORTS and parts.hostname and parts.port != 0:
             return parts
-    if _known().failure != UNUSABLE:
-        _known().failure = UNUSABLE
+    if _state().failure != UNUSABLE:
+        _state().failure = UNUSABLE
         log.warning("%s", UNUSABLE)
     return None
 
 
 async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
     """A stream to host:port. Raises ProxyFailed."""
-    if (parts := _parts(proxy)) is None:
+    if (parts := _parse_url(proxy)) is None:
         raise ProxyFailed(UNUSABLE)
-    known = _known()
+    known = _state()
     async with known.turn:
         if known.refusal and trio.current_time() < known.refused_at + REFUSED_S:
             raise ProxyFailed(known.refusal)
@@ -196,7 +197,7 @@ async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
 
 
 async def _tunnel(parts: SplitResult, host: str, port: int) -> trio.abc.Stream:
-    known = _known()
+    known = _state()
     name = parts.hostname or ""
     async with contextlib.AsyncExitStack() as unless_open:
         try:

@@ -50,14 +50,14 @@ class Contexts:
 
 def contexts(key_file: Path, chain_file: Path, authority: bytes) -> Contexts:
     """The TLS settings of a member. `key_file` and `chain_file` are PEM, `authority` is DER."""
-    made = Contexts(_context(ssl.PROTOCOL_TLS_SERVER), _context(ssl.PROTOCOL_TLS_CLIENT))
-    for context in (made.server, made.client):
+    pair = Contexts(_context(ssl.PROTOCOL_TLS_SERVER), _context(ssl.PROTOCOL_TLS_CLIENT))
+    for context in (pair.server, pair.client):
         context.load_verify_locations(cadata=authority)
         context.load_cert_chain(chain_file, key_file)
-    made.server.verify_mode = ssl.CERT_OPTIONAL  # enrolment works without one
-    made.client.verify_mode = ssl.CERT_REQUIRED
-    made.server.num_tickets = 0
-    return made
+    pair.server.verify_mode = ssl.CERT_OPTIONAL  # enrolment works without one
+    pair.client.verify_mode = ssl.CERT_REQUIRED
+    pair.server.num_tickets = 0
+    return pair
 
 
 def anonymous_context(authority: bytes | None) -> ssl.SSLContext:

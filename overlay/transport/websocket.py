@@ -36,10 +36,10 @@ from overlay.wire.messages import SUBPROTOCOL
 RECEIVE_BUFFER_BYTES = 256 * 1024
 MESSAGE_QUEUE = 16
 HANDSHAKE_S = 5.0
-# When the kernel asks whether the other side of a quiet connection is there (s), and how often.
+# TCP keep-alive: the idle time before the first probe, the interval of probes, and their number.
 QUIET_S = 10
 ASK_AGAIN_S = 3
-QUESTIONS = 3
+KEEP_ALIVE_PROBES = 3
 
 StreamHandler = Callable[[trio.abc.Stream], Awaitable[None]]
 
@@ -460,4 +460,4 @@ def _unwrap(error: BaseException) -> BaseException:
 def _keep_alive(stream: trio.SocketStream) -> None:
     """Make the kernel close a quiet connection whose other side is gone. For one with data on their
     way, see `nonblocking`."""
-    sockets.keep_alive(stream, quiet_s=QUIET_S, interval_s=ASK_AGAIN_S, probes=QUESTIONS)
+    sockets.keep_alive(stream, quiet_s=QUIET_S, interval_s=ASK_AGAIN_S, probes=KEEP_ALIVE_PROBES)

@@ -1,8 +1,9 @@
-"""Every message between two peers: what it is, its limits, and its bytes.
+"""The messages between two peers, with their limits and their codecs.
 
-Two websockets join two neighbours. The control link carries the messages of `CONTROL` (at most
-64 KiB each, so nothing large ever stands in front of a heartbeat); the data link carries those of
-`DATA`, tensors in chunks that the receiver asked for.
+Two websockets join two neighbours. The control link carries the messages of `CONTROL`. Each has at
+most 64 KiB, so a heartbeat never waits behind a large message. The data link carries those of
+`DATA`: *blobs*, such as models, in chunks that the receiver has asked for. `records` defines
+records, fates and votes.
 """
 
 from __future__ import annotations
@@ -37,15 +38,16 @@ MAX_DATA_BYTES = CHUNK_BYTES + 4096
 # Parts in which member tables are compared: 64 digests are 0.6 KB, and at 10,000 members one
 # difference costs the 160 records of its part.
 BUCKETS = 64
-# The longest time that a candidacy tells of.
+# The upper limit of the times in a candidacy.
 MAX_SAID_S = 3600.0
-# What the limits of a data link call a message that belongs to no transfer under way.
+# The name, in a data link's rate limits, of a message that belongs to no current transfer.
 STRAY = "Stray"
 
 
 class Candidacy(Packed, frozen=True):
-    """What peers without a network tell each other: the lowest id they know of among themselves,
-    how long ago its owner spoke, and for how long no peer may found."""
+    """Peers without a network exchange this to agree on a founder (`machine.founding`): the lowest
+    id that they know among themselves, the time since its owner last sent it, and for how long no
+    peer may found a network."""
 
     lowest: str
     age_s: float
@@ -101,8 +103,9 @@ class Welcome(Packed, frozen=True, tag="welcome", forbid_unknown_fields=False):
 
 
 class Refuse(Packed, frozen=True, tag="refuse", forbid_unknown_fields=False):
-    """No link, and why: `kind` is stable (network, version, duplicate, self, homeless, busy,
-    expired, revoked). A homeless peer says its `candidacy`; who is revoked sees by whom."""
+    """The link is refused. `kind` is stable (network, version, duplicate, self, homeless, busy,
+    expired, revoked). A peer without a network adds its `candidacy`. A revoked peer gets its
+    `revocation`."""
 
     kind: Text
     reason: Text
@@ -114,7 +117,7 @@ class Refuse(Packed, frozen=True, tag="refuse", forbid_unknown_fields=False):
 
 
 class Heartbeat(Packed, frozen=True, tag="hb"):
-    """I am here, and this is the digest of my member table."""
+    """The sender is alive, and its member table has this digest."""
 
     digest: int
 
@@ -138,12 +141,13 @@ class Accusation(Packed, frozen=True):
 
     @property
     def vote(self) -> Vote:
-        """The same, where it is said whom it is about."""
+        """The accusation without its subject, for a `Fate`, which names the subject."""
         return Vote(self.observer, self.incarnation, self.refused, self.signature)
 
 
 class News(Packed, frozen=True, tag="news"):
-    """What is new to the sender; whoever finds it new passes it on. Records come before fates."""
+    """Changes that are new to the sender. A receiver to which they are new passes them on. Records
+    are applied before fates."""
 
     records: tuple[Record, ...]
     fates: tuple[Fate, ...]
@@ -151,8 +155,8 @@ class News(Packed, frozen=True, tag="news"):
 
 
 class SyncRequest(Packed, frozen=True, tag="sync?"):
-    """Our digests differ. These are those of the parts of my table: send me what you hold in the
-    parts where yours differ."""
+    """The digests of the parts of the sender's table. The receiver answers with its entries in the
+    parts that differ."""
 
     digests: tuple[int, ...]
 
@@ -164,15 +168,15 @@ class SyncRequest(Packed, frozen=True, tag="sync?"):
 
 
 class SyncPage(Packed, frozen=True, tag="sync"):
-    """What the sender holds, as far as tables differ. It may be old: the word of a death in it is
-    weighed like a doubt first."""
+    """The sender's entries in the parts of the table that differ. They may be old, so the receiver
+    first treats a death in them as a suspicion."""
 
     records: tuple[Record, ...]
     fates: tuple[Fate, ...]
 
 
 class Revoked(Packed, frozen=True, tag="revoked"):
-    """These are out for good."""
+    """These members are excluded permanently."""
 
     revocations: tuple[Revocation, ...]
 
@@ -199,7 +203,7 @@ class Ring(Packed, frozen=True, tag="ring"):
 
 
 class Note(Packed, frozen=True, tag="note"):
-    """An opaque message of the room above (the session) to its counterpart."""
+    """An opaque message between the programs above two overlays."""
 
     body: bytes
 
@@ -245,7 +249,8 @@ class Want(Packed, frozen=True, tag="want"):
 
 
 class Offer(Packed, frozen=True, tag="offer"):
-    """What would come: compared with the local layout before a byte is allocated.
+    """Describes a requested blob. The receiver compares it with its own layout before it allocates
+    memory.
 
     `layout` is the layout digest, `weight` what the sender was trained on (samples). `digest` names
     the blob, so that an interrupted transfer of it can go on: the BLAKE2b-128 of the whole blob, or
@@ -269,7 +274,7 @@ class Offer(Packed, frozen=True, tag="offer"):
 
 
 class Decline(Packed, frozen=True, tag="decline"):
-    """The wanted thing is not to be had, and why."""
+    """The sender cannot provide the requested blob, for this reason."""
 
     request: int
     reason: Text
@@ -350,7 +355,7 @@ class Meet(Packed, frozen=True, tag="meet"):
 
 
 class Busy(Packed, frozen=True, tag="busy"):
-    """There is no connection, and why."""
+    """The relay does not connect the caller, for this reason."""
 
     reason: Text
 

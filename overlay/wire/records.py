@@ -5,7 +5,7 @@ suspect or dead, with the signed accusations of its observers, or left, with its
 They are two messages, so that the news of a death is short.
 
 Rules kept here (SWIM, Das et al., DSN 2002, section 4.2):
-- a higher incarnation supersedes a lower one, whatever was said;
+- a higher incarnation supersedes a lower one, whatever its state;
 - at equal incarnations the graver state wins: alive < suspect < dead < left < revoked;
 - only the member itself raises its incarnation.
 """
@@ -29,7 +29,7 @@ AGREEING = 2
 
 
 class State(enum.StrEnum):
-    """How a member is believed to be."""
+    """A member's state in one peer's table."""
 
     ALIVE = "alive"
     SUSPECT = "suspect"
@@ -84,7 +84,7 @@ class Record(Packed, frozen=True):
 
     @property
     def words(self) -> tuple[object, ...]:
-        """What is signed."""
+        """The fields that the signature covers."""
         return (
             self.peer_id,
             self.name,
@@ -140,18 +140,18 @@ class Fate(Packed, frozen=True):
             raise ValueError("more votes than anybody needs")
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Fate) and self._said == other._said
+        return isinstance(other, Fate) and self._identity == other._identity
 
     def __hash__(self) -> int:
-        return hash(self._said)
+        return hash(self._identity)
 
     @property
-    def _said(self) -> tuple[str, int, State]:
+    def _identity(self) -> tuple[str, int, State]:
         return self.peer_id, self.incarnation, self.state
 
     @property
     def is_live(self) -> bool:
-        """Suspect only: still a member of the neighbour graph."""
+        """Whether the member is only suspect, and so still in the neighbour graph."""
         return self.state is State.SUSPECT
 
     @property
@@ -166,8 +166,8 @@ class Fate(Packed, frozen=True):
         """Whether this supersedes `other`, a fate of the same member."""
         if other is None:
             return True
-        mine = (self.incarnation, GRAVITY[self.state])
-        return mine > (other.incarnation, GRAVITY[other.state])
+        rank = (self.incarnation, GRAVITY[self.state])
+        return rank > (other.incarnation, GRAVITY[other.state])
 
 
 @dataclass(frozen=True, slots=True)

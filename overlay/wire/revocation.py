@@ -88,7 +88,7 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
 
     @property
     def words(self) -> tuple[object, ...]:
-        """What is signed."""
+        """The fields that the signature covers."""
         words = (self.peer_id, self.at, self.reason, list(self.chain))
         if not self.ends_at:
             return (*words, [])  # as in protocol version 6
@@ -97,8 +97,9 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
 
 
 def end_of(at: float, *certified: Certified) -> int:
-    """When all certificates of a member have expired (Unix time), if it is revoked at Unix time
-    `at`: it may have others that last as long as these, and get one more until all issuers know."""
+    """Return the Unix time by which all certificates of a member have expired, if it is revoked at
+    Unix time `at`. It may have other certificates that last as long as these, and may get one more
+    before all issuers know of the revocation."""
     made_for = (max(LIFETIME_S, c.expires_at - c.begins_at - BACKDATED_S) for c in certified)
     last = max(at + max(made_for), *(c.expires_at for c in certified))
     return _whole_periods(last + PERIOD_S)
