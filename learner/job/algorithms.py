@@ -1,7 +1,7 @@
-"""The algorithms' traits: what the rest of gossipd must know about an algorithm without running it.
+"""The *traits* of each algorithm: what the rest of gossipd must know about it without running it.
 
 The job's checks, the daemon's exchange and the laboratory read it; the algorithms themselves are in
-`learner.algorithms`. The traits of one from outside are stated in the job. Free of torch.
+`learner.algorithms`. For a user's own algorithm, the job states the traits. Free of torch.
 """
 
 from __future__ import annotations
@@ -13,28 +13,25 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Traits:
-    """The defaults describe D-PSGD: optimizer steps, then averaging the models by W, in any mode.
+    """The defaults describe D-PSGD: optimizer steps, then averaging the models by W,
+    in any mode."""
 
-    `own_steps`: the algorithm has its own update rule and takes only the learning rate from the
-    optimizer. `sends_gradients`: it exchanges gradients, and does no steps before.
-    `sync`, `asynchronous`: the modes that it supports. `keeps_sum`: the sum of some
-    state over all peers must stay constant (trackers, masses), so peers that have reset this state
-    mix only with each other. `pushes`: W is column-stochastic (push-sum). `pairs`: peers of
-    protocol version 12 and 13 average with one partner in a round, which applies the opposite step
-    later. `robust`: a robust rule can replace W, because one message is averaged. `over_rounds`: if
-    a transfer takes longer than a round, two neighbours may exchange models over several rounds.
-    This only suits algorithms that tolerate an additional step of the model: d2 diverges, gradient
-    tracking loses accuracy, and push-sum would need the mass too.
-    """
-
+    # It has its own update rule, and takes only the learning rate from the optimizer.
     own_steps: bool = False
-    sends_gradients: bool = False
-    sync: bool = True
-    asynchronous: bool = True
+    sends_gradients: bool = False  # it exchanges gradients, and takes no steps before
+    sync: bool = True  # it supports sync mode
+    asynchronous: bool = True  # it supports async mode
+    # The sum of some state over all peers must stay constant (trackers, masses). So peers that have
+    # reset this state mix only with each other.
     keeps_sum: bool = False
-    pushes: bool = False
+    pushes: bool = False  # W is column-stochastic (push-sum)
+    # Peers of protocol versions 12 and 13 average with one partner in a round, which applies the
+    # opposite step later.
     pairs: bool = False
-    robust: bool = True
+    robust: bool = True  # a robust rule can replace W, because one message is averaged
+    # If a transfer takes longer than a round, two neighbours may exchange models over several
+    # rounds. This only suits algorithms that tolerate an additional step of the model: d2 diverges,
+    # gradient tracking loses accuracy, and push-sum would need the mass too.
     over_rounds: bool = False
 
 
@@ -60,8 +57,8 @@ TRAITS = {
     "scaffold": Traits(asynchronous=False, robust=False, over_rounds=True),
 }
 ALGORITHMS = tuple(TRAITS)
-# Traits that an algorithm got after it was released. A class from outside may repeat its row of
-# TRAITS, and a job that was written for that class before does not state them.
+# Traits that an algorithm got after it was released. A user's class may copy that algorithm's row
+# of TRAITS, while a job that was written for the class earlier does not state them.
 GAINED = dict.fromkeys(
     ("consensus", "dgd", "dgd-classic", "gossip-learning", "gossip-nesterov"), ("over_rounds",)
 )
@@ -82,8 +79,8 @@ def can_use_script(traits: Traits) -> bool:
 
 
 def traits_of(name: str, stated: Mapping[str, Any]) -> Traits:
-    """An algorithm's traits: those in the table or, of one from outside, those that its job states.
-    What is no trait is left out, for the job may still be in checking."""
+    """Return an algorithm's traits: from the table, or for a user's algorithm from the `stated`
+    ones. Unknown keys are ignored, because the job may not be checked yet."""
     if name in TRAITS:
         return TRAITS[name]
     known = {field.name for field in fields(Traits)}

@@ -1,4 +1,4 @@
-"""Which columns a job's statistics are about, and what can be wrong with them. No numpy."""
+"""Resolves which columns a job's [statistics] use, and checks that section. No numpy."""
 
 from __future__ import annotations
 
@@ -15,14 +15,16 @@ from learner.schema import Problem, SchemaError, suggestion
 
 KINDS = ("number", "date", "yes/no", "category")
 MAX_TERMS = 200  # each step of a regression sends and stores the square of this
-# At least so many steps in a spread of the times, so that the days of a long study stay apart.
+# The minimum number of time steps within the time column's spread, so that the days of a long study
+# stay apart.
 TIME_STEPS = 500
 
 Mistake = tuple[str, str, str]  # the key, what is wrong, and what would be right
 
 
 def without_complete_rows(*, is_secure: bool) -> str:
-    """What follows for the regression if each row of a site lacks one of its columns."""
+    """Describe the consequence for the regression if each row of a site lacks one
+    of its columns."""
     if is_secure:
         return "your site is left out, and the study may get no regression"
     return "your whole site is left out of the regression"
@@ -39,7 +41,7 @@ class Analysis:
 
     @classmethod
     def of(cls, job: Job) -> Analysis:
-        """Of a job that has its columns. Raises SchemaError."""
+        """Build the analysis of a job that has its columns. Raises SchemaError."""
         return cls(
             job.statistics,
             meaning.read(job.data.columns),
@@ -67,7 +69,7 @@ class Analysis:
 
     @property
     def time_step(self) -> float:
-        """To multiples of which the curves round times."""
+        """The survival curves round times to multiples of this."""
         return self.settings.time_step or self._default_time_step
 
     @property
@@ -83,7 +85,9 @@ class Analysis:
     @property
     def inputs(self) -> list[str]:
         """The input columns of which there can be statistics."""
-        return sorted(n for n, one in self.columns.items() if one.kind in KINDS and not one.predict)
+        return sorted(
+            n for n, column in self.columns.items() if column.kind in KINDS and not column.predict
+        )
 
     @property
     def terms(self) -> list[str]:
@@ -108,7 +112,7 @@ class Analysis:
 
     @property
     def comparable(self) -> list[str]:
-        """The inputs whose values can be arms."""
+        """The inputs whose values can be treatment arms."""
         dividing = self.dividing
         return [n for n in self.inputs if n in dividing or self.columns[n].kind == "category"]
 
@@ -135,7 +139,7 @@ class Analysis:
 
 def check_analysis(job: Job, source: str) -> list[Problem]:
     """Every mistake in `study.evaluation` and [statistics]."""
-    mistakes = list(_of_job(job))
+    mistakes = list(_job_mistakes(job))
     if job.has_statistics and job.data.columns:
         try:
             analysis = Analysis.of(job)
@@ -143,7 +147,7 @@ def check_analysis(job: Job, source: str) -> list[Problem]:
         except (SchemaError, ValueError):  # `check_columns` reports them
             pass
         else:
-            mistakes += [(f"statistics.{key}", a, b) for key, a, b in _of_columns(analysis)]
+            mistakes += [(f"statistics.{key}", a, b) for key, a, b in _column_mistakes(analysis)]
     return [Problem(source, *mistake) for mistake in mistakes]
 
 
@@ -167,7 +171,7 @@ def why_too_many_terms(job: Job) -> Message:
     return Message(text, remedy)
 
 
-def _of_job(job: Job) -> Iterator[Mistake]:
+def _job_mistakes(job: Job) -> Iterator[Mistake]:
     settings = job.statistics
     evaluates = job.study.evaluation != "none"
     asked = {"study.evaluation": evaluates, "statistics": job.has_statistics or settings.script}
@@ -193,12 +197,12 @@ def _of_job(job: Job) -> Iterator[Mistake]:
     if settings.compare and not job.has_statistics:
         yield "statistics.compare", "has nothing to compare", "set table_one, regression or curves"
     if settings.exposure:
-        yield from _of_follow_up(settings, "statistics.exposure", "poisson")
+        yield from _follow_up_mistakes(settings, "statistics.exposure", "poisson")
     if settings.entry:
-        yield from _of_follow_up(settings, "statistics.entry", "cox")
+        yield from _follow_up_mistakes(settings, "statistics.entry", "cox")
 
 
-def _of_follow_up(settings: Statistics, key: str, regression: str) -> Iterator[Mistake]:
+def _follow_up_mistakes(settings: Statistics, key: str, regression: str) -> Iterator[Mistake]:
     """Check that only the regression which can use an exposure or an entry is asked for."""
     if settings.regression != regression:
         yield key, f"is for {regression} regression", f'set statistics.regression = "{regression}"'
@@ -208,7 +212,7 @@ def _of_follow_up(settings: Statistics, key: str, regression: str) -> Iterator[M
         yield key, "curves would ignore it", "set statistics.curves = false"
 
 
-def _of_columns(analysis: Analysis) -> Iterator[Mistake]:
+def _column_mistakes(analysis: Analysis) -> Iterator[Mistake]:
     settings = analysis.settings
     if (name := settings.outcome) and name not in analysis.predicted:
         yield "outcome", f"{name!r:.80} is not predicted", suggestion(name, analysis.predicted)

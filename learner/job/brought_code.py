@@ -1,8 +1,8 @@
 """The code of a model that a job brings along, so that nobody has to install it at each site.
 
 A job file names it as `model.name = "net.py:Net"`, with net.py in the same folder; the job has its
-text in `model.code`. Each owner reads it before it runs, in a process that `learner.protocol.
-confinement` keeps from the machine.
+text in `model.code`. Each owner reads it before it runs, and it runs in a sandbox
+(`learner.sandbox.confinement`).
 
 Rules kept here:
 - nothing here runs the code;
@@ -34,13 +34,13 @@ def is_brought(name: str) -> bool:
 
 
 def code_hash(text: str) -> str:
-    """By which owners approve a text: its SHA-256 as hex digits."""
+    """Return the hash by which owners approve a text: its SHA-256 as hex digits."""
     return hashlib.sha256(text.encode()).hexdigest()
 
 
 def sandbox_hint(error: BaseException) -> str:
-    """The end of the message about an error of such code, if a file or the network is its cause;
-    else ''. Libraries report what the sandbox denies as all kinds of OSError, or wrap it."""
+    """Return a hint about the sandbox if a file or the network has caused this error, else ''.
+    Libraries report what the sandbox denies as all kinds of OSError, or wrap it."""
     from learner.sandbox.confinement import HAS_SANDBOX  # imported here: gossipctl starts faster
 
     if not HAS_SANDBOX:
@@ -63,7 +63,8 @@ def with_code(table: dict[str, Any], read: Callable[[str], str]) -> dict[str, An
 
 
 def beside(folder: Path, source: str) -> Callable[[str], str]:
-    """Reads the code in a `folder`, that of the job file `source`. Raises SchemaError."""
+    """Return a function that reads code files from the `folder` of the job file `source`. That
+    function raises SchemaError."""
 
     def read(name: str) -> str:
         try:
@@ -99,8 +100,8 @@ def check_code(name: str, code: str, attached: str, source: str) -> list[Problem
     for number, line in enumerate(code.split("\n"), 1):
         text = line.removesuffix("\r").replace("\t", " ")
         if not text.isprintable():
-            found = next(character for character in text if not character.isprintable())
-            hint = f"write it as {found!a}"
+            hidden = next(character for character in text if not character.isprintable())
+            hint = f"write it as {hidden!a}"
             what = f"line {number} has a character that its reader would not see"
             return [Problem(source, "model.code", what, hint)]
     return []

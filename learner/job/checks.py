@@ -1,5 +1,5 @@
-"""What can be wrong with a job's partition, as far as it shows without the data, and with what it
-says of code from outside. No torch."""
+"""Checks of a job that need no data: its partition, its metrics, the settings for training scripts,
+and those for a user's own code. No torch."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def check_data(job: Job, source: str) -> list[Problem]:
 def _classes(job: Job) -> tuple[str, ...]:
     """The names of the classes as far as the job has them."""
     try:
-        predicted = [one for one in columns.read(job.data.columns).values() if one.predict]
+        predicted = [column for column in columns.read(job.data.columns).values() if column.predict]
     except SchemaError:  # reported by `check_columns`
         return ()
     return predicted[0].classes if len(predicted) == 1 else job.data.classes
@@ -153,7 +153,7 @@ def _check_ratios(partition: Partition, source: str) -> list[Problem]:
 
 
 def check_script(job: Job, source: str) -> list[Problem]:
-    """What a job for training scripts cannot have."""
+    """Report the settings that a job for training scripts cannot have."""
     if not job.trains_script:
         return []
     training = job.training
@@ -179,16 +179,16 @@ def check_script(job: Job, source: str) -> list[Problem]:
 
 
 def check_outside(job: Job, source: str) -> list[Problem]:
-    """Options and traits are for code from outside; traits have names and are true or false."""
+    """Check that only a user's own code has options and traits, and that the traits are valid."""
     algorithm = job.algorithm
     problems = []
-    for key, name, given in (
+    for key, name, options in (
         ("algorithm.options", algorithm.name, algorithm.options),
         ("algorithm.traits", algorithm.name, algorithm.traits),
         ("gossip.options", job.gossip.topology, job.gossip.options),
         ("robust.options", job.robust.rule, job.robust.options),
     ):
-        if given and not is_code_reference(name):
+        if options and not is_code_reference(name):
             hint = f"leave it out: {name} is built in"
             problems.append(Problem(source, key, "counts for package.module:name only", hint))
     try:

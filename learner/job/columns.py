@@ -159,25 +159,26 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class OwnTable:
-    """What an owner says of the own table: how it is written, if the file does not tell, and the
-    owner's words for the job's column names, for its values, factors that give numbers the job's
-    unit, codes for missing values, how numbers count dates, and the job's columns that the owner
-    never measured."""
+    """An owner's settings for reading the own table, and for matching it to the job's columns."""
 
-    decimal: str = ""
-    dates: str = ""
+    decimal: str = ""  # the decimal mark, if the file does not show it
+    dates: str = ""  # how dates are written, if the file does not show it
+    # The owner's headings for the job's columns.
     names: Mapping[str, str] = field(default_factory=dict)
+    # The owner's words for the job's values.
     values: Mapping[str, OwnWords] = field(default_factory=dict)
-    factors: Mapping[str, float] = field(default_factory=dict)
+    factors: Mapping[str, float] = field(default_factory=dict)  # convert numbers to the job's unit
+    # Codes for missing values.
     missing: Mapping[str, Sequence[str | float]] = field(default_factory=dict)
-    date_numbers: Mapping[str, str] = field(default_factory=dict)
-    unmeasured: Sequence[str] = ()
+    date_numbers: Mapping[str, str] = field(default_factory=dict)  # how numbers count dates
+    unmeasured: Sequence[str] = ()  # the job's columns that the owner never measured
     file: str = "gossipd.toml"  # where the owner writes these
     matching: Mapping[str, Any] = field(default_factory=dict)  # the job's in `data.matchings`
     codebook: str = ""  # the path of REDCap's data dictionary
 
     def has_matching_for(self, headings: Collection[str]) -> bool:
-        """Whether the `matching` is for a table: that has one of the columns which it names."""
+        """Return whether the `matching` fits a table,
+        which has at least one column that it names."""
         names = self.matching.get("names", {}).values()
         return not names or any(name in headings for name in names)
 
@@ -237,31 +238,31 @@ def _is_cell(value: object) -> bool:
 def read(table: Mapping[str, Any], source: str = "the job") -> dict[str, Column]:
     """The columns of a job's table `data.columns`, in the order of their names. Raises
     SchemaError."""
-    found: dict[str, Column] = {}
+    columns: dict[str, Column] = {}
     problems: list[Problem] = []
-    for name, given in sorted(table.items()):
+    for name, entry in sorted(table.items()):
         if len(problems) > MAX_PROBLEMS:
             break
         key = f"data.columns.{name}"
-        if not isinstance(given, dict):
+        if not isinstance(entry, dict):
             problems.append(Problem(source, key, "must be a table", 'such as {kind = "number"}'))
             continue
         try:
-            found[name] = parse(Column, given, source=source)
+            columns[name] = parse(Column, entry, source=source)
         except SchemaError as error:
             problems += [Problem(source, f"{key}.{p.key}", p.message, p.hint)
                          for p in error.problems]  # fmt: skip
             continue
-        if wrong := _wrong(name, found[name]):
+        if wrong := _column_mistake(name, columns[name]):
             problems.append(Problem(source, key, wrong))
     if problems:
         raise SchemaError(problems)
-    return found
+    return columns
 
 
-def _wrong(name: str, column: Column) -> str:
+def _column_mistake(name: str, column: Column) -> str:
     """What is wrong with a column by itself, or ''."""
-    if wrong := _wrong_codebook(column):
+    if wrong := _codebook_mistake(column):
         return wrong
     if column.never_negative and not (column.predict and column.kind == "number"):
         return "only a predicted number has never_negative: leave it out"
@@ -289,10 +290,10 @@ def _wrong(name: str, column: Column) -> str:
         return "events must be some of the values of a predicted yes/no or category, and not all"
     if not math.isfinite(column.typical):
         return "typical must be a finite number"
-    return "" if column.kind in UNSEEN else _wrong_input(column)
+    return "" if column.kind in UNSEEN else _input_mistake(column)
 
 
-def _wrong_codebook(column: Column) -> str:
+def _codebook_mistake(column: Column) -> str:
     """What is wrong with a column's description and labels, or ''."""
     if not all(isinstance(label, str) and label.strip() for label in column.labels.values()):
         return 'labels must be texts, as in {1 = "male"}'
@@ -305,7 +306,7 @@ def _wrong_codebook(column: Column) -> str:
     return ""
 
 
-def _wrong_input(column: Column) -> str:
+def _input_mistake(column: Column) -> str:
     """What is wrong with the keys that say how a column becomes inputs, or ''."""
     for key, kinds in INPUT_KEYS.items():
         if getattr(column, key) and column.predict:
@@ -331,19 +332,19 @@ def later_than(version: int, table: Mapping[str, Any]) -> list[str]:
     """What a job's `data.columns` use that this protocol version does not have."""
     later = []
     for key in sorted(declared(Column), key=lambda key: key.name):
-        used = [given[key.name] for given in table.values() if key.name in given]
+        used = [entry[key.name] for entry in table.values() if key.name in entry]
         if used and key.since > version:
             later.append(f"a column with {key.name}")
         values = (value for value, since in key.values_since.items() if since > version)
         later += [f'a column of {key.name} "{value}"' for value in values if value in used]
-    if version < 18 and any(given.get("spread") == 0 for given in table.values()):
+    if version < 18 and any(entry.get("spread") == 0 for entry in table.values()):
         later.append("a column with spread = 0")
     return later
 
 
 def group_column(table: Mapping[str, Any]) -> str:
     """The name of the column of kind group in a job's `data.columns`, or ''."""
-    return next((name for name, given in table.items() if given.get("kind") == "group"), "")
+    return next((name for name, entry in table.items() if entry.get("kind") == "group"), "")
 
 
 def tasks_for(columns: Mapping[str, Column]) -> list[Task]:
@@ -358,15 +359,14 @@ def tasks_for(columns: Mapping[str, Column]) -> list[Task]:
         raise ValueError("events need a time: add predict = true to the column that has it")
     if not kinds:
         raise ValueError("add predict = true to the column that the model is to predict")
-    if found := [task for task in TASKS.values() if task.takes_columns(kinds)]:
-        return found
+    if tasks := [task for task in TASKS.values() if task.takes_columns(kinds)]:
+        return tasks
     possible = ", or ".join(task.several_columns for task in TASKS.values() if task.several_columns)
     raise ValueError(f"several columns can be predicted if {possible}")
 
 
 def target_given_by(table: Any) -> dict[str, str]:
-    """The setting `data.target` that a job need not have because its columns tell; {} if they are
-    wrong."""
+    """Return the setting `data.target` that follows from the columns; {} if they are wrong."""
     try:
         return {"target": tasks_for(read(table))[0].name}
     except (SchemaError, ValueError, AttributeError):

@@ -1,6 +1,6 @@
-"""Which forms of messages (`gossip.wire`, `gossip.fragments`) and which weighting go with which
-algorithm, rule and mode, and what goes with differential privacy. docs/reference/combinations.md is
-written from these checks. No torch."""
+"""Checks which settings of a job can be combined: the form of messages (`gossip.wire`,
+`gossip.fragments`), the weighting, the algorithm, the robust rule, the mode, and differential
+privacy. docs/reference/combinations.md is generated from these checks. No torch."""
 
 from __future__ import annotations
 
@@ -43,56 +43,56 @@ FEATURES: dict[str, dict[str, Any]] = {
 }
 # Rules that work value by value, or ignore the neighbours' weights.
 WITHOUT_WEIGHTS = ("median", "trimmed-mean", "byzfl")
-MIN_ROUND_S = 0.1  # in shorter rounds, sites would tell their paces too often
-# The only rule that was measured to find liars among models with noise.
+MIN_ROUND_S = 0.1  # in shorter rounds, sites would report their speeds too often
+# The only rule that was measured to find Byzantine peers among models with noise.
 PRIVATE_RULE = "nna"
 ONE_WAY = ("exponential", "one-peer-exponential")
 
 
 def check_weighting(job: Job, source: str) -> list[Problem]:
-    """What a job cannot have unless all peers count the same."""
+    """Report the settings that conflict with `algorithm.weighting`."""
     algorithm = job.algorithm
     gossip = job.gossip
     robust = job.robust
     equal = 'set algorithm.weighting = "equal"'
-    found = []
+    conflicts = []
     if algorithm.weighting == "quality":
         if algorithm.name != "dpsgd":
-            found.append(("algorithm.weighting", "does not fit", "it is for algorithm dpsgd"))
+            conflicts.append(("algorithm.weighting", "does not fit", "it is for algorithm dpsgd"))
         if robust.active:
-            found.append(("robust.rule", "does not go with weighting by quality", equal))
+            conflicts.append(("robust.rule", "does not go with weighting by quality", equal))
     elif algorithm.weighting == "samples" and job.traits.pushes:
         if algorithm.name != "sgp":
             reason = "an algorithm that pushes weighs the records itself"
-            found.append(("algorithm.weighting", reason, equal))
+            conflicts.append(("algorithm.weighting", reason, equal))
     elif weighs_records(job):
         if algorithm.name == "gossip-learning":
-            found.append(("algorithm.weighting", "gossip-learning weighs models by age", equal))
+            conflicts.append(("algorithm.weighting", "gossip-learning weighs models by age", equal))
         if gossip.topology in ONE_WAY or any("->" in edge for edge in gossip.edges):
             reason = "over one-way edges, only sgp lets each record count the same"
-            found.append(("algorithm.weighting", reason, f'take algorithm "sgp", or {equal}'))
+            conflicts.append(("algorithm.weighting", reason, f'take algorithm "sgp", or {equal}'))
         if gossip.mixing == "uniform":
             reason = "uniform favours the records of peers with many partners"
-            found.append(("gossip.mixing", reason, f'take "metropolis", or {equal}'))
+            conflicts.append(("gossip.mixing", reason, f'take "metropolis", or {equal}'))
         if robust.active and robust.rule in WITHOUT_WEIGHTS:
             reason = f"{robust.rule} has no weights, so each peer would count the same"
-            found.append(("robust.rule", reason, f'take "nna", or {equal}'))
-    return [Problem(source, *problem) for problem in found]
+            conflicts.append(("robust.rule", reason, f'take "nna", or {equal}'))
+    return [Problem(source, *problem) for problem in conflicts]
 
 
 def check_wire(job: Job, source: str) -> list[Problem]:
-    """What a job with shorter messages cannot have."""
+    """Report the settings that conflict with compressed messages (`gossip.wire`)."""
     wire = job.gossip.wire
     algorithm = job.algorithm
-    found: list[tuple[str, str]] = []
+    conflicts: list[tuple[str, str]] = []
     if wire in ("fp32", "auto"):
         return []
     # A class from outside states with `over_rounds` that it tolerates inexact models.
     is_tolerant = is_code_reference(algorithm.name) and job.only_averages
     if job.traits.pairs and not is_tolerant:
         reason = f"{algorithm.name} needs exact messages: {ASYNC_DPSGD}"
-        found.append((reason, 'set gossip.wire = "fp32"'))
-    if job.gossip.sends_changes and not found:
+        conflicts.append((reason, 'set gossip.wire = "fp32"'))
+    if job.gossip.sends_changes and not conflicts:
         is_own_topk = is_tolerant and wire == "topk"
         if (
             not (is_one_model(job.message_fields) or is_own_topk)
@@ -100,119 +100,119 @@ def check_wire(job: Job, source: str) -> list[Problem]:
         ):
             reason = f"{wire} sends changes of one model, and {algorithm.name} sends more than that"
             fitting = ", ".join(algorithms_with(is_one_model))
-            found.append((reason, f'take one of {fitting}, or gossip.wire = "int8"'))
+            conflicts.append((reason, f'take one of {fitting}, or gossip.wire = "int8"'))
         if job.accelerates and not is_own_topk:
             reason = "algorithm.contraction needs every round's whole message"
-            found.append((reason, 'leave it out, or set gossip.wire = "int8"'))
+            conflicts.append((reason, 'leave it out, or set gossip.wire = "int8"'))
         rule = job.robust.rule
         if job.robust.active and (rule in WITHOUT_WEIGHTS or is_code_reference(rule)):
             reason = f"{wire} mixes by weights, and the rule {rule} gives none"
-            found.append((reason, 'set robust.rule = "nna", or gossip.wire = "int8"'))
+            conflicts.append((reason, 'set robust.rule = "nna", or gossip.wire = "int8"'))
         if job.training.mode != "sync":
             reason = f"{wire} needs every round's message, which async peers skip"
-            found.append((reason, 'set training.mode = "sync", or gossip.wire = "int8"'))
-    return [Problem(source, "gossip.wire", *problem) for problem in found]
+            conflicts.append((reason, 'set training.mode = "sync", or gossip.wire = "int8"'))
+    return [Problem(source, "gossip.wire", *problem) for problem in conflicts]
 
 
 def check_fragments(job: Job, source: str) -> list[Problem]:
-    """What a job that exchanges a part of the model in each round cannot have."""
+    """Report the settings that conflict with `gossip.fragments`."""
     if job.gossip.fragments == 1:
         return []
-    one = "or set gossip.fragments = 1"
-    found = []
+    or_unfragmented = "or set gossip.fragments = 1"
+    conflicts = []
     if job.model.freezes:
         reason = "a job that trains few weights sends only these"
-        found.append((reason, f'set model.trained = "all", {one}'))
+        conflicts.append((reason, f'set model.trained = "all", {or_unfragmented}'))
     if MEAN_GRADIENT in job.message_fields:
         reason = f"{job.algorithm.name} renews the correction of every weight in every round"
-        found.append((reason, f'take "dpsgd", {one}'))
+        conflicts.append((reason, f'take "dpsgd", {or_unfragmented}'))
     if reason := why_whole(job.message_fields):
-        found.append((f"{job.algorithm.name} needs whole messages: {reason}",
-                      f"take another algorithm, {one}"))  # fmt: skip
+        conflicts.append((f"{job.algorithm.name} needs whole messages: {reason}",
+                      f"take another algorithm, {or_unfragmented}"))  # fmt: skip
     if job.accelerates:
         reason = "algorithm.contraction needs every round's whole message"
-        found.append((reason, f"leave it out, {one}"))
+        conflicts.append((reason, f"leave it out, {or_unfragmented}"))
     if job.training.mode != "sync":
         reason = "in async mode, neighbours are in different rounds and send different fragments"
-        found.append((reason, f'set training.mode = "sync", {one}'))
+        conflicts.append((reason, f'set training.mode = "sync", {or_unfragmented}'))
     if job.gossip.sends_changes:
         reason = f"{job.gossip.wire} sends the largest changes of whole models"
-        found.append((reason, f'set gossip.wire = "int8", {one}'))
-    return [Problem(source, "gossip.fragments", *problem) for problem in found]
+        conflicts.append((reason, f'set gossip.wire = "int8", {or_unfragmented}'))
+    return [Problem(source, "gossip.fragments", *problem) for problem in conflicts]
 
 
 def check_personal(job: Job, source: str) -> list[Problem]:
-    """What a job with layers that stay at home cannot have."""
+    """Report the settings that conflict with personal layers (`model.personal`)."""
     if not job.model.personal:
         return []
-    found = []
+    conflicts = []
     without = "or leave model.personal out"
     if job.trains_script:
-        found.append(("a training script says itself what it sends",
+        conflicts.append(("a training script says itself what it sends",
                       "leave it out, and write gossipd.attach(model[:-1])"))  # fmt: skip
     if job.model.name == "values":
-        found.append(("the model values has no layers", "leave it out"))
+        conflicts.append(("the model values has no layers", "leave it out"))
     if reason := why_whole(job.message_fields):
-        found.append((f"{job.algorithm.name} needs whole messages: {reason}",
+        conflicts.append((f"{job.algorithm.name} needs whole messages: {reason}",
                       f"take another algorithm, {without}"))  # fmt: skip
     if job.accelerates:
         reason = "algorithm.contraction needs every round's whole message"
-        found.append((reason, f"leave it out, {without}"))
+        conflicts.append((reason, f"leave it out, {without}"))
     if job.gossip.fragments > 1:
-        found.append(("does not go with gossip.fragments",
+        conflicts.append(("does not go with gossip.fragments",
                       f"set gossip.fragments = 1, {without}"))  # fmt: skip
-    return [Problem(source, "model.personal", *problem) for problem in found]
+    return [Problem(source, "model.personal", *problem) for problem in conflicts]
 
 
 def check_delay(job: Job, source: str) -> list[Problem]:
-    """What a job cannot have that trains on during an exchange."""
+    """Report the settings that conflict with training during an exchange (`training.delay`)."""
     training = job.training
     name = job.algorithm.name
-    found = []
+    conflicts = []
     if not training.delay:
         return []
     has_other_length = not job.trains_script and (training.local_epochs or training.passes)
     if training.delay >= training.local_steps and not has_other_length:
         most = training.local_steps - 1
-        found.append(("must be less than training.local_steps", f"at most {most}"))
+        conflicts.append(("must be less than training.local_steps", f"at most {most}"))
     if not job.trains_script and training.mode != "sync":
-        found.append(("gains nothing in async mode, where no round waits", "leave it out"))
+        conflicts.append(("gains nothing in async mode, where no round waits", "leave it out"))
     elif not job.trains_script and not averages_steps(job.message_fields):
         needs = "may need" if is_code_reference(name) else "needs"
         reason = f"{name} {needs} the result of an exchange before its next step"
         fitting = " or ".join(algorithms_with(averages_steps))
-        found.append((reason, f"take {fitting}, or leave it out"))
-    return [Problem(source, "training.delay", *problem) for problem in found]
+        conflicts.append((reason, f"take {fitting}, or leave it out"))
+    return [Problem(source, "training.delay", *problem) for problem in conflicts]
 
 
 def check_clock(job: Job, source: str) -> list[Problem]:
-    """What a job with rounds by the clock cannot have."""
+    """Report the settings that conflict with rounds of a fixed duration (`training.round_s`)."""
     training = job.training
     name = job.algorithm.name
-    found = []
+    conflicts = []
     if not training.round_s:
         return []
     without = "leave it out"
     other = f'take "dpsgd" or "{QUASI_GLOBAL}", or leave it out'
     if training.round_s < MIN_ROUND_S:
-        found.append((f"must be at least {MIN_ROUND_S} seconds", "0 is off"))
+        conflicts.append((f"must be at least {MIN_ROUND_S} seconds", "0 is off"))
     if job.privacy.active:
         reason = "a private job keeps fixed steps, because its noise is planned for their number"
-        found.append((reason, f"{without}, and set training.local_steps"))
+        conflicts.append((reason, f"{without}, and set training.local_steps"))
     if training.mode != "sync":
-        found.append(("is for sync mode: in async mode, no peer waits anyway", without))
+        conflicts.append(("is for sync mode: in async mode, no peer waits anyway", without))
     if is_code_reference(name):
-        found.append(("cannot scale the steps of an algorithm from outside", other))
+        conflicts.append(("cannot scale the steps of an algorithm from outside", other))
     elif name != QUASI_GLOBAL and not can_use_script(job.traits):
-        found.append((f"{name} takes at most one step in a round, however long that is", other))
+        conflicts.append((f"{name} takes at most one step in a round, however long that is", other))
     elif name == QUASI_GLOBAL and job.gossip.fragments > 1:
         reason = f"with fragments, the momentum of {name} spans rounds of different lengths"
-        found.append((reason, f'take "dpsgd", or {without}'))
+        conflicts.append((reason, f'take "dpsgd", or {without}'))
     for key in ("local_epochs", "passes", "delay"):
         if getattr(training, key):
             reason = f"does not go with training.{key}, which needs a known number of steps"
-            found.append((reason, "leave one of them out"))
-    return [Problem(source, "training.round_s", *problem) for problem in found]
+            conflicts.append((reason, "leave one of them out"))
+    return [Problem(source, "training.round_s", *problem) for problem in conflicts]
 
 
 def allows_clock(job: Job) -> bool:
@@ -222,21 +222,21 @@ def allows_clock(job: Job) -> bool:
 
 
 def check_scaling(job: Job, source: str) -> list[Problem]:
-    """What a job cannot have whose learning rate follows the number of peers."""
+    """Report the settings that conflict with a learning rate that follows the number of peers."""
     if job.optimizer.scaling == "none":
         return []
-    found = []
+    conflicts = []
     if job.trains_script:
         reason = "a training script's own optimizer has the learning rate"
-        found.append((reason, "leave it out, and scale the rate in the script"))
+        conflicts.append((reason, "leave it out, and scale the rate in the script"))
     if job.privacy.active:
         reason = (
             "peers are counted by the numbers of records that they tell, which are private here"
         )
-        found.append((reason, "leave it out, and multiply optimizer.lr yourself"))
+        conflicts.append((reason, "leave it out, and multiply optimizer.lr yourself"))
     if job.algorithm.name == "consensus":
-        found.append(("consensus has no learning rate", "leave it out"))
-    return [Problem(source, "optimizer.scaling", *problem) for problem in found]
+        conflicts.append(("consensus has no learning rate", "leave it out"))
+    return [Problem(source, "optimizer.scaling", *problem) for problem in conflicts]
 
 
 def _tracks(traits: Traits) -> bool:
@@ -311,7 +311,7 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
 
 
 def weakness(job: Job) -> str:
-    """What works badly although it is allowed, or ''."""
+    """Return a warning about settings that are allowed but work badly, or ''."""
     warnings = (_lost_accuracy(job), str(why_too_many_terms(job)))
     return ". ".join(filter(None, warnings))
 

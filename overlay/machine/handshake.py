@@ -139,6 +139,6 @@ def revocation_of(record: Record, table: Membership) -> Revocation | None:
 def _other_network(other_network: str, own_network: str) -> str:
     """Explain a refused link between two networks, for the peer in `own_network`."""
     return (
-        f"that peer belongs to network {short(other_network)}, this one to {short(own_network)}; to change"
-        " networks start with another --data-dir"
+        f"that peer belongs to network {short(other_network)}, this one to {short(own_network)};"
+        " to change networks start with another --data-dir"
     )

@@ -285,14 +285,14 @@ def _swap_ends(
         at = _below(len(edges), random)
         c, d = edges[at] if random.random() < 1 / 2 else edges[at][::-1]
         first_edge = frozenset((a, c))
-        other = frozenset((b, d))
+        second_edge = frozenset((b, d))
         if (
-            len(first_edge) == len(other) == 2
-            and first_edge != other
-            and not {first_edge, other} & known
+            len(first_edge) == len(second_edge) == 2
+            and first_edge != second_edge
+            and not {first_edge, second_edge} & known
         ):
             known.remove(frozenset((c, d)))
-            known.update((first_edge, other))
+            known.update((first_edge, second_edge))
             edges[at] = (a, c)
             edges.append((b, d))
             return True

@@ -275,16 +275,16 @@ def _static(
         if edge.one not in positions or edge.other not in positions:
             continue
         first = positions[edge.one]
-        other = positions[edge.other]
-        directions = [(other, first)] if edge.one_way else [(other, first), (first, other)]
+        second = positions[edge.other]
+        directions = [(second, first)] if edge.one_way else [(second, first), (first, second)]
         weight = edge.weight or 0.0
         # Members choose their names freely: two may have the same name, and a name may be another
         # member's id. Edges that become invalid in this way are skipped.
         fits = all(totals.get(to, 0.0) + weight <= 1 + SUM_TOLERANCE for to, _ in directions)
-        if first == other or not fits or not known.isdisjoint(directions):
+        if first == second or not fits or not known.isdisjoint(directions):
             continue
         known.update(directions)
         for receiver, _ in directions:
             totals[receiver] = totals.get(receiver, 0.0) + weight
-        edges.append((first, other, edge.weight, edge.one_way))
+        edges.append((first, second, edge.weight, edge.one_way))
     return graphs.static(len(members), edges)

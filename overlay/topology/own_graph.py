@@ -46,7 +46,7 @@ def _pairs(edges: Any, n: int) -> list[tuple[int, int]]:
             f"it must return a list of pairs of positions, as in [(0, 1), (1, 2)], or a Schedule,"
             f" not {edges!r:.80}"
         ) from None
-    for one, other in pairs:
+    for first, second in pairs:
         if one == other or not (0 <= one < n and 0 <= other < n):
             raise ValueError(f"({one}, {other}) is not a pair of different positions 0..{n - 1}")
     return pairs

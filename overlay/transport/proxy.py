@@ -54,7 +54,7 @@ NO_BASIC = (
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Why there is no connection through the proxy, and what to do, if that is known."""
+    """Why there is no connection through the proxy, and what to do, if that is state."""
 
     cause: str
     remedy: str = ""
@@ -106,9 +106,9 @@ _proxy_state = trio.lowlevel.RunVar[_ProxyState]("proxy")
 
 
 def _state() -> _ProxyState:
-    experience = _proxy_state.get(_ProxyState())
-    _proxy_state.set(experience)
-    return experience
+    state = _proxy_state.get(_ProxyState())
+    _proxy_state.set(state)
+    return state
 
 
 def last_failure() -> Failure | None:
@@ -121,23 +121,23 @@ async def open_stream(host: str, port: int) -> trio.abc.Stream:
     the last time. Raises ProxyFailed, or OSError like trio.open_tcp_stream."""
     if not (proxy := proxy_for(host)):
         return await trio.open_tcp_stream(host, port)
-    known = _state()
+    state = _state()
     direct = None
-    if (host, port) not in known.reaches:
+    if (host, port) not in state.reaches:
         with trio.move_on_after(DIRECT_S if _parse_url(proxy) else math.inf):
             try:
                 return await trio.open_tcp_stream(host, port)
             except OSError as error:
                 direct = error
-    known.reaches.discard((host, port))
+    state.reaches.discard((host, port))
     try:
         stream = await connect_through(proxy, host, port)
     except ProxyFailed as error:
-        known.failure = error.failure
+        state.failure = error.failure
         error.direct = direct
         raise
-    known.failure = None
-    known.reaches.add((host, port))
+    state.failure = None
+    state.reaches.add((host, port))
     return stream
 
 
@@ -184,20 +184,20 @@ async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
     """A stream to host:port. Raises ProxyFailed."""
     if (parts := _parse_url(proxy)) is None:
         raise ProxyFailed(UNUSABLE)
-    known = _state()
-    async with known.turn:
-        if known.refusal and trio.current_time() < known.refused_at + REFUSED_S:
-            raise ProxyFailed(known.refusal)
-        if parts.username and not known.accepts_password:
+    state = _state()
+    async with state.turn:
+        if state.refusal and trio.current_time() < state.refused_at + REFUSED_S:
+            raise ProxyFailed(state.refusal)
+        if parts.username and not state.accepts_password:
             # A dial that gave up earlier would miss the refusal.
             with trio.CancelScope(relative_deadline=FIRST_ANSWER_S, shield=True):
                 return await _tunnel(parts, host, port)
-            known.accepts_password = True
+            state.accepts_password = True
     return await _tunnel(parts, host, port)
 
 
 async def _tunnel(parts: SplitResult, host: str, port: int) -> trio.abc.Stream:
-    known = _state()
+    state = _state()
     name = parts.hostname or ""
     async with contextlib.AsyncExitStack() as unless_open:
         try:
@@ -218,14 +218,14 @@ async def _tunnel(parts: SplitResult, host: str, port: int) -> trio.abc.Stream:
             if isinstance(error.__cause__, ssl.SSLError):
                 raise ProxyFailed(Failure(f"{broken}: {error.__cause__}", NO_TLS)) from None
             raise ProxyFailed(Failure(f"{broken}: it has closed")) from None
-        known.accepts_password = not answer.wants_authentication
+        state.accepts_password = not answer.wants_authentication
         if answer.status.startswith("2"):
             unless_open.pop_all()
             return stream
         refusal = _explain_refusal(name, answer)
         if answer.wants_authentication and parts.username:
-            known.refusal = refusal
-            known.refused_at = trio.current_time()
+            state.refusal = refusal
+            state.refused_at = trio.current_time()
             log.warning("%s. The proxy is not asked again for an hour", refusal)
         raise ProxyFailed(refusal)
 

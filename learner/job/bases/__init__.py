@@ -1,1 +1,4 @@
-"""The pretrained base of a job: `model.base` and its pin. `gossipd.bases` has the files."""
+"""The *base* of a job: the pretrained encoder in `model.base`. `gossipd.bases` has its files.
+
+The base's *pin* (`model.pinned`) has the hashes of these files, so that all peers use the same.
+"""

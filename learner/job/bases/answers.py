@@ -1,5 +1,5 @@
-"""Pin or download a base (`learner.questions`), for programs that import neither torch nor the
-hub's client."""
+"""Pins or downloads a pretrained base in a child process (`learner.questions`), for programs that
+import neither torch nor the hub's client. To *pin* a base is to record the hashes of its files."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from learner.questions import DownloadBase, PinBase
 
 
 def pinned(question: PinBase) -> dict[str, Any]:
-    """Raises LearnerError (model), OSError."""
+    """Pin a base, and return the table for `model.pinned`. Raises LearnerError (model), OSError."""
     bases_dir = Path(question.bases_dir) if question.bases_dir else None
     try:
         return pin(question.written, bases_dir=bases_dir, say=_say).as_table()
@@ -25,8 +25,8 @@ def pinned(question: PinBase) -> dict[str, Any]:
 
 
 def download(question: DownloadBase) -> None:
-    """Raises LearnerError (model) with the cause alone, because the daemon adds its own advice;
-    OSError."""
+    """Download a pinned base. Raises OSError, or LearnerError (model) with only the cause, because
+    the daemon adds its own advice."""
     try:
         take(Path(question.bases_dir), Base.read(question.pinned), may_download=True, say=_say)
     except BaseError as error:

@@ -1,4 +1,5 @@
-"""What can be wrong with `model.base` and `model.pinned`, as far as it shows without the files."""
+"""Checks a job's pretrained base (`model.base`) and its *pin* (`model.pinned`, the hashes of the
+base's files), as far as that is possible without the files."""
 
 from __future__ import annotations
 
@@ -15,7 +16,7 @@ ANEW = "delete model.pinned, and the base is pinned anew"
 
 
 def check_pin(written: str, pinned: dict[str, Any], source: str) -> list[Problem]:
-    """Whether the pin is sound, and that of the base which the job names."""
+    """Check that the pin is valid, and belongs to the base that the job names."""
     if len(written) > MAX_WRITTEN or not written.isprintable():
         return [Problem(source, "model.base", "must be a name on the hub, or a folder")]
     if not pinned:
@@ -34,7 +35,7 @@ def check_pin(written: str, pinned: dict[str, Any], source: str) -> list[Problem
 
 
 def check_posted(written: str, pinned: dict[str, Any], source: str) -> list[Problem]:
-    """A job from the network has a pin, and names no folder of the machine that reads it."""
+    """Check that a job from the network has a pin, and names no local folder."""
     if written and written != pinned.get("name"):
         hint = "submit the job with gossipctl job submit"
         return [Problem(source, "model.base", "is not the name of a pinned base", hint)]
@@ -58,9 +59,9 @@ def check_use(model: dict[str, Any], data: dict[str, Any], source: str) -> list[
         problems.append(Problem(source, "model.trained", message, 'write "adapters" or "head"'))
     kind = model["pinned"].get("kind")
     base = model["pinned"].get("name")
-    columns = [one for one in data["columns"].values() if isinstance(one, dict)]
-    has_text = any(one.get("kind") == "text" and not one.get("predict") for one in columns)
-    if any(one.get("kind") == "picture" for one in columns):
+    columns = [column for column in data["columns"].values() if isinstance(column, dict)]
+    has_text = any(column.get("kind") == "text" and not column.get("predict") for column in columns)
+    if any(column.get("kind") == "picture" for column in columns):
         return problems  # see `check_pictures`
     if kind == PICTURES and columns:
         hint = 'take a base for texts, or give the column with their paths kind = "picture"'
@@ -88,8 +89,8 @@ def check_pictures(model: Any, data: Any, source: str) -> list[Problem]:
     for key, (pair, what, example) in pairs.items():
         if pair and not (len(pair) == 2 and all(map(math.isfinite, pair)) and pair[1] > 0):
             problems.append(Problem(source, key, f"must be {what}", f"such as {example}"))
-    columns = [one for one in data.columns.values() if isinstance(one, dict)]
-    has_column = any(one.get("kind") == "picture" for one in columns)
+    columns = [column for column in data.columns.values() if isinstance(column, dict)]
+    has_column = any(column.get("kind") == "picture" for column in columns)
     if (has_column or data.image_brightness) and data.preparation < WHOLE:
         what = "a column of pictures" if has_column else "data.image_brightness"
         problems.append(Problem(source, "data.preparation", f"must be {WHOLE} for {what}"))

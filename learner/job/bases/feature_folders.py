@@ -1,4 +1,5 @@
-"""Where the features of a frozen base are kept, and when they are deleted.
+"""Chooses the cache folder for the features that a frozen pretrained base computes, and deletes
+unused ones.
 
 They lie beside the folder of bases, in `features/`. All jobs with one base share a folder. Code
 that a job brings could read or forge the features of other data there, so it has a folder of its

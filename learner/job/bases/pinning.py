@@ -1,4 +1,5 @@
-"""Pin the base of a job that somebody has written, so that it can be posted or run.
+"""*Pins* the pretrained base of a job file: records the hashes of the base's files in the job, so
+that it can be submitted or run.
 
 Rules kept here:
 - a job that has a pin keeps it: if the folder has other files by now, that is an error;
@@ -53,13 +54,13 @@ def base_for(written: str, pinned: dict[str, Any], source: str, bases_dir: Path 
             return _pinned_apart(str(folder or written), bases_dir)
         base = Base.read(pinned)
         if folder is not None:
-            _keep(base, folder, bases_dir)
+            _copy_files(base, folder, bases_dir)
         return base
     except (BaseError, OSError) as error:
         raise SchemaError([Problem(source, "model.base", str(error))]) from None
 
 
-def _keep(base: Base, folder: Path, bases_dir: Path | None) -> None:
+def _copy_files(base: Base, folder: Path, bases_dir: Path | None) -> None:
     """Copy the author's files, from which the other peers get theirs. Raises BaseError, OSError."""
     is_readable = os.access(folder, os.R_OK | os.X_OK)
     if is_readable and (wrong := wrong_files(folder, base)):

@@ -1,1 +1,1 @@
-"""What a job and a peer may say of malicious peers: rules against them, attacks for tests."""
+"""The settings about Byzantine peers: robust rules against them, and attacks for tests."""

@@ -47,14 +47,14 @@ def check_info(info: object, known: Mapping[str, Parameters], where: str) -> lis
     if not isinstance(info, Mapping):
         return [f'{where}: must be a table like {{"name": "{next(iter(known))}"}}, not {info!r}']
     problems = [
-        f"{where}: unknown key {key!r}{_instead(key, ('name', 'parameters'))}"
+        f"{where}: unknown key {key!r}{_suggestion(key, ('name', 'parameters'))}"
         for key in info
         if key not in ("name", "parameters")
     ]
     name = info.get("name")
     if not isinstance(name, str) or name not in known:
-        given = "has no name" if name is None else f"there is no {name!r}"
-        return [*problems, f"{where}: {given}{_instead(name, known, 'known:')}"]
+        finding = "has no name" if name is None else f"there is no {name!r}"
+        return [*problems, f"{where}: {finding}{_suggestion(name, known, 'known:')}"]
     parameters = info.get("parameters", {})
     if not isinstance(parameters, Mapping):
         return [*problems, f"{where}: the parameters of {name} must be a table, not {parameters!r}"]
@@ -62,12 +62,12 @@ def check_info(info: object, known: Mapping[str, Parameters], where: str) -> lis
 
 
 def _parameter_problems(
-    name: str, given: Mapping[Any, object], known: Parameters, where: str
+    name: str, parameters: Mapping[Any, object], known: Parameters, where: str
 ) -> list[str]:
     problems = []
-    for key, value in given.items():
+    for key, value in parameters.items():
         if key not in known:
-            problems.append(f"{where}: {name} has no parameter {key!r}{_instead(key, known)}")
+            problems.append(f"{where}: {name} has no parameter {key!r}{_suggestion(key, known)}")
         elif not _fits(value, known[key]):
             problems.append(f"{where}: {name}'s {key} must be {_WORDS[known[key]]}, not {value!r}")
         elif isinstance(value, int) and known[key] is int and value < 0:
@@ -80,16 +80,16 @@ def _fits(value: object, wanted: type) -> bool:
         return False
     if wanted is list:
         return value is None or (
-            isinstance(value, list) and all(_fits(one, float) for one in value)
+            isinstance(value, list) and all(_fits(element, float) for element in value)
         )
     return isinstance(value, (int, float) if wanted is float else wanted)
 
 
-def _instead(given: object, known: Iterable[str], lead: str = "it can have") -> str:
+def _suggestion(wrong: object, known: Iterable[str], lead: str = "it can have") -> str:
     names = list(known)
-    close = difflib.get_close_matches(given, names, n=1) if isinstance(given, str) else []
-    if not close and isinstance(given, str):
-        close = [name for name in names if name.lower() == given.lower()]
+    close = difflib.get_close_matches(wrong, names, n=1) if isinstance(wrong, str) else []
+    if not close and isinstance(wrong, str):
+        close = [name for name in names if name.lower() == wrong.lower()]
     if close:
         return f"; did you mean {close[0]!r}?"
     return f"; {lead} {', '.join(names)}" if names else "; it has none"

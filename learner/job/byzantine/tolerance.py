@@ -1,5 +1,5 @@
-"""How many Byzantine neighbours ("liars") robust mixing tolerates. Free of torch, for the
-daemon."""
+"""Computes how many Byzantine neighbours robust mixing tolerates. Settings call them `liars`. Free
+of torch, for the daemon."""
 
 from __future__ import annotations
 
