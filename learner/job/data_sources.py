@@ -1,4 +1,5 @@
-"""The names of data sources (`data.source`): of a job, and of a peer's own configuration."""
+"""Recognises and checks the names of data sources (`data.source`), in a job or in a peer's
+configuration."""
 
 from __future__ import annotations
 
@@ -36,7 +37,7 @@ DOWNLOAD = "mnist-download"
 
 
 def source_of(text: str) -> str:
-    """A data source, of which people may type the path alone: ward.csv, /data/scans."""
+    """Complete a data source that was typed as a path alone, such as ward.csv or /data/scans."""
     kind = text.partition(":")[0]
     if text in SOURCES or kind in PATHS or is_code_reference(text) or not text:
         return text
@@ -101,7 +102,7 @@ def path_of(text: str) -> str:
 
 
 def missing_path(text: str) -> str:
-    """Says that the file or folder that people name as their data is not there, or ''."""
+    """Return an error text if the file or folder of a source does not exist, else ''."""
     name = path_of(text)
     if not name or Path(name).expanduser().exists():
         return ""
@@ -111,7 +112,7 @@ def missing_path(text: str) -> str:
 
 
 def is_public(source: str) -> bool:
-    """Whether anybody can have the source's samples, so that they are no owner's private data."""
+    """Return whether the source's samples are public, and so no owner's private data."""
     return source in SOURCES and source != OWN
 
 
@@ -122,5 +123,5 @@ def is_local(source: str) -> bool:
 
 def upload_with(path: str | Path) -> Path | None:
     """The folder of the upload (a copy that the page has made) in which an absolute path lies."""
-    found = re.match(r".*?[/\\]uploads[/\\][0-9a-f]{32}(?=[/\\]|$)", str(path), re.DOTALL)
-    return Path(found[0]) if found else None
+    match = re.match(r".*?[/\\]uploads[/\\][0-9a-f]{32}(?=[/\\]|$)", str(path), re.DOTALL)
+    return Path(match[0]) if match else None

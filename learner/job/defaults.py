@@ -1,5 +1,7 @@
 """Which algorithm a job for scripts gets if it names none. No torch.
 
+The *open keys* are those of [algorithm] that the job's file leaves out.
+
 Reading gives such a job dpsgd with equal weights, as in 0.4.0. The daemon that submits it then
 chooses (`daemon.job.training.defaults`), and the first row that fits counts:
 
@@ -81,10 +83,12 @@ def choose(
     earlier: Job | None = None,
     older_member: str = "",
 ) -> tuple[Job, str]:
-    """Return `job` with values for its open `keys`, and why it has not scaffold ('' if it has).
+    """Return `job` with values for its open `keys`, and the reason why it does not get scaffold (''
+    if it does).
 
     `earlier` is the job of the last run that has trained. `older_member` is the name of a member
-    that cannot read a job with scaffold."""
+    that cannot read a job with scaffold.
+    """
     plain = without_correction(job, keys)
     corrected = _with_algorithm(plain, name=SCAFFOLD)
     continued = _continuing(plain, keys, earlier)

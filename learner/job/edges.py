@@ -84,15 +84,15 @@ def check_edges(texts: tuple[str, ...]) -> list[str]:
             edges.append(parse_edge(text))
         except ValueError as error:
             problems.append(str(error))
-    given: defaultdict[str, dict[str, float | None]] = defaultdict(dict)
+    rows: defaultdict[str, dict[str, float | None]] = defaultdict(dict)
     for edge in edges:
         for receiver, sender in edge.transfers:
-            if sender in given[receiver]:
+            if sender in rows[receiver]:
                 problems.append(f"the edge {sender!r} -> {receiver!r} is listed twice")
-            given[receiver][sender] = edge.weight
+            rows[receiver][sender] = edge.weight
     if len({edge.weight is None for edge in edges}) > 1:
         problems.append("some edges have a weight and some have none; give one to all or to none")
-    for receiver, row in given.items():
+    for receiver, row in rows.items():
         total = math.fsum(weight for weight in row.values() if weight is not None)
         if total > 1 + SUM_TOLERANCE:
             problems.append(f"the weights at {receiver!r} add up to {total:g}; at most 1")

@@ -1,4 +1,5 @@
-"""The named fields of each algorithm's message, and what follows from them. No torch.
+"""Lists the *fields* of each algorithm's message: its named vectors and scalars, such as the model
+or a tracker. No torch.
 
 The job's checks ask here what an algorithm goes with. `learner.model.part` gives the fields their
 places in a message, and `learner.exchange.wire_format` their bytes.
@@ -20,7 +21,7 @@ class Kind(Enum):
     ROUND = auto()
     """Each round makes them anew, like gradients. They are only averaged as they were sent."""
     EXACT = auto()
-    """The same, and never rounded: scalars, and BatchNorm's statistics, whose variances must stay
+    """Like ROUND, but never rounded: scalars, and BatchNorm's statistics, whose variances must stay
     above zero."""
 
 
@@ -38,9 +39,9 @@ class Field:
     name: str
     kind: Kind
     codec: str = ""
-    """If it is not the job's `gossip.wire`."""
+    """The field's own codec, or '' for the job's `gossip.wire`."""
     update: Update | None = None
-    """Only of a model that has all of the round's training in it."""
+    """Set only for a model that contains all of the round's training."""
     why_whole: str = ""
     """Why a message with this field cannot leave out some of the weights."""
 

@@ -1,7 +1,8 @@
-"""The length of a script's run: what the job's owner has written, and what a script may plan.
+"""Tracks who decides the length of a script's run: the job's file, or the script.
 
-A script plans the keys of LENGTH_KEYS that the job's file leaves out (`gossipd.script.plan`). A
-posted job has values for all of them, so it does not show whose they are. No torch.
+The *length* is the keys in LENGTH_KEYS. A script may plan those that the job's file leaves out
+(`gossipd.script.plan`). A submitted job has values for all of them, so it does not show where they
+came from. No torch.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ WrittenLength = Mapping[str, int]
 
 
 def written_length(job: Job) -> WrittenLength:
-    """Return what the file of `job` says. Of a posted job, that is assumed of all values other
-    than the defaults, as releases before 0.6.0 did."""
+    """Return the length that the file of `job` sets. For a submitted job, assume that it sets all
+    values that differ from the defaults, as releases before 0.6.0 did."""
     values = {key: getattr(job.training, key) for key in LENGTH_KEYS}
     if job.length_keys is None:
         return {key: value for key, value in values.items() if value != DEFAULTS[key]}

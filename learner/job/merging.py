@@ -8,8 +8,8 @@ decentralized learning", ICLR 2026).
 Rules kept here:
 - if the job gives the edges of its graph, others may be forbidden: a spanning tree of it averages
   exactly as well;
-- a robust rule needs several neighbours to find liars. Such jobs merge over their usual graph,
-  which only brings the models closer;
+- a robust rule needs several neighbours to find Byzantine peers. Such jobs merge over their usual
+  graph, which only brings the models closer;
 - values are sent exactly. Only a job that sends few of them in a round (`topk`, `sparse`) rounds
   them to 8 bits;
 - sums in another order round differently. So of two models that count as equal, both peers keep the
@@ -28,7 +28,7 @@ from learner.job.settings import Algorithm, Job
 # The merge repeats the exactly averaging graph at most so many times: if all exchanges succeed, the
 # models are equal after the first time, and have the same bits after one or two more.
 MAX_PASSES = 8
-# Models count as equal up to this distance, relative to their length, by their wire format.
+# Models count as equal up to this distance, relative to their norm, for each wire format.
 EQUAL = {"fp32": 1e-5, "int8": 0.03}
 
 

@@ -44,8 +44,8 @@ def ids_in(paths: Sequence[PurePath], patterns: Sequence[str]) -> list[str]:
 
     def id_in(path: PurePath) -> str:
         for is_path, rule in rules:
-            if found := rule.fullmatch(path.with_suffix("").as_posix() if is_path else path.stem):
-                return found[1]
+            if match := rule.fullmatch(path.with_suffix("").as_posix() if is_path else path.stem):
+                return match[1]
         return ""
 
     return list(map(id_in, paths))

@@ -1,4 +1,7 @@
-"""As how many steps a round by the clock counts, and by what a site scales its change for that.
+"""Balances sites of different speeds in rounds of a fixed duration (`training.round_s`).
+
+A site's *pace* is the number of steps that it takes in a round. The *effective steps* are the
+number that every site's round counts as.
 
 Theory of operation. A site that takes more steps than others would pull the joint model towards its
 own data. So each scales its change to the same number of effective steps (FedNova: Wang, Liu,
@@ -13,7 +16,7 @@ Rules kept here:
   arithmetic mean would stretch the joint change beyond what any site has tried;
 - it is so small that the slowest site stretches its change by at most PLANNED_SCALE. A site that is
   slower than it told stretches by at most MAX_SCALE, whatever the others claim, and counts less;
-- a pace names the round from which it counts, so a site that hears it early does not use it early;
+- a pace names the round from which it counts, so a site that gets it early does not use it early;
 - a pace that is not repeated expires, so a site that has left or pauses does not slow the others.
 """
 
@@ -78,7 +81,7 @@ class Pace:
 
 
 class OwnPace:
-    """Decides what a site tells."""
+    """Decides when a site announces its pace, and which one."""
 
     def __init__(self, round_s: float) -> None:
         self._repeat = _repeat_rounds(round_s)
@@ -89,12 +92,12 @@ class OwnPace:
         """The site has taken `steps` in a round. Returns its pace if it has to be told now."""
         self._recent.append(min(steps, MAX_STEPS))
         usual = median_high(self._recent)
-        told = self._told
-        if told is not None:
-            is_current = 0 <= round + 1 - told.since < self._repeat
-            if is_current and abs(usual - told.steps) <= TOLERANCE * told.steps:
+        announced = self._told
+        if announced is not None:
+            is_current = 0 <= round + 1 - announced.since < self._repeat
+            if is_current and abs(usual - announced.steps) <= TOLERANCE * announced.steps:
                 return None
-        self._told = Pace(round + 1, usual, told.steps if told else 0)
+        self._told = Pace(round + 1, usual, announced.steps if announced else 0)
         return self._told
 
 
@@ -133,20 +136,22 @@ def effective_steps(paces: Sequence[tuple[int, int]], *, momentum: float, is_rob
         return 0
     least = median_low(steps for steps, _ in known) // MAX_SLOWDOWN if is_robust else 0
     effects = [(effect(max(least, steps), momentum), weight) for steps, weight in known]
-    mean = sum(weight for _, weight in effects) / math.fsum(w / one for one, w in effects)
-    most = min(mean, PLANNED_SCALE * min(one for one, _ in effects)) * (1 + 1e-9)
+    mean = sum(weight for _, weight in effects) / math.fsum(
+        w / step_effect for step_effect, w in effects
+    )
+    most = min(mean, PLANNED_SCALE * min(step_effect for step_effect, _ in effects)) * (1 + 1e-9)
     counts = range(1, max(steps for steps, _ in known) + 1)
     return max(1, bisect.bisect_right(counts, most, key=lambda steps: effect(steps, momentum)))
 
 
 def scale(steps: int, effective: int, momentum: float) -> float:
-    """By what a site multiplies the change that the gradients of its `steps` have made."""
+    """Return the factor for the change that the gradients of a site's `steps` have made."""
     return min(MAX_SCALE, effect(effective, momentum) / effect(steps, momentum))
 
 
 def rate_share(expected_scale: float) -> float:
-    """By what a site multiplies its learning rate. A fast site takes shorter steps. A slow one has
-    to stretch, and divides that risk evenly between its steps and their change."""
+    """Return the factor for a site's learning rate. A fast site takes shorter steps. A slow one has
+    to stretch its change, and divides that risk evenly between its rate and the final scaling."""
     return max(MIN_SHARE, min(expected_scale, math.sqrt(expected_scale)))
 
 

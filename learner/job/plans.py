@@ -1,4 +1,9 @@
-"""Which jobs can have a plan (`learner.job.planning`), of which kind, and its turns."""
+"""Decides which jobs can have a *plan*, and what follows from it.
+
+A plan is the compression, and the overlap of training with the exchange, that gossipd chooses for
+slow lines (`learner.job.planning`). A *turn* is the steps between two exchanges, and its *span* is
+their number of rounds.
+"""
 
 from __future__ import annotations
 

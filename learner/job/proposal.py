@@ -1,6 +1,7 @@
-"""The settings that follow from a proposal of `gossipd data check`.
+"""Turns a proposal of `gossipd data check` into a *matching*: the settings that map an owner's
+headings, codes and units to the job's.
 
-A *matching* is stored in `data.matchings` under its job's name, and holds for that job alone. It
+A matching is stored in `data.matchings` under its job's name, and holds for that job alone. It
 has these tables:
 - PARTS, as under [data] of gossipd.toml, by the job's column;
 - READING: `missing` and `date_numbers` as under [data], and `notation` with `decimal` and `dates`;

@@ -79,9 +79,12 @@ def job_from_table(
     bases_dir: Path | None = None,
     shelf: Path | None = None,
 ) -> Job:
-    """A checked job from a plain table. Raises SchemaError with every problem. A job that
-    `is_posted` may name a figure that it does not have, which earlier releases allowed. The base
-    of any other is pinned, see `base_for` for this and the `bases_dir` (`shelf` in 0.2.0)."""
+    """Build a checked job from a plain table. Raises SchemaError with every problem.
+
+    A job that `is_posted` may name a figure that it does not have, which earlier releases allowed.
+    The base of any other job is pinned; see `base_for` for that and for `bases_dir`. `shelf` is its
+    name in 0.2.0.
+    """
     job = _parsed(table, source, is_posted)
     written = job.model.base
     pinned = job.model.pinned

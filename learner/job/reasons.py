@@ -1,4 +1,4 @@
-"""Why a peer does not train, as the other peers may know it: codes with fixed texts.
+"""The *reason codes* by which a peer tells the others why it does not train. Each has a fixed text.
 
 A reason is `CODE`, or `CODE:COLUMN` with a column of the job; several are separated by `|`. So no
 text of another machine is shown, and nothing from its data is told. No torch.
@@ -22,9 +22,12 @@ NO_DATA = "no-data"
 UNREADABLE = "unreadable"
 MODEL = "model"
 PREPARATION = "preparation"
-NO_COLUMN, EMPTY, UNIT, VALUES, KIND, UNCLEAR = (
-    "no-column", "empty", "unit", "values", "kind", "unclear",
-)  # fmt: skip
+NO_COLUMN = "no-column"
+EMPTY = "empty"
+UNIT = "unit"
+VALUES = "values"
+KIND = "kind"
+UNCLEAR = "unclear"
 TEXTS = {
     APPROVAL: "it waits for its owner's approval",
     STOPPED: "its owner has stopped training",
@@ -90,14 +93,14 @@ def joined(reasons: Iterable[str]) -> str:
 
 
 def text_of(sent: str, columns: Container[str], *, is_summed: bool = False) -> str:
-    """What the owner of another peer reads; `columns` are those of the job, which `is_summed` if it
-    has secure aggregation."""
+    """Turn the reasons that a peer has `sent` into a text for the owner of another peer. `columns`
+    are the job's. `is_summed` says whether the job has secure aggregation."""
     if is_summed and sent == ENDED:
         return "its training script has ended, so it no longer counts for the smallest group"
-    found = []
-    for one in sent.split("|"):
-        code, _, column = one.partition(":")
+    texts = []
+    for entry in sent.split("|"):
+        code, _, column = entry.partition(":")
         text = TEXTS.get(code, UNKNOWN)
-        found.append(text.format(column=column if column in columns else ANOTHER))
-    more = f" and {len(found) - MAX_SHOWN} more" if len(found) > MAX_SHOWN else ""
-    return ", ".join(found[:MAX_SHOWN]) + more
+        texts.append(text.format(column=column if column in columns else ANOTHER))
+    more = f" and {len(texts) - MAX_SHOWN} more" if len(texts) > MAX_SHOWN else ""
+    return ", ".join(texts[:MAX_SHOWN]) + more

@@ -1,6 +1,6 @@
-"""Code from outside that a job names as `package.module:name`: a model factory, a data source, an
-algorithm, an aggregation rule, an attack or a topology (docs/algorithms.md); and code that it
-brings along.
+"""Loads a user's code that a job names as `package.module:name`: a model factory, a data source, an
+algorithm, an aggregation rule, an attack or a topology (docs/algorithms.md). Also loads code whose
+text is in the job.
 
 Importing a module runs its code, so the daemon asks its owner first (its configuration lists what
 is allowed); by the time a reference is loaded here it has been allowed. Free of torch, for the
@@ -80,23 +80,23 @@ def load_text(reference: str, text: str, *, kind: Kind) -> Callable[..., Any]:
 def attribute(module: ModuleType, name: str, *, reference: str, kind: Kind) -> Callable[..., Any]:
     """The callable `name` in a module. Raises LearnerError of `kind` if there is none."""
     try:
-        found = getattr(module, name)
+        member = getattr(module, name)
     except AttributeError:
         public = [word for word in vars(module) if not word.startswith("_")]
         hint = suggestion(name, public) if public else "it is empty"
         where = reference.rpartition(":")[0]
         raise LearnerError(kind, f"{reference}: module {where} has no {name!r} ({hint})") from None
-    if not callable(found):
-        raise LearnerError(kind, f"{reference}: must be a function or class, not {found!r:.80}")
-    return found  # type: ignore[no-any-return]
+    if not callable(member):
+        raise LearnerError(kind, f"{reference}: must be a function or class, not {member!r:.80}")
+    return member  # type: ignore[no-any-return]
 
 
-def call(reference: str, options: Mapping[str, Any], *given: Any) -> Any:
-    """What the callable makes of `given` and the job's options. Raises LearnerError (job), also for
-    whatever the callable raises."""
+def call(reference: str, options: Mapping[str, Any], *arguments: Any) -> Any:
+    """Load a callable, and call it with `arguments` and the job's options. Raises LearnerError
+    (job), also for any error of the callable."""
     function = load(reference, kind="job")
     with calling(reference):
-        return function(*given, **options)
+        return function(*arguments, **options)
 
 
 @contextmanager
@@ -116,14 +116,16 @@ def calling(reference: str) -> Iterator[None]:
         raise LearnerError("job", message) from error
 
 
-def check_tensor(given: Any, shape: Iterable[int], who: str, wanted: str = "torch.float32") -> None:
+def check_tensor(
+    returned: Any, shape: Iterable[int], who: str, wanted: str = "torch.float32"
+) -> None:
     """Raises LearnerError (job) unless `who` gave a tensor of that shape and type."""
-    dtype = getattr(given, "dtype", type(given).__name__)
-    found = list(getattr(given, "shape", ()))
-    if str(dtype) != wanted or found != list(shape):
+    dtype = getattr(returned, "dtype", type(returned).__name__)
+    actual_shape = list(getattr(returned, "shape", ()))
+    if str(dtype) != wanted or actual_shape != list(shape):
         raise LearnerError(
             "job", f"{who} must return a {wanted} tensor of shape {list(shape)}, not {dtype}"
-            f" {found}",
+            f" {actual_shape}",
         )  # fmt: skip
 
 

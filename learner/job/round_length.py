@@ -1,4 +1,5 @@
-"""How much a round trains, if the job asks for `training.passes` over the records of all sites.
+"""Computes a round's steps and batch size, if the job asks for `training.passes` (epochs) over the
+records of all sites.
 
 All sites take the same steps with the same batches, so that none drifts further than another. The
 constants come from tables of 150 to 75,000 rows (docs/measurements.md). No torch.
@@ -42,8 +43,8 @@ class Length:
 
 
 def round_length(training: Training, records: int, sites: int) -> Length:
-    """For `sites` sites with `records` training records together. The job's `local_steps` and
-    `batch_size` are the least, and without `passes` they are all there is to it."""
+    """Compute the length for `sites` sites with `records` training records together. The job's
+    `local_steps` and `batch_size` are the minimum, and are used unchanged without `passes`."""
     if not training.passes:
         return Length(training.local_steps, training.batch_size)
     of_site = records / sites

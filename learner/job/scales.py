@@ -1,4 +1,4 @@
-"""One scale for the numbers of all owners, from rounded figures of each.
+"""Combines the owners' rounded means and spreads into one scale for each numeric column.
 
 An exact mean before and after a new record would give that record away. So each owner's mean and
 spread are rounded to the first digit of the spread, which one record rarely changes. No torch.
@@ -30,21 +30,21 @@ def rounded(mean: float, spread: float) -> tuple[float, float]:
 
 def read(text: str) -> Figures:
     """Another owner's figures, as JSON. Raises ValueError."""
-    found = json.loads(text)
-    if not isinstance(found, dict):
+    figures = json.loads(text)
+    if not isinstance(figures, dict):
         raise ValueError("must be an object")
-    for pair in found.values():
+    for pair in figures.values():
         match pair:
             case [int() | float() as typical, int() | float() as spread]:
                 if math.isfinite(typical) and math.isfinite(spread) and spread > 0:
                     continue
         raise ValueError("must be pairs of numbers")
-    return found
+    return figures
 
 
 def agreed(columns: Mapping[str, Column], owners: Iterable[Figures]) -> dict[str, Column]:
     """The columns with the scale of all owners together, each counted once."""
-    found = dict(columns)
+    scaled = dict(columns)
     shown = list(owners)
     for name, column in columns.items():
         known = [figures[name] for figures in shown if name in figures]
@@ -55,8 +55,8 @@ def agreed(columns: Mapping[str, Column], owners: Iterable[Figures]) -> dict[str
         mean, width = rounded(typical, spread)
         if len(column.levels) == 2:  # they stay 1 apart, unless others have more numbers
             width = max(width, column.spread)
-        found[name] = replace(column, typical=mean, spread=width)
-    return found
+        scaled[name] = replace(column, typical=mean, spread=width)
+    return scaled
 
 
 def as_table(columns: Mapping[str, Column]) -> dict[str, dict[str, object]]:

@@ -1,10 +1,11 @@
-"""Which jobs can have `privacy.secure_aggregation`, and their smallest group. No torch.
+"""Checks which jobs can have `privacy.secure_aggregation`, and sets their smallest group: the
+fewest members whose updates may be in one masked sum. No torch.
 
 Rules kept here:
-- what a job does not say is settled for it: the graph when it is read, the wire format and
-  `training.min_peers` when it is submitted;
-- what it says is never changed. If that does not go with a masked sum, the job is refused with the
-  reason and the line to change.
+- gossipd fills in the settings that a job leaves out: the graph when the job is read, the wire
+  format and `training.min_peers` when it is submitted;
+- a setting that the job has is never changed. If it conflicts with a masked sum, the job is refused
+  with the reason and the line to change.
 """
 
 from __future__ import annotations
@@ -23,8 +24,9 @@ if TYPE_CHECKING:
 MIN_MEMBERS = 3
 # Every member needs a link to every other one. Sixteen behind one relay take 210 of its 256.
 MAX_MEMBERS = 16
-# A round that draws this share of a site's records repeats. Sampling without replacement leaves
-# (1 − share) of the variance of independent draws. The exact value is a guess.
+# A round that draws this share of a site's records gives about the same update if it is trained
+# again. Sampling without replacement leaves (1 − share) of the variance of independent draws. The
+# exact value is a guess.
 MAX_RECORDS = 0.8
 WIRES = ("fp32", "bf16", "auto")
 KEY = "privacy.secure_aggregation"
@@ -47,51 +49,51 @@ def check_secure_sums(job: Job, source: str) -> list[Problem]:
     algorithm = job.algorithm
     gossip = job.gossip
     training = job.training
-    found: list[tuple[str, str, str]] = []
+    conflicts: list[tuple[str, str, str]] = []
     if not averages_updates(job.message_fields):
         reason = f"{algorithm.name} needs more than the mean of all models"
         if is_code_reference(algorithm.name):
             reason = "an algorithm from outside could need each member's own message"
         fitting = ", ".join(algorithms_with(averages_updates))
-        found.append(("algorithm.name", reason, f"take one of {fitting}"))
+        conflicts.append(("algorithm.name", reason, f"take one of {fitting}"))
     if algorithm.weighting == "quality":
         reason = "quality weighs each neighbour's own model, which no member gets"
-        found.append(("algorithm.weighting", reason, 'take "equal" or "samples"'))
+        conflicts.append(("algorithm.weighting", reason, 'take "equal" or "samples"'))
     if job.robust.active:
         reason = "a robust rule compares the members' own models, which no member gets"
-        found.append(("robust.rule", reason, "leave [robust] out"))
+        conflicts.append(("robust.rule", reason, "leave [robust] out"))
     if gossip.topology != "complete":
         reason = "each member exchanges masked slices with every other one"
-        found.append(("gossip.topology", reason, 'set gossip.topology = "complete"'))
+        conflicts.append(("gossip.topology", reason, 'set gossip.topology = "complete"'))
     if gossip.wire not in WIRES:
         reason = f"{gossip.wire} sends other places of the model from each member"
         if gossip.wire == "int8":
             reason = "8 bits are too few for the sum of several members"
-        found.append(("gossip.wire", reason, 'set gossip.wire = "bf16" or "fp32"'))
+        conflicts.append(("gossip.wire", reason, 'set gossip.wire = "bf16" or "fp32"'))
     if gossip.fragments > 1:
         reason = "all members begin each round with the same whole model"
-        found.append(("gossip.fragments", reason, "leave it out"))
+        conflicts.append(("gossip.fragments", reason, "leave it out"))
     if training.mode != "sync":
         reason = "masks cancel only if all members are in the same round"
-        found.append(("training.mode", reason, 'set training.mode = "sync"'))
+        conflicts.append(("training.mode", reason, 'set training.mode = "sync"'))
     if training.delay:
         reason = "the steps of a round begin with the sum of the round before"
-        found.append(("training.delay", reason, "leave it out"))
+        conflicts.append(("training.delay", reason, "leave it out"))
     if not training.shuffle and not job.trains_script:
         reason = "the same batches would give the same update twice, and two sums would reveal it"
-        found.append(("training.shuffle", reason, "leave it out"))
+        conflicts.append(("training.shuffle", reason, "leave it out"))
     if job.privacy.settle:
         reason = "all members have the same model after every round, so there is nothing to settle"
-        found.append(("privacy.settle", reason, "leave it out"))
+        conflicts.append(("privacy.settle", reason, "leave it out"))
     if 1 < training.min_peers < MIN_MEMBERS:
         reason = "of two members, each could subtract its own update from the sum"
-        found.append(("training.min_peers", reason, f"leave it out, or take {MIN_MEMBERS}"))
+        conflicts.append(("training.min_peers", reason, f"leave it out, or take {MIN_MEMBERS}"))
     if training.min_peers > MAX_MEMBERS:
         reason = f"a sum has at most {MAX_MEMBERS} members"
-        found.append(("training.min_peers", reason, f"take {MAX_MEMBERS} or fewer"))
+        conflicts.append(("training.min_peers", reason, f"take {MAX_MEMBERS} or fewer"))
     return [
         Problem(source, key, f"does not go with {KEY}: {reason}", hint)
-        for key, reason, hint in found
+        for key, reason, hint in conflicts
     ]
 
 
@@ -111,8 +113,9 @@ def whole_rounds(job: Job, members: int) -> str:
 
 
 def for_members(job: Job, members: int) -> Job:
-    """The job as it is posted to so many members: with its smallest group, unless it names one.
-    That is a majority of them, or all if their rounds are whole."""
+    """Return the job as it is submitted to so many members: with its smallest group, unless it
+    names one. That is a majority of them, or all if each round covers all records (`whole_rounds`).
+    """
     if not job.privacy.secure_aggregation or job.training.min_peers > 1:
         return job
     group = members if whole_rounds(job, members) else members // 2 + 1

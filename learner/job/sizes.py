@@ -1,5 +1,6 @@
-"""The sites' numbers of training records: what a site tells, how much of that counts, and the
-mixing weights with which each record counts the same (`algorithm.weighting = "samples"`). No torch.
+"""Weights the sites by their numbers of training records, so that each record counts the same
+(`algorithm.weighting = "samples"`). Also decides how exactly a site reports its number, and how far
+the others believe it. No torch.
 
 Theory of operation. With n_i records at peer i, and v_i of them at i and its partners together, i
 gives j's message the weight W_ij = n_j / max(v_i, v_j). These are the Metropolis–Hastings weights
@@ -23,8 +24,8 @@ if TYPE_CHECKING:
 Peer = TypeVar("Peer", bound=Hashable)
 
 MAX_RECORDS = 2**40  # of a site; a larger claim is not believed
-# With a robust rule, no site counts more than so many median sites. This still holds if the network
-# has more liars than one neighbourhood (`robust.liars`), as long as they are fewer than half.
+# With a robust rule, no site counts more than so many median sites. This holds even if the network
+# has more Byzantine peers than `robust.liars`, as long as they are fewer than half.
 MAX_MEDIANS = 4
 
 
@@ -59,9 +60,12 @@ def told(job: Job, records: int) -> int:
 
 
 def counted(job: Job, claims: Mapping[Peer, int]) -> dict[Peer, int]:
-    """The records that count for each site. With a robust rule against b liars, the b largest
-    claims are cut to the next one, so a liar counts no more than an honest site. With scaffold,
-    a script that passes no `samples`, and so claims 1, counts as the median of the others."""
+    """Return the records that count for each site.
+
+    With a robust rule against b Byzantine peers, the b largest claims are cut to the next one, so
+    such a peer counts no more than an honest site. With scaffold, a script that passes no
+    `samples`, and so claims 1, counts as the median of the others.
+    """
     if job.trains_script and job.algorithm.name == SCAFFOLD:
         known = [claim for claim in claims.values() if claim > 1] or [1]
         return {peer: claim if claim > 1 else median_low(known) for peer, claim in claims.items()}
@@ -76,10 +80,10 @@ def counted(job: Job, claims: Mapping[Peer, int]) -> dict[Peer, int]:
 def records_around(own: int, sizes: Mapping[Peer, int], row: Mapping[Peer, float | None]) -> float:
     """v of a peer with `own` records. `sizes` are those of its partners, `row` the graph's own
     weights, None where it has none."""
-    if (given := _given(sizes, row)) is None:
+    if (graph_weights := _explicit_weights(sizes, row)) is None:
         return float(own + sum(sizes.values()))
-    kept = max(0.0, 1 - math.fsum(given.values()))
-    return max(1.0, kept * own + math.fsum(given[peer] * sizes[peer] for peer in sizes))
+    kept = max(0.0, 1 - math.fsum(graph_weights.values()))
+    return max(1.0, kept * own + math.fsum(graph_weights[peer] * sizes[peer] for peer in sizes))
 
 
 def weights_by_records(
@@ -90,11 +94,13 @@ def weights_by_records(
 ) -> dict[Peer, float]:
     """A peer's weights for the partners in `around`, which has their v. The other arguments as in
     `records_around`. The sum is at most 1, whatever the partners claim."""
-    mine = records_around(own, sizes, row)
-    given = _given(sizes, row)
+    own_around = records_around(own, sizes, row)
+    graph_weights = _explicit_weights(sizes, row)
     return {
-        peer: (1.0 if given is None else given[peer]) * sizes[peer] / max(mine, theirs)
-        for peer, theirs in around.items()
+        peer: (1.0 if graph_weights is None else graph_weights[peer])
+        * sizes[peer]
+        / max(own_around, partner_around)
+        for peer, partner_around in around.items()
     }
 
 
@@ -111,7 +117,9 @@ def weights_by_masses(
     return {peer: part / mass for peer, part in parts.items()}, mass
 
 
-def _given(sizes: Mapping[Peer, int], row: Mapping[Peer, float | None]) -> dict[Peer, float] | None:
+def _explicit_weights(
+    sizes: Mapping[Peer, int], row: Mapping[Peer, float | None]
+) -> dict[Peer, float] | None:
     """The graph's own weights of these partners, None unless it has one for each."""
-    given = {peer: weight for peer in sizes if (weight := row.get(peer)) is not None}
-    return given if len(given) == len(sizes) else None
+    weights = {peer: weight for peer in sizes if (weight := row.get(peer)) is not None}
+    return weights if len(weights) == len(sizes) else None

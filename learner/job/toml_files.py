@@ -84,8 +84,10 @@ def parse_toml(text: str, *, source: str) -> dict[str, Any]:
         raise SchemaError([_problem(text, str(error), source)]) from None
     level: list[Any] = [table]
     for _ in range(MAX_LEVELS):  # headers, dotted keys and brackets add up
-        inner = (one.values() if isinstance(one, dict) else one for one in level)
-        level = [one for one in itertools.chain(*inner) if isinstance(one, (dict, list))]
+        inner = (
+            container.values() if isinstance(container, dict) else container for container in level
+        )
+        level = [child for child in itertools.chain(*inner) if isinstance(child, (dict, list))]
     if level:
         raise SchemaError([Problem(source, "", TOO_DEEP, "use fewer brackets and dots in keys")])
     return table

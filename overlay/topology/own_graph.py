@@ -47,8 +47,8 @@ def _pairs(edges: Any, n: int) -> list[tuple[int, int]]:
             f" not {edges!r:.80}"
         ) from None
     for first, second in pairs:
-        if one == other or not (0 <= one < n and 0 <= other < n):
-            raise ValueError(f"({one}, {other}) is not a pair of different positions 0..{n - 1}")
+        if first == second or not (0 <= first < n and 0 <= second < n):
+            raise ValueError(f"({first}, {second}) is not a pair of different positions 0..{n - 1}")
     return pairs
 
 

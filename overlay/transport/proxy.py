@@ -54,7 +54,7 @@ NO_BASIC = (
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Why there is no connection through the proxy, and what to do, if that is state."""
+    """Why there is no connection through the proxy, and what to do, if that is known."""
 
     cause: str
     remedy: str = ""
