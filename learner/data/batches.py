@@ -52,8 +52,8 @@ class Batches:
     def per_epoch(self) -> int:
         """The number of batches in an epoch."""
         full, tail = divmod(self._samples, self._size)
-        joins = tail == 1 and self._size > 1 and full > 0
-        return full + (tail > 0 and not joins)
+        joins_last_batch = tail == 1 and self._size > 1 and full > 0
+        return full + 1 if tail > 0 and not joins_last_batch else full
 
     def copy(self) -> Batches:
         """The same batches from here on; neither changes the other."""
@@ -90,8 +90,8 @@ class Batches:
 
 
 class SecretBatches(Batches):
-    """Batches in an order that nobody can know or repeat. It is never stored: a resumed learner
-    begins a new epoch."""
+    """Batches in a secret order, which no other peer can know or repeat. It is never stored: a
+    resumed learner begins a new epoch."""
 
     def __init__(
         self,
@@ -119,7 +119,7 @@ class SecretBatches(Batches):
         return {"epoch": torch.tensor([self.epoch])}
 
     def restore(self, state: dict[str, Tensor]) -> None:
-        """Never go back."""
+        """Restore only the epoch, and never to an earlier one."""
         self.epoch = max(self.epoch, int(state["epoch"]))
 
     def _new_order(self) -> Tensor:

@@ -59,8 +59,8 @@ def allocate_overlapping(
     Raises LearnerError (data) if a class has no ratio, or is requested and has no sample.
     """
     shares, requested = _request(len(available), ratios, fractions)
-    for label, there in enumerate(available):
-        if not there and any(row[label] for row in shares):
+    for label, count in enumerate(available):
+        if not count and any(row[label] for row in shares):
             raise LearnerError(
                 "data",
                 f"partition.ratios requests class {label}, which has no training samples; give it"
@@ -103,7 +103,7 @@ def _sizes(wanted: list[Fraction], samples: int) -> Iterator[list[int]]:
         missing = max(0, samples - sum(floors))
         by_remainder = sorted(range(len(wanted)), key=lambda p: floors[p] - wanted[p])
         raised = set(by_remainder[:missing])
-        yield [size + (part in raised) for part, size in enumerate(floors)]
+        yield [size + 1 if part in raised else size for part, size in enumerate(floors)]
     yield floors
 
 
@@ -111,9 +111,9 @@ def _exceeded(exact: Rows, available: Sequence[int]) -> dict[int, Fraction]:
     """The classes with fewer samples than requested, and the requested number."""
     wanted = [sum(column, Fraction()) for column in zip(*exact, strict=True)]
     return {
-        label: wish
-        for label, (wish, there) in enumerate(zip(wanted, available, strict=True))
-        if wish > there + SAMPLE_TOLERANCE
+        label: needed
+        for label, (needed, count) in enumerate(zip(wanted, available, strict=True))
+        if needed > count + SAMPLE_TOLERANCE
     }
 
 
@@ -166,10 +166,10 @@ def _too_few(shares: Rows, requested: list[Fraction], available: Sequence[int]) 
     exact = [[size * share for share in row] for size, row in zip(sizes, shares, strict=True)]
     short = _exceeded(exact, available)
     counted = ", ".join(
-        f"class {label} has {available[label]} samples, but {-int(-wish // 1)} are requested"
-        for label, wish in short.items()
+        f"class {label} has {available[label]} samples, but {-int(-needed // 1)} are requested"
+        for label, needed in short.items()
     )
-    scale = min(available[label] / wish for label, wish in short.items())
+    scale = min(available[label] / needed for label, needed in short.items())
     if scale == 0:
         absent = next(label for label in short if not available[label])
         advice = f"give class {absent} the ratio 0 in every part"

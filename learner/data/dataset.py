@@ -66,7 +66,7 @@ class Dataset:
     depends_on_preparation: bool = False
     """Whether versions 1 and 2 give other inputs."""
     changes_in_version_3: bool = False
-    """Whether versions 2 and 3 do."""
+    """Whether versions 2 and 3 give other inputs."""
     train_groups: Tensor | None = None
     """The group of each training record, int64 [n]; None if each is its own. Equal records are
     one group."""
@@ -182,7 +182,7 @@ def load_job_for_run(
         from learner.data.features.bases import encoding_of
 
         encoding = encoding_of(settings, source_override, setting)
-    made, history = load_for_run(
+    dataset, history = load_for_run(
         settings.data,
         source_override,
         data_dir,
@@ -193,9 +193,11 @@ def load_job_for_run(
         is_private=settings.privacy.active,
     )
     if encoding is not None:
-        messages = (*made.messages, *map(Message.of, encoding.notes))
-        made = replace(made, base=settings.base, bases_dir=setting.bases_dir, messages=messages)
-    return made, history
+        messages = (*dataset.messages, *map(Message.of, encoding.notes))
+        dataset = replace(
+            dataset, base=settings.base, bases_dir=setting.bases_dir, messages=messages
+        )
+    return dataset, history
 
 
 def _past(run: Path | None, source_override: str) -> Past | None:

@@ -35,7 +35,8 @@ THIN_BITS = 2.0
 # The floors of the bits a weight and step: of the owners' mean, and of a single owner.
 MIN_MEAN_BITS = 0.12
 MIN_OWN_BITS = 0.08
-# The limits for making exchanges rarer: the most steps between two exchanges, and the fewest exchanges.
+# The limits for making exchanges rarer: the most steps between two exchanges, and the fewest
+# exchanges.
 MAX_STEPS = 30
 MIN_EXCHANGES = 25
 

@@ -436,7 +436,7 @@ class Job:
     def to_json(self) -> str:
         """Canonical JSON: equal jobs give equal text. A setting that came after the first release
         is left out while it has its default, so that all releases give a job the same digest."""
-        table = table_without(self, lambda one, value: one.since > 0 and value == one.default)
+        table = table_without(self, lambda entry, value: entry.since > 0 and value == entry.default)
         if self.model.base:  # which has another default
             table["model"]["trained"] = self.model.trained
         return json.dumps(table, sort_keys=True, separators=(",", ":"))
@@ -465,8 +465,10 @@ class Job:
     def is_same_training(self, other: Job) -> bool:
         """Whether the jobs are one training, so that the later one continues the earlier: they
         differ only in how long they train, how often they evaluate or save, or their names."""
-        mine, others = (table_without(job, lambda one, _: one.continues) for job in (self, other))
-        return mine == others
+        own_table, others = (
+            table_without(job, lambda entry, _: entry.continues) for job in (self, other)
+        )
+        return own_table == others
 
     @property
     def base(self) -> Base | None:

@@ -112,9 +112,9 @@ def _excess(text: str) -> tuple[str, str] | None:
 
 def _problem(text: str, error: str, source: str) -> Problem:
     """What to write instead, if the line shows it."""
-    found = LINE.search(error)
-    lines = text.split("\n", int(found[1])) if found else []
-    number = min(int(found[1]), len(lines)) if found else 0
+    match = LINE.search(error)
+    lines = text.split("\n", int(match[1])) if match else []
+    number = min(int(match[1]), len(lines)) if match else 0
     line = lines[number - 1] if number else ""
     if entry := ENTRY.fullmatch(line):
         sections = filter(None, map(SECTION.match, filter(None, reversed(lines[:number]))))

@@ -1,4 +1,5 @@
-"""The account of everything in an owner's data that does not reach the model as it is written.
+"""The *account*: a list of everything in an owner's data that is left out or changed before it
+reaches the model. Each entry is a *loss*.
 
 `gossipd init` and `gossipd data check` end with it. It quotes cells and names of files, so it is
 for the owner's terminal, and never for the job or for other members.
@@ -41,7 +42,7 @@ class Loss:
 
     @property
     def subject(self) -> str:
-        """'bmi (12)', 'bmi', '12' or ''."""
+        """What is lost, and how much: 'bmi (12)', 'bmi', '12' or ''."""
         count = f"{self.count:,}" if self.count else ""
         return f"{self.name} ({count})" if self.name and count else self.name or count
 

@@ -1,6 +1,7 @@
-"""What an .npz file says of its arrays, checked before any of them is read. No torch.
+"""Checks the headers of the arrays in an .npz file before any array is read. No torch.
 
-numpy takes the memory that a header claims, and only then looks whether the numbers are there.
+numpy first allocates the memory that a header claims, and only then checks whether the numbers are
+there.
 """
 
 from __future__ import annotations
