@@ -34,8 +34,8 @@ from learner.job.checks import gives_classes
 from learner.job.columns import OwnTable, group_column
 from learner.job.data_sources import BUILT_IN, OWN
 
-# Each evaluation reads them again, and other commands wait meanwhile. With so many samples the
-# standard error of an accuracy is at most half a percent.
+# At most so many samples on disk are held out, because each evaluation reads them again while other
+# commands wait. With so many, the standard error of an accuracy is at most half a percent.
 HELD_OUT_ON_DISK = 10_000
 
 Part = tuple[Inputs, Tensor]  # x and y
@@ -72,7 +72,7 @@ def read_and_split(
     raw = sources.read(source, data, data_dir, seed, own, identify=identify, encoding=encoding)
     if is_private and preparation >= AS_SEEN:
         arrays.refuse_deciding_image(raw.x, source)
-    # Also for the test samples, which may all be dark.
+    # The training samples decide this for the test samples too, which may all be dark.
     have_pixels = arrays.have_pixels(raw.x, source)
     prepared = partial(
         samples, target=data.target, have_pixels=have_pixels, preparation=preparation
@@ -83,17 +83,17 @@ def read_and_split(
     records, notes = _records(raw, parts, source, preparation, identify=identify)
     wanted = _wanted(raw, parts, data, seed, by_record=by_record)
     is_own = past is not None and not past.is_shared
-    found = split(records, replace(wanted, is_private=is_private and is_own), past)
-    made = _dataset(parts, found.history.sides, source, data, data.classes or raw.names, seed)
+    outcome = split(records, replace(wanted, is_private=is_private and is_own), past)
+    dataset = _dataset(parts, outcome.history.sides, source, data, data.classes or raw.names, seed)
     # Peers of earlier releases know no groups, and must find the same parts of a shared data set.
     keeps_groups = by_record or is_own
     depends = raw.depends_on_preparation or have_pixels or arrays.has_channels_last(raw.x)
-    made = replace(
-        _with_split(made, found, raw, data.task),
+    dataset = replace(
+        _with_split(dataset, outcome, raw, data.task),
         grouped_by=records.grouped_by if keeps_groups else "",
         records=records,
         inputs=raw.inputs,
-        messages=tuple(map(Message.of, (*raw.notes, *notes, *found.notes))),
+        messages=tuple(map(Message.of, (*raw.notes, *notes, *outcome.notes))),
         look=raw.look,
         normal=raw.normal,
         have_pixels=have_pixels and preparation >= AS_SEEN,
@@ -101,32 +101,33 @@ def read_and_split(
         depends_on_preparation=depends,
         changes_in_version_3=raw.changes_in_version_3,
     )
-    return made, None if past is None else found.history
+    return dataset, None if past is None else outcome.history
 
 
 def _records(
     raw: sources.Raw, parts: Sequence[Part], source: str, preparation: int, *, identify: bool
 ) -> tuple[Records, list[str]]:
-    """What tells all samples apart, those for tests last, and notes on their groups."""
-    found = []
+    """Return the digests that identify all samples (test samples last),
+    and notes on their groups."""
+    by_part = []
     notes = []
-    given = zip((raw.x, raw.x_test), parts, raw.groups, strict=False)
-    for place, (x, (_, y), ids) in enumerate(given):
-        one = raw.records[place] if raw.records else of_sources.of_inputs(x, may_read=identify)
-        if one.targets is None:
-            one = replace(one, targets=digests.of_rows(y.numpy()))
+    sources_and_parts = zip((raw.x, raw.x_test), parts, raw.groups, strict=False)
+    for place, (x, (_, y), ids) in enumerate(sources_and_parts):
+        records = raw.records[place] if raw.records else of_sources.of_inputs(x, may_read=identify)
+        if records.targets is None:
+            records = replace(records, targets=digests.of_rows(y.numpy()))
         name = "groups of the test samples" if place else "groups"
         if ids is not None and not identify:
             notes.append(f"{name} count only with data.preparation = {BY_RECORD}")
         elif ids is not None:
             try:
-                one = of_sources.grouped(one, ids)
+                records = of_sources.grouped(records, ids)
             except ValueError as error:
                 if preparation >= BY_RECORD:
                     raise LearnerError("data", f"{source}: {name} {error}") from None
                 notes.append(f"{name} are not used: they {error}")
-        found.append(one)
-    return found[0] if len(found) == 1 else found[0] + found[1], notes
+        by_part.append(records)
+    return by_part[0] if len(by_part) == 1 else by_part[0] + by_part[1], notes
 
 
 def _wanted(
@@ -152,25 +153,27 @@ def _sides(parts: Sequence[Part], sides: Sides) -> tuple[Inputs, Tensor, Inputs,
     return *only(parts[0], training == TRAINING), *only(parts[-1], tests == HELD_OUT)
 
 
-def _with_split(made: Dataset, found: Split, raw: sources.Raw, task: tasks.Task) -> Dataset:
-    """The data set with what follows from the sides of its records."""
-    sides = found.history.sides
-    units = found.units
-    both = sides == TRAINING, sides == HELD_OUT
-    groups = [
-        None if units.of_record is None else torch.from_numpy(units.of_record[one]) for one in both
+def _with_split(dataset: Dataset, outcome: Split, raw: sources.Raw, task: tasks.Task) -> Dataset:
+    """Add to the data set what follows from the split: groups, fingerprint, missing values."""
+    sides = outcome.history.sides
+    units = outcome.units
+    is_training = sides == TRAINING
+    is_held_out = sides == HELD_OUT
+    train_groups, test_groups = [
+        None if units.of_record is None else torch.from_numpy(units.of_record[chosen])
+        for chosen in (is_training, is_held_out)
     ]
-    ids = units.for_records(units.keys)[both[1]].view(numpy.int64)
+    ids = units.for_records(units.keys)[is_held_out].view(numpy.int64)
     return replace(
-        made,
-        train_groups=groups[0],
-        test_groups=groups[1],
-        choosing=choosing(made.y_test, torch.from_numpy(ids), task),
-        held_out_by=found.history.held_out_by,
-        fingerprint=found.history.shown_fingerprint,
-        changed=found.changed,
+        dataset,
+        train_groups=train_groups,
+        test_groups=test_groups,
+        choosing=choosing(dataset.y_test, torch.from_numpy(ids), task),
+        held_out_by=outcome.history.held_out_by,
+        fingerprint=outcome.history.shown_fingerprint,
+        changed=outcome.changed,
         missing={
-            name: (int(both[0][rows].sum()), int(both[1][rows].sum()))
+            name: (int(is_training[rows].sum()), int(is_held_out[rows].sum()))
             for name, rows in raw.empty.items()
         },
         rows_without_target=raw.rows_without_target,

@@ -65,12 +65,15 @@ def split(labels: Tensor, partition: job.Partition, seed: int) -> list[LongTenso
 
 
 def parts_of(dataset: Dataset, partition: job.Partition, seed: int) -> list[LongTensor]:
-    """As `split`, for the training samples of a data set. Its groups are dealt out whole, as each
-    patient is at one hospital, unless the kind deals out classes and a group has several."""
+    """Like `split`, for the training samples of a data set.
+
+    Each group goes to one part as a whole, as each patient is at one hospital. One exception: the
+    kind of partition assigns classes to parts, and a group has several classes.
+    """
     labels = dataset.strata
     if not dataset.grouped_by or dataset.train_groups is None or partition.kind == "none":
         return split(labels, partition, seed)
-    # Numbered in the order of the data, which some kinds follow.
+    # Number the groups in the order of the data, because some kinds of partition follow that order.
     _, first, group = numpy.unique(
         dataset.train_groups.numpy(), return_index=True, return_inverse=True
     )

@@ -29,15 +29,16 @@ class PoissonBatches:
         *,
         has_secrets: bool = False,
     ) -> None:
-        """`samples`: indices int64 [n], or their number n for 0 … n−1. `uniform(n)` gives random
-        numbers in [0, 1). `drawn` is for `copy`. `has_secrets`: see `epoch`."""
+        """`samples`: indices int64 [n], or their number n for 0 … n−1. `uniform(n)` returns n
+        random numbers in [0, 1). Only `copy` passes `drawn`. `has_secrets`: see `epoch`."""
         self._indices = torch.arange(samples) if isinstance(samples, int) else samples
         self.rate = min(1.0, batch_size / len(self._indices))
         self._batch_size = batch_size
         self._uniform = uniform
         self._has_secrets = has_secrets
         self._position = 0
-        # By number; shared with copies, which read the next batches from the disk before this one.
+        # The batches by their number. Copies share this, because they read the next batches from
+        # the disk ahead of this object.
         self._drawn = {} if drawn is None else drawn
         self._is_copy = drawn is not None
 
@@ -56,17 +57,17 @@ class PoissonBatches:
 
     @property
     def epoch(self) -> Epoch:
-        """Of the newest batch, from 1: after each `per_epoch` batches another one begins. If it
-        `has_secrets`, a secret for each of its samples instead."""
+        """The epoch of the newest batch, from 1. A new one begins after every `per_epoch` batches.
+        With `has_secrets`, this is a secret for each sample of the batch instead."""
         return self._drawn[self._position][1] if self._position else 0
 
     @property
     def per_epoch(self) -> int:
-        """The number of batches that have as many samples as there are, on average."""
+        """The number of batches that together hold n samples on average."""
         return max(1, round(1 / self.rate))
 
     def copy(self) -> PoissonBatches:
-        """The same batches from here on."""
+        """Return an iterator that yields the same batches from here on."""
         twin = PoissonBatches(
             self._indices,
             self._batch_size,
@@ -78,8 +79,8 @@ class PoissonBatches:
         return twin
 
     def state(self) -> dict[str, Tensor]:
-        """Nothing: see above."""
+        """Return no state: the order of private batches is never stored."""
         return {}
 
     def restore(self, state: dict[str, Tensor]) -> None:
-        """Nothing."""
+        """No-op: the order of private batches is never stored."""

@@ -39,13 +39,15 @@ class UpcomingBatches:
 
     def __getitem__(self, batch: Tensor) -> Tensor:
         """The samples float32 [b, …] of `batch`, the newest of the peer's batches."""
-        wanted = batch, self._batches.epoch
-        found = next(self._read, None)
-        if found is None or not (torch.equal(found[0], batch) and found[1] == wanted[1]):
-            # The first batch, or the batches were restored.
-            self._read = read_ahead(self._reader, _following(wanted, self._batches.copy()))
-            found = next(self._read)
-        return found[2]
+        epoch = self._batches.epoch
+        if (upcoming := next(self._read, None)) is not None:
+            read_batch, read_epoch, samples = upcoming
+            if torch.equal(read_batch, batch) and read_epoch == epoch:
+                return samples
+        # This is the first batch, or the batches were restored: start to read ahead from here.
+        self._read = read_ahead(self._reader, _following((batch, epoch), self._batches.copy()))
+        _, _, samples = next(self._read)
+        return samples
 
 
 def in_order(x: Inputs, size: int) -> Iterator[Tensor]:

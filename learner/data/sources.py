@@ -60,30 +60,31 @@ MNIST_STD = 0.3081
 
 @dataclass(frozen=True, slots=True)
 class Raw:
-    """Arrays, tensors or readers. Without test samples, a fraction of x and y is held out:
-    `holdout` with a fixed seed if it is given, else the job's `data.holdout`. `names` are those of
-    the classes, `inputs` those of the inputs if the job does not have them. `look`: how a picture
-    becomes such a sample; `normal`: the mean and the deviation that pixels from 0 to 1 were
-    normalised with. `depends_on_preparation`: the reader has found that another version of the
-    preparation would give other inputs; `changes_in_version_3`: versions 2 and 3 would.
+    """The samples as a source gives them, before they are checked and split.
 
-    `records`: what tells the samples apart, and the test samples, if x alone does not. `groups`:
-    their ids as the source gives them. `empty` and `rows_without_target`: of a table's columns."""
+    x and y are arrays, tensors or readers. Without test samples, a fraction of them is held out.
+    """
 
     x: Any
     y: Any
     x_test: Any = None
     y_test: Any = None
+    # That fraction, chosen with a fixed seed. None: the job's `data.holdout`.
     holdout: float | None = None
-    names: tuple[str, ...] = ()
-    inputs: tuple[str, ...] = ()
+    names: tuple[str, ...] = ()  # The names of the classes.
+    inputs: tuple[str, ...] = ()  # The names of the inputs, if the job does not have them.
     notes: tuple[Message | str, ...] = ()
-    look: folders.Look | None = None
+    look: folders.Look | None = None  # How a picture becomes such a sample.
+    # The mean and the deviation with which pixels from 0 to 1 were normalised.
     normal: tuple[float, float] | None = None
+    # Another version of the preparation would give other inputs.
     depends_on_preparation: bool = False
-    changes_in_version_3: bool = False
+    changes_in_version_3: bool = False  # Versions 2 and 3 would give different inputs.
+    # Digests that identify the samples and the test samples, if x alone does not.
     records: tuple[Records, ...] = ()
+    # The group ids of the samples and of the test samples, as the source gives them.
     groups: tuple[Any, Any] = (None, None)
+    # For a table: the rows in which each column is empty.
     empty: Mapping[str, Any] = field(default_factory=dict)
     rows_without_target: int = 0
 
@@ -98,10 +99,12 @@ def read(
     identify: bool = False,
     encoding: Encoding | None = None,
 ) -> Raw:
-    """The arrays of `source` (see `job.Data.source`); `seed` is for the random transforms of a
-    torch Dataset, `own` what the owner says of a table. `identify`: a Dataset may be read to tell
-    its samples apart. `encoding`: of the job's base, for a folder or a table. Raises
-    LearnerError."""
+    """Read the arrays of `source` (see `job.Data.source`). Raises LearnerError.
+
+    `seed` is for the random transforms of a torch Dataset. `own` has the owner's settings for a
+    table. With `identify`, a Dataset may be read to tell its samples apart. `encoding` is that of
+    the job's base, for a folder or a table.
+    """
     kind, _, path = source.partition(":")
     preparation = data.preparation or UNNAMED
     if source == OWN:
@@ -128,27 +131,29 @@ def read(
 def _folder(path: Path, data: job.Data, own: OwnTable, encoding: Encoding | None) -> Raw:
     look = folders.Look.of(data)
     renamed = own.classes_by_folder(data.classes)
-    found = folders.read(path, data.classes, look, decode=encoding is None, renamed=renamed)
-    files = [file for part in found.files for file in part.paths]
+    folder = folders.read(path, data.classes, look, decode=encoding is None, renamed=renamed)
+    files = [file for part in folder.files for file in part.paths]
     if look.preparation >= WHOLE and (
         why := masks.in_folder(path, files, [*data.classes, *renamed])
     ):
         raise LearnerError("data", why.prefixed(f"{path}: "))
     brightness.refuse_unlike(files, data, own)
-    inputs = known_by = [found.x, found.x_test]
+    inputs = known_by = [folder.x, folder.x_test]
     if encoding is not None:
-        inputs, known_by = _encoded(found.files, look, encoding)
-    raw = Raw(inputs[0], found.y, inputs[1], found.y_test, names=found.names, look=look)
-    groups = folders.groups_in(found.files, data.groups)
-    notes = [*found.notes, *groups.notes]
-    if not data.groups and (likely := proposal(found.files[0].by_class())):
+        inputs, known_by = _encoded(folder.files, look, encoding)
+    raw = Raw(inputs[0], folder.y, inputs[1], folder.y_test, names=folder.names, look=look)
+    groups = folders.groups_in(folder.files, data.groups)
+    notes = [*folder.notes, *groups.notes]
+    if not data.groups and (likely := proposal(folder.files[0].by_class())):
         finding = f"{likely}; then the held-out figures are too good"
         notes.append(Message(f"{finding} without data.{likely.setting}", page=finding))
     return replace(
         raw,
-        depends_on_preparation=found.depends_on_preparation,
-        changes_in_version_3=found.changes_in_version_3,
-        records=of_sources.of_pictures([x for x in known_by if x is not None], found.files, groups),
+        depends_on_preparation=folder.depends_on_preparation,
+        changes_in_version_3=folder.changes_in_version_3,
+        records=of_sources.of_pictures(
+            [x for x in known_by if x is not None], folder.files, groups
+        ),
         notes=tuple(notes),
     )
 
@@ -156,32 +161,36 @@ def _folder(path: Path, data: job.Data, own: OwnTable, encoding: Encoding | None
 def _encoded(
     parts: Sequence[folders.Files], look: folders.Look, encoding: Encoding
 ) -> tuple[list[Inputs | None], list[Inputs | None]]:
-    """The inputs of the training and the test images, and what tells them apart. The last digits of
-    features differ between machines, so these cannot."""
+    """Return the inputs of the training and the test images, and the values that identify them.
+    Features cannot identify an image, because their last digits differ between machines."""
     x, marks = encoding.pictures([file for part in parts for file in part.paths], look)
     known_by = x if marks is None else torch.from_numpy(marks.view(numpy.int64))
     if len(parts) == 1:
         return [x, None], [known_by, None]
     places = torch.split(torch.arange(x.shape[0]), [len(part.paths) for part in parts])
-    return [select(x, one) for one in places], [select(known_by, one) for one in places]
+    return [select(x, indices) for indices in places], [
+        select(known_by, indices) for indices in places
+    ]
 
 
 def _table(path: str, data: job.Data, own: OwnTable, encoding: Encoding | None) -> Raw:
     from learner.data.tables import source as tables  # imported here: pyarrow takes a moment
 
     if data.columns:
-        found = tables.by_columns(path, data.columns, own, encoding, data)
+        table = tables.by_columns(path, data.columns, own, encoding, data)
     else:
-        found = tables.of_numbers(path, data, own)
-    # Without a copy, because the memory is its own.
-    x, y = (torch.from_numpy(array) for array in (found.x, found.y))
-    raw = Raw(x, y, names=found.classes, inputs=found.inputs, notes=found.notes)
-    if (made := found.by_columns) is None:
+        table = tables.of_numbers(path, data, own)
+    # No copy is needed, because nothing else uses these arrays.
+    x, y = (torch.from_numpy(array) for array in (table.x, table.y))
+    raw = Raw(x, y, names=table.classes, inputs=table.inputs, notes=table.notes)
+    if (converted := table.by_columns) is None:
         return raw
     if picture_columns(data.columns):
         raw = replace(raw, look=folders.Look.of(data))
-    left = made.rows_without_target
-    return replace(raw, records=(made.records,), empty=made.empty, rows_without_target=left)
+    left = converted.rows_without_target
+    return replace(
+        raw, records=(converted.records,), empty=converted.empty, rows_without_target=left
+    )
 
 
 def _digits() -> Raw:
@@ -213,9 +222,11 @@ def _two_moons(options: dict[str, Any]) -> Raw:
     chosen = {**wanted, **options}
     try:
         # A size may also be a pair: one for each half circle.
-        each, held_out = (numpy.array(chosen[key], float) for key in ("samples", "test_samples"))
+        per_peer, held_out = (
+            numpy.array(chosen[key], float) for key in ("samples", "test_samples")
+        )
         peers = int(chosen["peers"])
-        count = abs(peers * each).sum() + abs(held_out).sum()
+        count = abs(peers * per_peer).sum() + abs(held_out).sum()
         if peers > MAX_MOON_PEERS or count > MAX_MOON_SAMPLES:
             limit = f"{MAX_MOON_PEERS:,} peers and {MAX_MOON_SAMPLES:,} samples in all"
             raise ValueError(f"the limit is {limit}; ask for fewer")
@@ -239,8 +250,8 @@ def _digits_table() -> Any:
     Importing scikit-learn takes 1.7 s of CPU, so its data file is read directly if it is at its
     usual path.
     """
-    found = importlib.util.find_spec("sklearn")
-    folders = list(found.submodule_search_locations or []) if found is not None else []
+    spec = importlib.util.find_spec("sklearn")
+    folders = list(spec.submodule_search_locations or []) if spec is not None else []
     for folder in folders:
         path = Path(folder) / "datasets" / "data" / "digits.csv.gz"
         if path.is_file():
@@ -289,9 +300,10 @@ def _npz(path: Path, preparation: int) -> Raw:
     if arrays.keys() & {"x_test", "y_test"}:
         missing |= {"x_test", "y_test"} - arrays.keys()
     if missing:
-        found = ", ".join(sorted(arrays)) or "nothing"
+        present = ", ".join(sorted(arrays)) or "nothing"
         raise LearnerError(
-            "data", f"{path}: there is no array {', '.join(sorted(missing))} in it (found: {found})"
+            "data",
+            f"{path}: there is no array {', '.join(sorted(missing))} in it (found: {present})",
         )
     raw = Raw(arrays["x"], arrays["y"], arrays.get("x_test"), arrays.get("y_test"), inputs=inputs)
     return replace(raw, groups=(arrays.get("groups"), arrays.get("groups_test")))
@@ -301,14 +313,16 @@ def _code(
     reference: str, options: dict[str, Any], seed: int, preparation: int, *, identify: bool
 ) -> Raw:
     """The arrays that a factory returns, or its one or two torch Datasets (training, test)."""
-    made = call_factory(reference, options)
-    both = made if isinstance(made, (tuple, list)) else (made,)
-    if len(both) in (1, 2) and all(isinstance(one, torch.utils.data.Dataset) for one in both):
-        readers = [FromDataset(one, reference, seed, preparation) for one in both]
-        found: list[Any] = []
-        for number, (one, reader) in enumerate(zip(both, readers, strict=True)):
+    returned = call_factory(reference, options)
+    both = returned if isinstance(returned, (tuple, list)) else (returned,)
+    if len(both) in (1, 2) and all(
+        isinstance(dataset, torch.utils.data.Dataset) for dataset in both
+    ):
+        readers = [FromDataset(dataset, reference, seed, preparation) for dataset in both]
+        x_and_y: list[Any] = []
+        for number, (source, reader) in enumerate(zip(both, readers, strict=True)):
             x: Reader = reader
-            if workers := getattr(one, "workers", 0):  # the processes that read it
+            if workers := getattr(source, "workers", 0):  # the processes that read it
                 x = InProcesses(
                     reference,
                     options,
@@ -318,21 +332,21 @@ def _code(
                     shape=x.shape,
                     preparation=preparation,
                 )
-            found += [x, reader.targets()]
+            x_and_y += [x, reader.targets()]
         pairs = zip(both, readers, strict=True) if identify else ()
-        known = [of_sources.of_dataset(one, reader, reference) for one, reader in pairs]
-        groups = [getattr(one, "groups", None) for one in (*both, None)]
+        known = [of_sources.of_dataset(dataset, reader, reference) for dataset, reader in pairs]
+        groups = [getattr(dataset, "groups", None) for dataset in (*both, None)]
         return replace(
-            Raw(*found),
+            Raw(*x_and_y),
             depends_on_preparation=readers[0].has_channels_last,
             records=tuple(records for records, _ in known),
             notes=known[0][1] if known else (),
             groups=(groups[0], groups[1]),
         )
-    if not isinstance(made, (tuple, list)) or len(made) not in (2, 4):
+    if not isinstance(returned, (tuple, list)) or len(returned) not in (2, 4):
         raise LearnerError(
             "data", f"{reference}() must return (x, y) or (x, y, x_test, y_test), or a torch"
-            f" Dataset or two, not {made!r:.80}",
+            f" Dataset or two, not {returned!r:.80}",
         )  # fmt: skip
-    names = tuple(map(str, getattr(made[0], "columns", ())))  # of a pandas DataFrame
-    return replace(Raw(*made), inputs=names)
+    names = tuple(map(str, getattr(returned[0], "columns", ())))  # of a pandas DataFrame
+    return replace(Raw(*returned), inputs=names)

@@ -148,13 +148,13 @@ class SplitReport:
         held = (self.counts > 0).sum(1)
         samples = int(self.whole.sum())
         head = f"{samples} samples of {self.counts.shape[1]} classes in {len(sizes)} parts"
-        facts = [
+        figures = [
             f"samples a part {_span(sizes)}", f"classes a part {_span(held)}",
             f"label skew {self.label_skew:.2f}",
         ]  # fmt: skip
         if self.unused:
-            facts.append(f"{self.unused} unused ({self.unused / samples:.1%})")
-        lines = [f"{self.title}: {head}" if self.title else head, "; ".join(facts)]
+            figures.append(f"{self.unused} unused ({self.unused / samples:.1%})")
+        lines = [f"{self.title}: {head}" if self.title else head, "; ".join(figures)]
         if self.shared or self.repeats:
             lines.append(f"{self.shared} are in several parts; {self.repeats} repeats within parts")
         return lines

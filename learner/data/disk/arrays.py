@@ -28,8 +28,11 @@ MAX_PIECES = 15
 
 
 def have_pixels(values: Any, source: str) -> bool:
-    """Whether images [n, …] have whole numbers up to 255 in another type than uint8. Few different
-    numbers are no pixels, but the pieces on a board. Raises LearnerError (data)."""
+    """Whether images [n, …] hold pixel values (whole numbers up to 255) in another type than uint8.
+
+    If no value is above MAX_PIECES, the values are taken for codes, such as those of the pieces on
+    a game board. Raises LearnerError (data).
+    """
     if hasattr(values, "read"):  # samples on disk, which decide by themselves
         return bool(getattr(values, "have_pixels", False))
     x = _tensor(values, source, "x")
@@ -89,7 +92,7 @@ def inputs(
     x = x.float() / 255 if is_scaled else x.float()
     if preparation >= AS_SEEN and has_channels_last(x):
         x = x.permute(0, 3, 1, 2).contiguous()
-    # The sum tells much faster that all are finite.
+    # Check the sum first, which is much faster than checking each value.
     if not x.sum().isfinite() and not (finite := torch.isfinite(x).flatten(1).all(1)).all():
         first = int((~finite).nonzero()[0])
         raise LearnerError(

@@ -26,8 +26,8 @@ from learner.job.proposal import BRIGHTNESS
 from learner.job.settings import Data
 
 SAMPLED = 100  # pictures
-MIN_PICTURES = 5  # fewer say little of a site's brightness
-FAR = 3.0  # spreads
+MIN_PICTURES = 5  # with fewer, the brightness of a site is not compared
+FAR = 3.0  # a site may differ from the job's brightness by so many times the job's spread
 DARK = 1 / 4  # of white: the brightest pixel of all pictures leaves two bits unused
 CLIPPED = 0.05  # of the pixels; a guess at more than markers and implants cover
 DARK_COLOUR = Message(
@@ -37,24 +37,29 @@ DARK_COLOUR = Message(
 
 @dataclass(slots=True)
 class Survey:
-    """`means`: the brightness of each picture as the model sees it, from 0 to 1. Of each grey
-    picture with more than 8 bits: its highest value (`tops`), what counts as white (`whites`), and
-    the share of pixels that are `clipped`. `colour_tops`: of those in 16-bit colour, 0 to 1."""
+    """Measurements of a sample of pictures. Each list has one value for each
+    picture of its kind."""
 
+    # The brightness of each picture as the model sees it, from 0 to 1.
     means: list[float] = field(default_factory=list)
+    # The highest value of each grey picture with more than 8 bits.
     tops: list[float] = field(default_factory=list)
+    # For the same pictures: the value that counts as white.
     whites: list[float] = field(default_factory=list)
+    # For the same pictures: the share of pixels above white.
     clipped: list[float] = field(default_factory=list)
+    # The highest value of each picture in 16-bit colour, from 0 to 1.
     colour_tops: list[float] = field(default_factory=list)
 
     @property
     def clipped_share(self) -> float:
-        """Of the pixels with more than 8 bits, those above white."""
+        """The share of pixels above white, in the pictures with more than 8 bits."""
         return statistics.fmean(self.clipped or [0.0])
 
     @property
     def better_white(self) -> float:
-        """A `data.image_white`, if the present one does not suit these pictures, or 0."""
+        """A value for `data.image_white` that suits these pictures,
+        or 0 if the present one does."""
         top = max(self.tops, default=0.0)
         if top <= 0 or (top > DARK * max(self.whites) and self.clipped_share <= CLIPPED):
             return 0.0
@@ -73,21 +78,22 @@ def sample(files: Sequence[Path]) -> list[Path]:
 
 
 def survey(files: Sequence[Path], white: float, window: Sequence[float]) -> Survey:
-    """Of a sample of the pictures. Damaged ones are named when they are read for the model."""
-    found = Survey()
+    """Measure a sample of the pictures. Damaged files are skipped here, and reported when they are
+    read for the model."""
+    measured = Survey()
     for file in sample(files):
         with contextlib.suppress(PictureDamaged), opened(file, white=white, window=window) as image:
             image.draft(None, (64, 64))  # JPEG decodes a small copy much faster
             if has_deep_colour(image):
-                found.colour_tops.append(float(numpy.asarray(image.convert("RGB")).max()) / 255)
+                measured.colour_tops.append(float(numpy.asarray(image.convert("RGB")).max()) / 255)
             elif image.mode in WHITE:
                 values = numpy.nan_to_num(numpy.asarray(image), posinf=0)
-                found.tops.append(float(values.max()))
-                found.whites.append(white or WHITE[image.mode])
-                found.clipped.append(float((values > found.whites[-1]).mean()))
+                measured.tops.append(float(values.max()))
+                measured.whites.append(white or WHITE[image.mode])
+                measured.clipped.append(float((values > measured.whites[-1]).mean()))
             small = pixels(image, size=16, white=white, colours="grey")
-            found.means.append(float(small.mean()) / 255)
-    return found
+            measured.means.append(float(small.mean()) / 255)
+    return measured
 
 
 def difference(pictures: Survey, usual: Sequence[float]) -> Message:
@@ -130,7 +136,7 @@ def is_enforced(data: Data, own: OwnTable) -> bool:
 
 
 def with_way_out(why: Message, own: OwnTable) -> Message:
-    """A `difference`, and how the owner confirms the pictures."""
+    """Add to the message of `difference` how the owner can confirm that the pictures are right."""
     setting = f"write under [data.factors] in {own.file}: {BRIGHTNESS} = 1"
     lead = "If they are right as they are"
     confirm = Remedy(
@@ -142,6 +148,6 @@ def with_way_out(why: Message, own: OwnTable) -> Message:
 def refuse_unlike(files: Sequence[Path], data: Data, own: OwnTable) -> None:
     """Raises LearnerError (data) if these pictures must not be trained on."""
     if is_enforced(data, own):
-        found = survey(files, data.image_white, data.image_window)
-        if why := difference(found, data.image_brightness):
+        pictures = survey(files, data.image_white, data.image_window)
+        if why := difference(pictures, data.image_brightness):
             raise LearnerError("data", with_way_out(why, own))

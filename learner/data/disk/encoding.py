@@ -1,4 +1,8 @@
-"""What the readers of pictures and tables ask of a job's pretrained base."""
+"""The interface through which the readers of pictures and tables use a job's pretrained base.
+
+An encoding turns pictures or texts into the inputs of the model. `learner.data.features` has the
+implementations.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class CellEncoding(Protocol):
-    """Makes a model's inputs of a table's texts, or of its paths of pictures."""
+    """Turns the texts or picture paths in a table's cells into inputs of the model."""
 
     @property
     def width(self) -> int:
@@ -25,12 +29,12 @@ class CellEncoding(Protocol):
 
 
 class Encoding(CellEncoding, Protocol):
-    """Makes a model's inputs of pictures or texts. All methods raise LearnerError."""
+    """Turns pictures or texts into inputs of the model. All methods raise LearnerError."""
 
     @property
     def notes(self) -> Sequence[Message | str]:
         """What the owner should know, once the inputs are made."""
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
-        """The inputs of the pictures, and digests uint64 [n] of what they show. With None, they
-        are known by their inputs or their files."""
+        """Return the inputs of the pictures, and digests uint64 [n] of what they show. If the
+        digests are None, the pictures are identified by their inputs or their files."""

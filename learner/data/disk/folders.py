@@ -63,12 +63,12 @@ class Files:
 
     def by_class(self) -> list[list[PurePath]]:
         """For each class the paths below its folder, except of files that name their patient."""
-        found: dict[str, list[PurePath]] = {}
+        by_name: dict[str, list[PurePath]] = {}
         patients = telling([self.ids[p].patient if p in self.ids else "" for p in self.paths])
         for path, below, patient in zip(self.paths, self.below_classes(), patients, strict=True):
             if not patient:
-                found.setdefault(path.parts[len(self.folder.parts)], []).append(below)
-        return list(found.values())
+                by_name.setdefault(path.parts[len(self.folder.parts)], []).append(below)
+        return list(by_name.values())
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +124,7 @@ class Folder:
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """What the model sees of an image, see `gossipd.inputs.pictures.pixels`."""
+    """How a picture is prepared for the model. See `gossipd.inputs.pictures.pixels`."""
 
     size: int
     white: float = 0.0
@@ -134,14 +134,15 @@ class Look:
 
     @classmethod
     def of(cls, data: Data) -> Look:
-        """As a job says."""
+        """Take the settings from a job."""
         version = data.preparation or UNNAMED
         return cls(
             data.image_size, data.image_white, data.image_colours, version, data.image_window
         )
 
     def seen(self, file: Path, needed: int = 0) -> Image:
-        """The picture for a base that takes so many pixels a side. Raises PictureDamaged."""
+        """Decode a picture for a base whose input is `needed` pixels wide.
+        Raises PictureDamaged."""
         side = pictures.least_side(self.preparation, needed)
         return pictures.seen(file, white=self.white, window=self.window, side=side)
 
@@ -233,18 +234,18 @@ def read(
     """
     _refuse_paths(names)
     version = look.preparation
-    found = contents(path, version, look.white)
+    content = contents(path, version, look.white)
     if renamed:
-        images_by_class = [_renamed(part, renamed, version) for part in found.images]
-        found = replace(found, images=tuple(images_by_class))
-    classes = names or _class_names(found)
-    labelled = [_labelled(found, part, classes, version) for part in range(len(found.parts))]
+        images_by_class = [_renamed(part, renamed, version) for part in content.images]
+        content = replace(content, images=tuple(images_by_class))
+    classes = names or _class_names(content)
+    labelled = [_labelled(content, part, classes, version) for part in range(len(content.parts))]
     files, y = labelled[0]
     some = files.paths[:: len(files.paths) // SAMPLED + 1] if decode else ()
     changes = any(map(pictures.changes_in_version_3, some))
     images = _images if decode else ImageFiles
     x, *x_test = (images(part.paths, look) for part, _ in labelled)
-    notes = found.left_out.notes()
+    notes = content.left_out.notes()
     if changes and version < BY_RECORD:
         notes.append(AS_STORED_COLOURS)
     return Folder(
@@ -261,7 +262,7 @@ def read(
 
 
 def contents(path: Path, preparation: int = NEWEST, white: float = 0.0) -> Contents:
-    """Reads only names and headers. Raises LearnerError (data)."""
+    """List the images of a folder. Reads only names and headers. Raises LearnerError (data)."""
     if not path.is_dir():
         raise LearnerError("data", Message(f"{path}: there is no such folder", "check the path"))
     try:
@@ -270,10 +271,12 @@ def contents(path: Path, preparation: int = NEWEST, white: float = 0.0) -> Conte
     except PermissionError as error:
         raise LearnerError("data", FORBIDDEN.prefixed(f"{error.filename}: ")) from None
     folders = [folder for classes in named for folder in classes.values()]
-    found = listed(path, folders, preparation=preparation, white=white)
-    of_folder = dict(zip(folders, found.pictures, strict=True))
-    images = tuple({name: of_folder[one] for name, one in classes.items()} for classes in named)
-    return Contents(parts, images, found.ids, found.left_out)
+    listing = listed(path, folders, preparation=preparation, white=white)
+    of_folder = dict(zip(folders, listing.pictures, strict=True))
+    images = tuple(
+        {name: of_folder[folder] for name, folder in classes.items()} for classes in named
+    )
+    return Contents(parts, images, listing.ids, listing.left_out)
 
 
 def groups_in(parts: Sequence[Files], patterns: Sequence[str]) -> Groups:
@@ -299,13 +302,13 @@ def _parts(path: Path, preparation: int) -> tuple[Path, Path | None]:
 
 
 def _part(path: Path, names: Sequence[str]) -> Path | None:
-    """The sub-folder with one of these names, in any case; the first name counts most."""
-    found = {entry.name.lower(): entry for entry in path.iterdir() if entry.is_dir()}
-    return next((found[name] for name in names if name in found), None)
+    """The sub-folder with one of these names, ignoring case. Earlier names are preferred."""
+    sub_folders = {entry.name.lower(): entry for entry in path.iterdir() if entry.is_dir()}
+    return next((sub_folders[name] for name in names if name in sub_folders), None)
 
 
 def _class_folders(path: Path, preparation: int) -> dict[str, Path]:
-    """By class name."""
+    """The class folders in `path`, by the name of their class."""
     skipped = () if preparation == AS_STORED else SYSTEM_FOLDERS
     return {
         _class_name(entry.name, preparation): entry
@@ -315,7 +318,7 @@ def _class_folders(path: Path, preparation: int) -> dict[str, Path]:
 
 
 def _class_name(written: str, preparation: int) -> str:
-    """macOS writes "é" as two characters, other systems as one."""
+    """Normalize a folder's name: macOS writes "é" as two characters, other systems as one."""
     return written if preparation == AS_STORED else unicodedata.normalize("NFC", written)
 
 
@@ -330,12 +333,12 @@ def _renamed(
     return by_class
 
 
-def _class_names(found: Contents) -> tuple[str, ...]:
-    names = sorted(found.images[0])
+def _class_names(content: Contents) -> tuple[str, ...]:
+    names = sorted(content.images[0])
     if len(names) < 2:
-        raise found.refusal(
+        raise content.refusal(
             Message(
-                f"{found.parts[0]}: a folder per class is needed (at least two), found"
+                f"{content.parts[0]}: a folder per class is needed (at least two), found"
                 f" {len(names)}",
                 Remedy(
                     "if this peer has fewer classes, list all in the job's data.classes",
@@ -360,13 +363,13 @@ def _refuse_paths(names: tuple[str, ...]) -> None:
 
 
 def _labelled(
-    found: Contents, part: int, names: tuple[str, ...], preparation: int
+    content: Contents, part: int, names: tuple[str, ...], preparation: int
 ) -> tuple[Files, Tensor]:
     """The images of a part, and y int64 [n]; a label is the index of the class in `names`."""
     import torch
 
-    path = found.parts[part]
-    folders = found.images[part]
+    path = content.parts[part]
+    folders = content.images[part]
     known = {_class_name(name, preparation): label for label, name in enumerate(names)}
     if extra := folders.keys() - known.keys():
         raise LearnerError(
@@ -386,7 +389,7 @@ def _labelled(
         if (images := folders.get(name)) is None:
             continue  # a test set or a peer may lack a class
         if not images:
-            raise found.refusal(
+            raise content.refusal(
                 Message(
                     f"{path / name}: there are no images of this class",
                     "add some, or remove the folder",
@@ -395,8 +398,8 @@ def _labelled(
         files += images
         labels += [label] * len(images)
     if not files:
-        raise found.refusal(Message(f"{path}: there is no folder of any class", "check the path"))
-    return Files(path, files, found.ids), torch.tensor(labels)
+        raise content.refusal(Message(f"{path}: there is no folder of any class", "check the path"))
+    return Files(path, files, content.ids), torch.tensor(labels)
 
 
 def _images(files: Sequence[Path], look: Look) -> Inputs:

@@ -18,7 +18,7 @@ FOLDER = "folder"
 LINK = "link"
 NOT_USED = "not used"
 IN_PART = "read only in part"
-NAMED = 3  # files for each reason
+NAMED = 3  # so many paths are kept for each reason, as examples
 
 HIDDEN = Message("hidden, or left by an operating system", "nothing to do")
 BESIDE_CLASSES = Message(
@@ -87,7 +87,7 @@ BY_SUFFIX = {
 
 
 class LeftOut:
-    """The counts."""
+    """Counts of the files, folders and links that are not used, by the reason."""
 
     def __init__(self) -> None:
         self._counts = Counter[tuple[str, str, Message]]()
@@ -130,5 +130,7 @@ class LeftOut:
 def by_suffix(file: Path) -> Message:
     """Why a file without the ending of a picture is not used."""
     name = file.name.lower()
-    found = (why for why, suffixes in BY_SUFFIX.items() if name.endswith(tuple(suffixes.split())))
-    return next(found, UNKNOWN)
+    matching = (
+        why for why, suffixes in BY_SUFFIX.items() if name.endswith(tuple(suffixes.split()))
+    )
+    return next(matching, UNKNOWN)

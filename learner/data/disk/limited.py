@@ -26,7 +26,10 @@ from gossipd.launch import module_command
 from gossipd.messages import Message
 from gossipd.system import machine, processes
 
-REFUSED, NO_MEMORY = 3, 4  # exit codes
+# Exit codes of the reader's process.
+REFUSED = 3
+NO_MEMORY = 4
+
 NO_MEMORY_IN_RUST = b"memory allocation of"
 SETTINGS = {"RUST_BACKTRACE": "0", "PYTHONIOENCODING": "utf-8:replace", "OPENBLAS_NUM_THREADS": "1"}
 
@@ -40,8 +43,8 @@ class ReaderFailed(Exception):
 
 
 def answer_of(module: str, file: Path | bytes, allowed_bytes: int, *arguments: str) -> Any:
-    """What the `module`, which calls `serve`, makes of a file. Raises Refused, ReaderFailed,
-    MemoryError, OSError."""
+    """Run `module` on a file and return its answer. The module must call `serve`. Raises Refused,
+    ReaderFailed, MemoryError, OSError."""
     command = [*module_command(module), str(allowed_bytes), *arguments]
     with file.open("rb") if isinstance(file, Path) else contextlib.nullcontext() as opened:
         done = processes.run(

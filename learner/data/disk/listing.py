@@ -23,7 +23,8 @@ from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.data.disk import left_out as reasons
 from learner.data.disk.left_out import FILE, FOLDER, IN_PART, LINK, LeftOut
 
-# What operating systems leave beside pictures, like all that begins with a dot.
+# Operating systems leave these beside pictures. They count as hidden, like names that begin with a
+# dot.
 SYSTEM_FOLDERS = ("__macosx", "@eadir", "$recycle.bin", "system volume information", "lost+found")
 SYSTEM_FILES = ("thumbs.db", "desktop.ini")
 ONE_PAGE = (".jpg", ".jpeg", ".jpe", ".jfif", ".bmp", ".ppm", ".pgm", ".pnm")
@@ -63,8 +64,8 @@ def listed(
     """The pictures in `folders`, which are `root` itself or lie below it. `white`: as for `pixels`.
     `advice`: what to do about pictures that only a newer preparation reads."""
     is_old = preparation < BY_RECORD
-    found = Listing([_by_ending(folder, preparation) if is_old else [] for folder in folders])
-    taken = {file for files in found.pictures for file in files}
+    listing = Listing([_by_ending(folder, preparation) if is_old else [] for folder in folders])
+    taken = {file for files in listing.pictures for file in files}
     used: set[str] = set()
     beside: list[_Entry] = []
     for entry in _walk(root, folders):
@@ -72,27 +73,27 @@ def listed(
         if file in taken:
             used.add(entry.real)
             if not entry.problem and (refusal := _refusal(file, white)):
-                found.left_out.add(file, refusal, fate=IN_PART)
+                listing.left_out.add(file, refusal, fate=IN_PART)
         elif entry.problem:
-            found.left_out.add(file, entry.problem, what=entry.what)
+            listing.left_out.add(file, entry.problem, what=entry.what)
         elif entry.place is None or entry.is_hidden:
             beside.append(entry)
-        elif reason := (_too_new(file, advice) if is_old else _examined(file, white, found.ids)):
-            found.left_out.add(file, reason)
+        elif reason := (_too_new(file, advice) if is_old else _examined(file, white, listing.ids)):
+            listing.left_out.add(file, reason)
         else:
             used.add(entry.real)
-            found.pictures[entry.place].append(file)
+            listing.pictures[entry.place].append(file)
     parents = {folder.parent for folder in folders} | {root}
     for entry in beside:
         if entry.real not in used:  # through a link
-            found.left_out.add(entry.path, _why_beside(entry, parents))
-    for files in found.pictures:
+            listing.left_out.add(entry.path, _why_beside(entry, parents))
+    for files in listing.pictures:
         files.sort(key=lambda file: file.parts)  # paths of Windows would ignore the case
-    return found
+    return listing
 
 
 def is_picture(file: Path) -> bool:
-    """By its ending, or else by its first bytes."""
+    """Whether a file is a picture, judged by its ending, or else by its first bytes."""
     try:
         return file.suffix.lower() in formats.SUFFIXES or (
             file.is_file() and bool(formats.format_of(file))
@@ -102,7 +103,7 @@ def is_picture(file: Path) -> bool:
 
 
 def ids_of(file: Path) -> dicom.Ids | None:
-    """None unless the file is sound DICOM."""
+    """The ids in a DICOM header. None if the file is not DICOM, or is damaged."""
     try:
         return dicom.ids_of(file) if formats.format_of(file) == formats.DICOM else None
     except (OSError, PictureDamaged):
@@ -110,7 +111,8 @@ def ids_of(file: Path) -> dicom.Ids | None:
 
 
 def _by_ending(folder: Path, preparation: int) -> list[Path]:
-    """Files such as "._scan.png" hold macOS's notes on an image."""
+    """List pictures by their ending, as versions 1 and 2 do. Version 2 skips files such as
+    "._scan.png", in which macOS keeps metadata."""
     files = folder.rglob("*")
     if preparation == AS_STORED:
         return [file for file in files if file.suffix.lower() in formats.FIRST_SUFFIXES]
@@ -118,7 +120,7 @@ def _by_ending(folder: Path, preparation: int) -> list[Path]:
 
 
 def _examined(file: Path, white: float, ids: dict[Path, dicom.Ids]) -> Message:
-    """Why a file is not used, if so. Adds to the `ids`."""
+    """Return why a file is not used, or NO_MESSAGE. Adds the ids of a DICOM file to `ids`."""
     is_named = file.suffix.lower() in formats.SUFFIXES
     try:
         form = formats.format_of(file)
@@ -177,7 +179,7 @@ def _why_beside(entry: _Entry, parents: set[Path]) -> Message:
 
 
 def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
-    """All files, and the folders and links that cannot be entered. Links wait for all else."""
+    """Yield all files, and the folders and links that cannot be entered. Links come last."""
     places = {folder: place for place, folder in enumerate(folders)}
     needed = {*folders, *(folder.parent for folder in folders)}
     top = os.path.realpath(root)
@@ -197,7 +199,9 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
             continue
         try:
             with os.scandir(entry.path) as inside:
-                children = [_child(entry, one, places) for one in sorted(inside, key=os.fspath)]
+                children = [
+                    _child(entry, dir_entry, places) for dir_entry in sorted(inside, key=os.fspath)
+                ]
         except OSError as error:
             why = (
                 reasons.FORBIDDEN
@@ -219,14 +223,14 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
         waiting += [child for child in reversed(children) if child.what != LINK]
 
 
-def _child(parent: _Entry, one: os.DirEntry[str], places: dict[Path, int]) -> _Entry:
-    path = parent.path / one.name
-    name = one.name.lower()
-    what = LINK if _is_link(one) else FOLDER if one.is_dir() else FILE
+def _child(parent: _Entry, dir_entry: os.DirEntry[str], places: dict[Path, int]) -> _Entry:
+    path = parent.path / dir_entry.name
+    name = dir_entry.name.lower()
+    what = LINK if _is_link(dir_entry) else FOLDER if dir_entry.is_dir() else FILE
     place = parent.place if what == FILE else places.get(path, parent.place)
     is_hidden = parent.is_hidden or name[0] == "." or name in (*SYSTEM_FOLDERS, *SYSTEM_FILES)
-    problem = reasons.NO_FILE if what == FILE and not one.is_file() else NO_MESSAGE
-    return _Entry(path, os.path.join(parent.real, one.name), place, what, is_hidden, problem)
+    problem = reasons.NO_FILE if what == FILE and not dir_entry.is_file() else NO_MESSAGE
+    return _Entry(path, os.path.join(parent.real, dir_entry.name), place, what, is_hidden, problem)
 
 
 def _is_link(entry: os.DirEntry[str]) -> bool:

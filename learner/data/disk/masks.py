@@ -68,5 +68,6 @@ def are_flat(files: Sequence[Path]) -> bool:
     for file in some:
         with contextlib.suppress(PictureDamaged):  # named when it is read for the model
             counts = numpy.sort(seen(file).convert("L").histogram())
-            flat += bool(counts[-GREYS:].sum() >= COVERED * counts.sum())
+            if counts[-GREYS:].sum() >= COVERED * counts.sum():
+                flat += 1
     return 2 * flat > len(some)

@@ -20,9 +20,9 @@ PATTERNS = (
     *(f"*{mark}{GROUP}{mark}*" for mark in SEPARATORS),
 )
 TRIED = 5000  # pictures on which a pattern is tried first: a folder may have millions
-MIN_IDS = 10  # fewer are rather sources or kinds of pictures
-MOSTLY = 0.9  # of the pictures must have an id
-REPEATED = 0.9  # at most so many ids for each picture
+MIN_IDS = 10  # fewer different ids probably name sources or kinds of pictures, not patients
+MOSTLY = 0.9  # this share of the pictures must have an id
+REPEATED = 0.9  # the number of ids may be at most this share of the number of pictures
 # What anonymising programs write for every patient.
 NO_ID = re.compile(
     r"[\W_0x]*|anon(ym(ous|i[sz]ed)?)?|unknown|none|null|n/?a|removed|de-?identified|patient ?id",
@@ -48,18 +48,25 @@ class Proposal:
 
 
 def proposal(classes: Sequence[Sequence[PurePath]]) -> Proposal | None:
-    """`classes`: for each class the paths below its folder. Ids must repeat within a class, because
-    each class may number its files from 1. In a file's name an id has a digit."""
+    """Guess a pattern for `data.groups` from the paths, or return None.
+
+    `classes` has for each class the paths below its folder. Ids must repeat within a class, because
+    each class may number its files from 1. An id in a file's name must have a digit.
+    """
     first = [paths[: TRIED // len(classes) + 2] for paths in classes]
     for pattern in PATTERNS:
-        ids = [one for _, one in _ids(first, pattern)]
+        ids = [group_id for _, group_id in _ids(first, pattern)]
         if len(ids) < MOSTLY * sum(map(len, first)) or len(set(ids)) == len(ids):
             continue
-        found = _ids(classes, pattern)
-        count = len({one for _, one in found})
-        is_repeated = len(set(found)) <= REPEATED * len(found)
-        if len(found) >= MOSTLY * sum(map(len, classes)) and count >= MIN_IDS and is_repeated:
-            return Proposal(pattern, count, len(found))
+        labelled_ids = _ids(classes, pattern)
+        count = len({group_id for _, group_id in labelled_ids})
+        is_repeated = len(set(labelled_ids)) <= REPEATED * len(labelled_ids)
+        if (
+            len(labelled_ids) >= MOSTLY * sum(map(len, classes))
+            and count >= MIN_IDS
+            and is_repeated
+        ):
+            return Proposal(pattern, count, len(labelled_ids))
     return None
 
 
@@ -79,14 +86,16 @@ def groups_of(
     patient, else by the `patterns` of `data.groups`, else by its examination. If no patient has two
     files, the ids may be random, and the patterns go first."""
     named = ids_in(paths, patterns) if patterns else [""] * len(paths)
-    patients = telling([one.patient if one else "" for one in headers])
-    studies = telling([one.study if one else "" for one in headers])
+    patients = telling([header.patient if header else "" for header in headers])
+    studies = telling([header.study if header else "" for header in headers])
     is_repeated = len(set(patients) - {""}) < sum(map(bool, patients))
     first, second = (patients, named) if is_repeated else (named, patients)
     ids = [a or b or c for a, b, c in zip(first, second, studies, strict=True)]
     known = zip(headers, patients, named, strict=True)
     notes = []
-    if unknown := sum(one is not None and not (patient or name) for one, patient, name in known):
+    if unknown := sum(
+        header is not None and not (patient or name) for header, patient, name in known
+    ):
         text = (
             f"{unknown:,} DICOM files have no PatientID, or the same one in all, as after"
             " anonymising; only the files of an examination are held out together, if they name"
@@ -94,7 +103,9 @@ def groups_of(
             " for each"
         )
         notes.append(Message(f"{text}, or set data.groups", page=text))
-    without = sum(not one and header is None for one, header in zip(ids, headers, strict=True))
+    without = sum(
+        not group_id and header is None for group_id, header in zip(ids, headers, strict=True)
+    )
     if patterns and without:
         notes.append(
             Message(
@@ -111,16 +122,17 @@ def groups_of(
 
 
 def telling(ids: Sequence[str]) -> list[str]:
-    """The ids, with '' for those that tell nobody apart."""
-    found = ["" if NO_ID.fullmatch(one.strip()) else one.strip() for one in ids]
-    return found if len(set(found) - {""}) > 1 else [""] * len(found)
+    """Replace placeholders such as "anonymous" by ''. If fewer than two different ids remain, they
+    distinguish no patients, and all become ''."""
+    cleaned = ["" if NO_ID.fullmatch(text.strip()) else text.strip() for text in ids]
+    return cleaned if len(set(cleaned) - {""}) > 1 else [""] * len(cleaned)
 
 
 def _ids(classes: Sequence[Sequence[PurePath]], pattern: str) -> list[tuple[int, str]]:
     """The class and the id of each picture that has one."""
     return [
-        (label, one)
+        (label, group_id)
         for label, paths in enumerate(classes)
-        for one in ids_in(paths, [pattern])
-        if one and ("/" in pattern or re.search(r"\d", one))
+        for group_id in ids_in(paths, [pattern])
+        if group_id and ("/" in pattern or re.search(r"\d", group_id))
     ]

@@ -89,10 +89,10 @@ class InProcesses:
 
     def _start(self) -> IO[bytes]:
         # A new process instead of a copy of this one, which would keep the daemon's socket open.
-        ours, theirs = private_pair()
-        with ours, theirs:
-            get_context("spawn").Process(target=_serve, args=(theirs, *self._arguments)).start()
-            pipe = cast("IO[bytes]", ours.makefile("rwb"))
+        own_end, child_end = private_pair()
+        with own_end, child_end:
+            get_context("spawn").Process(target=_serve, args=(child_end, *self._arguments)).start()
+            pipe = cast("IO[bytes]", own_end.makefile("rwb"))
         # It ends when its pipe closes: with this reader, or before Python waits for it at exit.
         util.Finalize(self, _close, (pipe,), exitpriority=0)
         return pipe
@@ -116,7 +116,7 @@ def _close(pipe: IO[bytes]) -> None:
 
 
 def call_factory(reference: str, options: dict[str, Any]) -> Any:
-    """What the factory returns. Raises LearnerError (data)."""
+    """Call the owner's data factory and return its result. Raises LearnerError (data)."""
     _adapt_data_loaders()
     factory = references.load(reference, kind="data")
     try:
@@ -165,8 +165,8 @@ def _serve(
             chosen, epoch = _receive(pipe)
             try:
                 if reader is None:
-                    made = call_factory(reference, options)
-                    dataset = made[number] if isinstance(made, (tuple, list)) else made
+                    returned = call_factory(reference, options)
+                    dataset = returned[number] if isinstance(returned, (tuple, list)) else returned
                     reader = FromDataset(dataset, reference, seed, preparation)
                 x = reader.read(torch.tensor(chosen, dtype=torch.long), epoch).numpy()
             except LearnerError as error:

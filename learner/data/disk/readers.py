@@ -58,7 +58,7 @@ def sample_seeds(seed: int, purpose: str, chosen: Tensor, epoch: Epoch) -> list[
     if not isinstance(epoch, int):
         return [seeds.integer(secret, seeds.SHARED, purpose) for secret in epoch]
     purposes = (f"{purpose} {index} in epoch {epoch}" for index in chosen.tolist())
-    return [seeds.integer(seed, seeds.SHARED, one) for one in purposes]
+    return [seeds.integer(seed, seeds.SHARED, sample_purpose) for sample_purpose in purposes]
 
 
 def select(x: Inputs, chosen: Tensor) -> Inputs:
@@ -151,12 +151,14 @@ class FromDataset:
         """The y of all samples: the data set's attribute `targets`, else every sample is read."""
         if (known := getattr(self._dataset, "targets", None)) is not None:
             return known
-        each = enumerate(sample_seeds(self._seed, "sample", torch.arange(self.shape[0]), 0))
-        return numpy.array([numpy.asarray(self._sample(index, seed)[1]) for index, seed in each])
+        seeded = enumerate(sample_seeds(self._seed, "sample", torch.arange(self.shape[0]), 0))
+        return numpy.array([numpy.asarray(self._sample(index, seed)[1]) for index, seed in seeded])
 
     def _stored(self, chosen: Tensor, epoch: Epoch) -> Tensor:
-        each = zip(chosen.tolist(), sample_seeds(self._seed, "sample", chosen, epoch), strict=True)
-        return torch.stack([self._x(index, seed) for index, seed in each])
+        seeded = zip(
+            chosen.tolist(), sample_seeds(self._seed, "sample", chosen, epoch), strict=True
+        )
+        return torch.stack([self._x(index, seed) for index, seed in seeded])
 
     def _x(self, index: int, seed: int) -> Tensor:
         try:

@@ -8,7 +8,7 @@ from typing import IO, Any, cast
 
 from gossipd.inputs.limits import amount
 
-# Of an archive's list of its files: about 15,000 of them. zipfile makes an object for each.
+# The limit for an archive's directory, about 15,000 files. zipfile makes an object for each.
 MAX_LIST_BYTES = 1 << 20
 
 
@@ -35,8 +35,8 @@ class _ShortReads:
 
 
 def open_zip(file: IO[bytes], allowed_bytes: int | None = None) -> zipfile.ZipFile:
-    """The archive in a file, if its parts unpack to at most `allowed_bytes`, as it says itself.
-    Raises ZipRefused, OSError."""
+    """Open an archive, if its directory says that it unpacks to at most `allowed_bytes`. Raises
+    ZipRefused, OSError."""
     guarded = _ShortReads(file)
     try:
         archive = zipfile.ZipFile(cast("IO[bytes]", guarded))

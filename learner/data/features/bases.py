@@ -1,4 +1,4 @@
-"""Which `Encoding` a job's pretrained base needs, and whether it suits the data."""
+"""Choose the `Encoding` for a job's pretrained base, and check that the base suits the data."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ from learner.job.settings import Job
 
 
 def encoding_of(job: Job, source: str, setting: Setting) -> Encoding:
-    """For a job with a base. `source`: the owner's, '' for the job's. Raises LearnerError."""
+    """Build the encoding of a job that has a base. `source` is the owner's data source, or '' for
+    the job's. Raises LearnerError."""
     if (base := job.base) is None:
         raise LearnerError(
             "job", Message(f"the base {job.model.base} is not pinned", "submit the job's file")
@@ -37,12 +38,12 @@ def encoding_of(job: Job, source: str, setting: Setting) -> Encoding:
     if model.tunes_base:
         shared = encoder_of(base, setting.bases_dir)
         return Prepared(shared.prepared_by(data.preparation), setting.report)
-    is_peers = bool(setting.bases_dir) and os.path.isdir(setting.bases_dir)
-    bases_dir = Path(setting.bases_dir) if is_peers else storage.user_bases_dir()
+    is_peer_folder = bool(setting.bases_dir) and os.path.isdir(setting.bases_dir)
+    bases_dir = Path(setting.bases_dir) if is_peer_folder else storage.user_bases_dir()
     folder = feature_folders.folder_for(
         bases_dir, base, code=model.code, attached=model.attached, source=source
     )
-    if not is_peers:  # a daemon does this for its own
+    if not is_peer_folder:  # a daemon cleans up its own folder
         feature_folders.delete_unused(bases_dir)
 
     def load() -> Encoder:

@@ -1,4 +1,10 @@
-"""The inputs of a head: the features that a frozen base gives pictures or texts.
+"""Compute the features that a frozen base gives pictures or texts. They are the inputs of the head,
+the small model that is trained.
+
+Three digests describe a record:
+- its *key* is a digest of its content, under which its features are stored;
+- its *stamp* is quick to compute, and changes whenever the content may have changed;
+- a picture's *mark* is a digest of its pixels, which decides whether it is held out.
 
 Rules kept here:
 - the base is loaded only if a record is new, and is gone afterwards;
@@ -41,13 +47,13 @@ from learner.job.bases import feature_folders
 if TYPE_CHECKING:
     from gossipd.bases.encoder import Cut, Encoder
 
-# Its number rises when `seen`, `Encoder` or the values below give other bytes for a record.
+# Raise the number when `seen`, `Encoder` or the constants below give other bytes for a record.
 FILE = "features-1.db"
-# Keys of features that are made in another way begin with these. No text in UTF-8 has them.
+# Prefixes of the keys of features that are computed in another way. No UTF-8 text has these bytes.
 SINGLY = b"\xff"
 OF_WHOLE = b"\xfe"
 OF_REDUCED = b"\xfd"
-# Between two reports of progress, which is when the work can pause.
+# So much is encoded between two reports of progress. The work can pause only at a report.
 PICTURES_AT_ONCE = 8
 CHARACTERS_AT_ONCE = 8192
 # A value is the features and, for a picture, a digest of its pixels at this size: copies with other
@@ -59,13 +65,13 @@ SETTLED_S = 2.0  # some file systems give the same times to a file that changes 
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """How pictures or texts are known, by their index. `stamp` is quick, `key` a digest of the
-    content. `batches` splits indices; `values` gives those of a batch, without damaged records."""
+    """The functions that identify and encode either pictures or texts, each by its index."""
 
     count: int
-    stamp: Callable[[int], bytes]
-    key: Callable[[int], bytes]
-    batches: Callable[[list[int]], Iterator[list[int]]]
+    stamp: Callable[[int], bytes]  # Quick to compute.
+    key: Callable[[int], bytes]  # A digest of the content.
+    batches: Callable[[list[int]], Iterator[list[int]]]  # Splits indices into batches.
+    # The values to store for a batch, without those of damaged records.
     values: Callable[[Encoder, list[int]], dict[int, bytes]]
 
 
@@ -114,11 +120,11 @@ class Frozen:
 
             def readable() -> Iterator[Any]:
                 some = [files[index] for index in batch]
-                for index, found in zip(batch, marked(some, look, encoder.side), strict=True):
-                    if isinstance(found, PictureDamaged):
-                        damaged[files[index]] = found
+                for index, outcome in zip(batch, marked(some, look, encoder.side), strict=True):
+                    if isinstance(outcome, PictureDamaged):
+                        damaged[files[index]] = outcome
                     else:
-                        picture, marks[index] = found
+                        picture, marks[index] = outcome
                         yield picture
 
             rows = self._checked(encoder.features(readable()))
@@ -161,9 +167,9 @@ class Frozen:
         return map(rows.row, range(len(texts)))
 
     def _rows(self, kind: Kind, costs: Any = None) -> tuple[Rows, Any]:
-        """The features of all records, and their marks, uint64 [n]. `costs`: their shares of the
-        work, int64 [n]; equal by default."""
-        with contextlib.suppress(OSError):  # the store finds the reason
+        """Return the features of all records, and their marks, uint64 [n]. `costs`, int64 [n],
+        estimates the work for each record; by default all are equal."""
+        with contextlib.suppress(OSError):  # if the folder is not writable, the store reports why
             feature_folders.keep(self._folder)
         rows = Rows(kind.count, self.width, self._folder)
         marks = numpy.zeros(kind.count, numpy.uint64)
@@ -239,10 +245,10 @@ class Frozen:
                     stamp, key = known[index]
                     if kind.stamp(index) == stamp or kind.key(index) == key:  # it has not changed
                         store.use(stamp, key, value)
-            done = done + len(batch)
-            left = left - cost
-            worked = worked + cost
-            worked_s = worked_s + time.monotonic() - began
+            done += len(batch)
+            left -= cost
+            worked += cost
+            worked_s += time.monotonic() - began
         store.finish()
         if new:
             self._report(kind.count, kind.count, 0.0)
@@ -272,10 +278,11 @@ class Unseen:
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
         marks = []
-        for file, found in zip(files, marked(files, look), strict=True):
-            if isinstance(found, PictureDamaged):
-                raise not_readable([(file, found)])
-            marks.append(int.from_bytes(found[1]))
+        for file, outcome in zip(files, marked(files, look), strict=True):
+            if isinstance(outcome, PictureDamaged):
+                raise not_readable([(file, outcome)])
+            _, mark = outcome
+            marks.append(int.from_bytes(mark))
         return torch.zeros(len(files), 1), numpy.array(marks, numpy.uint64)
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
@@ -288,16 +295,17 @@ def _pictures_at_once(indices: list[int]) -> Iterator[list[int]]:
 
 
 def _stamp(file: Path, look: Look) -> bytes:
-    """Changes whenever the file does. Programs can set its mtime, but not its ctime."""
+    """A digest that changes whenever the file does. It includes the ctime, because programs can set
+    the mtime."""
     try:
-        facts = file.stat()
-        ctime_ns = changed_ns(file, facts)
+        status = file.stat()
+        ctime_ns = changed_ns(file, status)
     except OSError:  # reported when the picture is read
         return _digest(bytes(file))
     is_new = abs(time.time() - ctime_ns / 1e9) < SETTLED_S
-    times = facts.st_mtime_ns, ctime_ns, (time.time_ns() if is_new else 0)
+    times = status.st_mtime_ns, ctime_ns, (time.time_ns() if is_new else 0)
     return _digest(
-        json.dumps([str(file), facts.st_size, *times, look.white, *look.window]).encode()
+        json.dumps([str(file), status.st_size, *times, look.white, *look.window]).encode()
     )
 
 
@@ -308,14 +316,14 @@ def _key(file: Path, look: Look) -> bytes:
     except OSError:
         content = bytes(file)
     return _digest(
-        content + " ".join(repr(float(one)) for one in (look.white, *look.window)).encode()
+        content + " ".join(repr(float(number)) for number in (look.white, *look.window)).encode()
     )
 
 
 def marked(
     files: Sequence[Path], look: Look, side: int = 0
 ) -> Iterator[tuple[Any, bytes] | PictureDamaged]:
-    """Each picture for a base that takes so many pixels a `side`, with its mark."""
+    """Decode each picture for a base whose input is `side` pixels wide, and compute its mark."""
     usual = least_side(look.preparation)
     for file, picture in zip(files, look.each_seen(files, side), strict=True):
         if isinstance(picture, PictureDamaged):
@@ -327,7 +335,7 @@ def marked(
 
 
 def mark_of(picture: Any) -> bytes:
-    """MARK_BYTES that are equal for Pillow images that show the same."""
+    """A digest of MARK_BYTES, equal for Pillow images that look the same."""
     from PIL import Image
 
     small = picture.resize(MARK_SIZE, Image.Resampling.BOX, reducing_gap=2.0).convert("RGB")

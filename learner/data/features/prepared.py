@@ -40,14 +40,15 @@ class Prepared:
         marks = numpy.zeros(len(files), numpy.uint64)
         damaged = []
         began = time.monotonic()
-        for done, found in enumerate(marked(files, look)):
+        for done, outcome in enumerate(marked(files, look)):
             if done % PICTURES_AT_ONCE == 0:
                 left_s = (time.monotonic() - began) * (len(files) / done - 1) if done else None
                 self._report(done, len(files), left_s)
-            if isinstance(found, PictureDamaged):
-                damaged.append((files[done], found))
+            if isinstance(outcome, PictureDamaged):
+                damaged.append((files[done], outcome))
             else:
-                marks[done] = int.from_bytes(found[1])
+                _, mark = outcome
+                marks[done] = int.from_bytes(mark)
         if damaged:
             raise not_readable(damaged)
         self._report(len(files), len(files), 0.0)

@@ -17,13 +17,14 @@ from gossipd.system.files import read_at, write_at
 from learner.data.disk.readers import Epoch
 from learner.errors import LearnerError
 
-# 16,000 pictures with ResNet-18: small beside the learner itself, also while the split copies them.
+# Enough for 16,000 pictures with ResNet-18. That is little compared with the learner's own memory,
+# even while the split copies them.
 IN_MEMORY_BYTES = 32 << 20
 
 
 class Rows:
-    """float32 [n, width], a `Reader`. The file is a copy without a name: it is gone with this
-    process, and no other process changes it."""
+    """A `Reader` of features, float32 [n, width]. Its temporary file has no name, so it disappears
+    with this process, and no other process can change it."""
 
     thread_safe = True
 
@@ -49,7 +50,7 @@ class Rows:
         return self if self._memory is None else torch.from_numpy(self._memory)
 
     def put(self, index: int, row: bytes) -> None:
-        """Raises LearnerError (disk)."""
+        """Store the features of one record. Raises LearnerError (disk)."""
         if self._memory is not None:
             self._memory[index] = numpy.frombuffer(row, numpy.float32)
             return
@@ -61,15 +62,15 @@ class Rows:
             raise self._no_room("the disk is full")
 
     def row(self, index: int) -> Any:
-        """A numpy array float32 [width]."""
+        """The features of one record, a numpy array float32 [width]."""
         if self._memory is not None:
             return self._memory[index]
-        found = read_at(self._file.fileno(), self._row_bytes, index * self._row_bytes)
-        return numpy.frombuffer(found, numpy.float32)
+        content = read_at(self._file.fileno(), self._row_bytes, index * self._row_bytes)
+        return numpy.frombuffer(content, numpy.float32)
 
     def read(self, chosen: Tensor, epoch: Epoch) -> Tensor:
-        found = numpy.array([self.row(index) for index in chosen.tolist()], numpy.float32)
-        return torch.from_numpy(found.reshape(len(chosen), self.shape[1]))
+        rows = numpy.array([self.row(index) for index in chosen.tolist()], numpy.float32)
+        return torch.from_numpy(rows.reshape(len(chosen), self.shape[1]))
 
     def _no_room(self, reason: str | None) -> LearnerError:
         needed_mb = 2 * self.shape[0] * self._row_bytes / 1e6

@@ -46,11 +46,12 @@ COMMIT;
 
 
 class Damaged(Exception):
-    """The file was no sound database, and has been deleted."""
+    """The file was not a valid database, and has been deleted."""
 
 
 class Store:
-    """One reading of a data source. `damaged`: the keys of values that failed their checksum."""
+    """The database as one data source uses it while it is read once. `damaged` collects the keys of
+    values that failed their checksum."""
 
     def __init__(self, file: Path, source: bytes) -> None:
         self._file = file
@@ -64,7 +65,7 @@ class Store:
         self.problem = ""
 
     def get(self, key: bytes) -> bytes | None:
-        """A value, None if it is not known. Raises Damaged."""
+        """Return the value of a key, or None if it is not stored. Raises Damaged."""
         if key in self._values:
             return self._values[key]
         for checksum, value in self._rows("SELECT checksum, value FROM features WHERE key=?", key):
@@ -78,21 +79,21 @@ class Store:
         self._listed = dict(self._rows("SELECT stamp, key FROM uses WHERE source=?", self._source))
 
     def by_stamp(self, stamp: bytes) -> bytes | None:
-        """The value that this stamp had the last time; the source goes on using it."""
+        """Return the value that this stamp had the last time, and keep it in use."""
         key = self._listed.get(stamp)
         if (value := self.get(key) if isinstance(key, bytes) else None) is not None:
             del self._listed[stamp]
         return value
 
     def use(self, stamp: bytes, key: bytes, new: bytes | None = None) -> None:
-        """The source uses a value, which may be `new`."""
+        """Record that the source uses the value of `key`. Pass the value as `new` to store it."""
         self._listed.pop(stamp, None)
         self._uses[stamp] = key
         if new is not None:
             self._values[key] = new
 
     def write_if_due(self) -> None:
-        """Raises Damaged."""
+        """Write if WRITE_EVERY_S have passed, or MAX_WAITING values wait. Raises Damaged."""
         is_due = time.monotonic() - self._written_at > WRITE_EVERY_S
         if is_due or len(self._uses) >= MAX_WAITING:
             self.write()
@@ -112,8 +113,8 @@ class Store:
         self._written_at = time.monotonic()
 
     def finish(self) -> None:
-        """All records of the source have occurred: delete what is no longer used. Raises
-        Damaged."""
+        """Delete what is no longer used. Call this after the source's last record.
+        Raises Damaged."""
         self.write()
         with self._guarded(), self._opened() as db:
             before = db.total_changes
@@ -132,10 +133,10 @@ class Store:
         self._db = None
 
     def _rows(self, query: str, argument: bytes) -> list[Any]:
-        found = []
+        rows = []
         with self._guarded():
-            found = self._opened().execute(query, (argument,)).fetchall()
-        return found
+            rows = self._opened().execute(query, (argument,)).fetchall()
+        return rows
 
     def _opened(self) -> sqlite3.Connection:
         if self._db is None:

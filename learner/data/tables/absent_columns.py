@@ -1,4 +1,5 @@
-"""Columns of the job that an owner's table lacks: do without them, or say how to name them."""
+"""Handle columns of the job that an owner's table lacks: train without them, or tell the owner how
+to match them to columns with other names."""
 
 from __future__ import annotations
 
@@ -23,7 +24,7 @@ from learner.schema import toml_value
 ABSENT = Message("there is no such column")
 WITHOUT = "the model does without it"
 UNMEASURED = Message("is in data.unmeasured", page="is marked as not measured")
-MAX_STATES = 6  # values of a column that may say how follow-up ended
+MAX_STATES = 6  # a column with at most so many different values may be the event's column
 
 
 def absence_problem(name: str, chosen: str, table: Table, pairs: Mapping[str, str]) -> Problem:
@@ -37,11 +38,14 @@ def absence_problem(name: str, chosen: str, table: Table, pairs: Mapping[str, st
             Remedy("", page="choose another column"),
             page=f"{finding}, which your matching names",
         )
-        if renamed := rules.matched([chosen], table.columns).get(chosen):  # in another unit
+        # The same column, now in another unit.
+        if renamed := rules.matched([chosen], table.columns).get(chosen):
             argument = shell.quote(f"{name}={renamed}")
             advice = f"if it is {renamed!r} now: data check --match {argument}"
             message = message.with_remedies(terminal_only(advice))
-        if name in table.columns:  # not taken: the owner's factors and values may not be for it
+        # Do not use this column by itself: the owner's factors and values may be meant for the
+        # other one.
+        if name in table.columns:
             advice = "if this table is written as the job says, use --config with an empty file"
             message = message.with_remedies(terminal_only(advice))
         return Problem(name, message, code)
@@ -51,7 +55,8 @@ def absence_problem(name: str, chosen: str, table: Table, pairs: Mapping[str, st
         return Problem(name, ABSENT, code)
     near = difflib.get_close_matches(name, rest, n=1)
     which = near[0] if near else rest[0] if len(rest) == 1 else f"one of {named(rest)}"
-    example = near[0] if near else "…"  # a spare column may mean anything: a guess would be pasted
+    # A spare column may mean anything, and the owner would paste a guess without checking it.
+    example = near[0] if near else "…"
     if near and rules.plain(near[0]) == rules.plain(name):  # their brackets differ
         which = f"the same as {which}"
         example = "…"

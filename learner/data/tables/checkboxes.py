@@ -1,7 +1,7 @@
-"""Read flags that are ticked or empty, as CDISC files and hand-made sheets have them.
+"""Read checkboxes: columns whose cells are ticked or empty, as in CDISC files and hand-made sheets.
 
-Only the job says that an empty cell means no (a column's key `checkbox`). A table that writes its
-noes out leaves a cell empty for another reason, so there it stays a missing value.
+An empty cell means "no" only if the job says so (a column's key `checkbox`). If a table writes "no"
+in some cells, its empty cells have another reason, and stay missing values.
 """
 
 from __future__ import annotations

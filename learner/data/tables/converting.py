@@ -1,10 +1,12 @@
-"""Convert one column of an owner's table to the job's kind, and say what is wrong with it.
+"""Convert one column of an owner's table to the kind that the job gives it, and report what is
+wrong with it.
 
 Rules kept here:
-- a column is checked alike whether its cells came as numbers or as texts;
-- every problem names a way on. Which word means which value, only the owner knows: hints leave it
-  open, because a guess would be pasted;
-- an entry in `data.values` or `data.factors` is the owner's answer, and ends the question.
+- a column is checked in the same way whether its cells came as numbers or as texts;
+- every problem names a next step. Only the owner knows which word means which value, so hints do
+  not guess: the owner would paste the guess without checking it;
+- an entry in `data.values` or `data.factors` is the owner's answer, and the question is not asked
+  again.
 """
 
 from __future__ import annotations
@@ -65,8 +67,11 @@ class Note:
 
 @dataclass(frozen=True, slots=True)
 class Problem(Note):
-    """Why a table does not fit. The message is for its owner; others learn the column and the
-    `code` of the reason (`learner.job.reasons`). `is_guess`: only the numbers suggest it."""
+    """A reason why a table does not fit the job.
+
+    The message is for the table's owner. Other members learn only the column and the `code` of the
+    reason (`learner.job.reasons`). `is_guess`: only the numbers suggest the problem.
+    """
 
     code: str
     is_guess: bool = False
@@ -74,8 +79,8 @@ class Problem(Note):
 
 @dataclass(slots=True)
 class Conversion:
-    """Of the table's column `here`, which is the job's `name`. It adds to `problems` and
-    `notes`."""
+    """The conversion of one column. `here` is its heading in the owner's table, and `name` its name
+    in the job. The methods add what they find to `problems` and `notes`."""
 
     table: Table
     name: str
@@ -86,8 +91,8 @@ class Conversion:
     notes: list[Note] = field(default_factory=list)
 
     def before_labels(self, cells: Cells) -> Cells:
-        """If some cells have the job's labels, replace the owner's words now and not in `values`,
-        which would take the code of a label for one of them."""
+        """Replace the owner's words early, if some cells have the job's labels. Later, `values`
+        would mistake the code of a label for one of the owner's words."""
         words = self.own.values.get(self.name)
         if not words or by_labels(cells, self.column, all_words(words)) is None:
             return cells
@@ -97,9 +102,11 @@ class Conversion:
         return cells
 
     def values(self, cells: Cells, empty: Mask) -> Numbers:
-        """The values as `table_fit.Fit` has them; `empty` are the rows that have none."""
+        """Convert the cells to values as `table_fit.Fit` has them. `empty` marks the rows that have
+        none."""
         self._check_brackets()
-        listed = filter(rules.SHEET_ERROR.fullmatch, cells.texts)  # also those of other parts
+        # `texts` may also list those of other parts of the file.
+        listed = filter(rules.SHEET_ERROR.fullmatch, cells.texts)
         if errors := [text for text in listed if cells.rows_with([text]).any()]:
             places = self.table.places(cells.rows_with(errors))
             message = Message(f"spreadsheet errors are missing values: {named(errors)} ({places})")
@@ -148,15 +155,17 @@ class Conversion:
         )
 
     def _check_brackets(self) -> None:
-        """Note names that are equal only without their brackets."""
+        """Add a note if the heading equals the job's name only when their brackets are ignored."""
         if self.name in self.own.names or self.here == self.name:
             return
         remarks = {remark_in(self.name), remark_in(self.here)} - {"", self.column.unit}
         if self.column.kind != "number":
             remarks |= {
-                found[1] for one in (self.name, self.here) if (found := BRACKETS.search(one))
+                brackets[1]
+                for heading in (self.name, self.here)
+                if (brackets := BRACKETS.search(heading))
             }
-        letters = {rules.plain(f"{one}_") for one in (self.name, self.here)}
+        letters = {rules.plain(f"{heading}_") for heading in (self.name, self.here)}
         if remarks and len(letters) == 2:
             confirm = self._setting(
                 "if it means the same, ", "names", toml_value(self.here), page="choose that column"
@@ -231,19 +240,22 @@ class Conversion:
                 return math.nan
             return len(column.values) + bucket(word, column.buckets) if column.buckets else -1.0
 
-        found = {text: place(text) for text in cells.as_texts.texts}
-        counts = {text: rows for text, rows in cells.counts.items() if not math.isnan(found[text])}
+        place_of = {text: place(text) for text in cells.as_texts.texts}
+        counts = {
+            text: rows for text, rows in cells.counts.items() if not math.isnan(place_of[text])
+        }
         others = {text: rows for text, rows in counts.items() if folded(text) not in places}
         if others:
-            seen = {found[text] for text in counts}
+            seen = {place_of[text] for text in counts}
             absent = [value for at, value in enumerate(column.values) if at not in seen]
-            self._say_others(counts, others, absent)
-        return cells.converted(found.get)
+            self._report_unlisted_values(counts, others, absent)
+        return cells.converted(place_of.get)
 
-    def _say_others(
+    def _report_unlisted_values(
         self, counts: dict[str, int], others: dict[str, int], absent: list[str]
     ) -> None:
-        """Of values that the job does not list; `absent` are those that only the job has."""
+        """Report `others`, the values that the job does not list. `absent` are the values that only
+        the job has."""
         column = self.column
         rows = sum(others.values())
         known = sum(counts.values())
@@ -298,7 +310,7 @@ class Conversion:
         values = cells.converted(rules.yes_or_no)
         if (odd := numpy.isnan(values) & ~empty).any():
             own = _sorted_numbers(text for text in cells.counts if not rules.is_missing(text))
-            # However few have the 2: the many with the 1 would all be taken for yes.
+            # Refuse this even if few rows have a 2, because all rows with a 1 would be read as yes.
             if own[:2] == [1, 2] and self.name not in self.own.values:
                 message = Message(
                     "has 1 and 2, and the job reads 1 as yes and 0 as no",
@@ -316,7 +328,7 @@ class Conversion:
                         page=f"for counts, ask the study's contact to make it a number, or"
                         f" {remedy.page}",
                     )
-                self._say_odd(cells, odd, empty, remedy)
+                self._report_odd_cells(cells, odd, empty, remedy)
         return values
 
     def _dates(self, cells: Cells, empty: Mask) -> Numbers:
@@ -336,7 +348,7 @@ class Conversion:
                 self._ask_for_count(float(numbers[~numpy.isnan(numbers)][0]), likely)
                 return numpy.full(len(values), numpy.nan)
         if odd.any():
-            self._say_odd(cells, odd, empty, "write dates as 2024-03-21")
+            self._report_odd_cells(cells, odd, empty, "write dates as 2024-03-21")
         if codes := suspicions.date_codes(cells, explained=self.own.values.get(self.name, {})):
             question = suspicions.code_question(self.name, codes, are_numbers=False)
             self.notes.append(Note(self.name, question))
@@ -364,7 +376,7 @@ class Conversion:
     def _numbers(self, cells: Cells, empty: Mask) -> Numbers:
         column = self.column
         factor = self.own.factors.get(self.name)
-        unit = found[1] if (found := BRACKETS.search(self.here)) else ""
+        unit = brackets[1] if (brackets := BRACKETS.search(self.here)) else ""
         if cells.numbers is not None:
             values = numpy.where(empty, numpy.nan, cells.numbers) if empty.any() else cells.numbers
         else:
@@ -373,12 +385,12 @@ class Conversion:
             if (odd := numpy.isnan(values) & ~empty).any():
                 levels = [*map(number_text, column.levels)]
                 hint = self._own_words("", levels) if len(levels) > 1 else "correct these cells"
-                self._say_odd(cells, odd, empty, hint)
+                self._report_odd_cells(cells, odd, empty, hint)
         known = suspicions.known_sample(values)
         before = len(self.problems)
         explained = {rules.number(value) for value in self.own.values.get(self.name, {})}
         codes = [code for code in suspicions.missing_codes(known, column) if code not in explained]
-        on_codes = self._on_codes(codes, values) if codes else NO_MESSAGE
+        on_codes = self._question_about_codes(codes, values) if codes else NO_MESSAGE
         if factor is not None:
             self._check_factor(known, factor)
         elif unit and column.unit and self.here != self.name and _differ(unit, column.unit):
@@ -387,7 +399,7 @@ class Conversion:
                 Message(f"{units} in the job", page=f"{units} in the study"), is_guess=False
             )
         elif not self._check_coding(known) and (times := suspicions.other_unit(known, column)):
-            self._say_far(known, times, on_codes)
+            self._refuse_far_numbers(known, times, on_codes)
         if on_codes and len(self.problems) == before:
             self.notes.append(Note(self.name, on_codes))
         return values if factor is None else values * factor
@@ -416,18 +428,18 @@ class Conversion:
         joined = cells.with_texts(as_plain_number)
         return joined.converted(lambda text: _number(text, self.column.unit, unit))
 
-    def _on_codes(self, codes: Iterable[float], values: Numbers) -> Message:
+    def _question_about_codes(self, codes: Iterable[float], values: Numbers) -> Message:
         counts = {number_text(code): int((values == code).sum()) for code in codes}
         return suspicions.code_question(self.name, counts, are_numbers=True)
 
-    def _say_far(self, known: Numbers, times: str, on_codes: Message) -> None:
+    def _refuse_far_numbers(self, known: Numbers, times: str, on_codes: Message) -> None:
         """Refuse numbers that are far from the job's, and name the likely cause."""
         median, typical = suspicions.middle(known, self.column)
         both = f"{number_text(float(f'{median:.3g}'))} here, {number_text(typical)}"
         text = f"{both} in the job{times.rstrip()}:"
         page = f"{both} in the study{times.rstrip()}:"
         if not on_codes and median == 0:
-            on_codes = self._on_codes([0.0], known)
+            on_codes = self._question_about_codes([0.0], known)
         has_one_level = len(self.column.levels) == 1
         if has_one_level:
             text += " the job's author had no other number, and can write its typical and spread."
@@ -456,16 +468,17 @@ class Conversion:
         self._refuse(finding.with_remedies(remedy), reasons.UNIT, is_guess=is_guess)
 
     def _check_coding(self, known: Numbers) -> bool:
-        """Whether the numbers seem to be other codes of answers than the job's, which is said."""
+        """Whether the numbers seem to code the answers in another way than the job. If so, this
+        also adds a problem."""
         if self.name in self.own.values or not len(known):
             return False
         if not suspicions.are_answers([known.min(), known.max()]):
             return False
         own = numpy.unique(known).tolist()
         jobs = sorted(self.column.levels)
-        # A code for a missing value beside them is no answer.
+        # A code for a missing value is not one of the answers.
         codes = suspicions.missing_codes(known)
-        own = [one for one in own if one not in codes or one in jobs]
+        own = [number for number in own if number not in codes or number in jobs]
         here = f"has {named([*map(number_text, own)], 10)} here"
         levels = [*map(number_text, jobs)]
         if jobs:
@@ -504,8 +517,10 @@ class Conversion:
             )
             self._refuse(Message(text, divide, page=page), reasons.UNIT, is_guess=True)
 
-    def _say_odd(self, cells: Cells, odd: Mask, empty: Mask, otherwise: Remedy | str) -> None:
-        """Cells that are neither missing nor of the column's kind."""
+    def _report_odd_cells(
+        self, cells: Cells, odd: Mask, empty: Mask, otherwise: Remedy | str
+    ) -> None:
+        """Report the `odd` cells, which are neither missing nor of the column's kind."""
         texts = list(dict.fromkeys(cells.only(numpy.flatnonzero(odd)[:1000])))
         kind = {"yes/no": "neither yes nor no"}.get(self.column.kind, f"no {self.column.kind}")
         count = int(odd.sum())
@@ -527,7 +542,9 @@ class Conversion:
 
 
 def _number(text: str, *units: str) -> float | None:
-    return next((found for unit in units if (found := rules.number(text, unit)) is not None), None)
+    return next(
+        (parsed for unit in units if (parsed := rules.number(text, unit)) is not None), None
+    )
 
 
 def _differ(unit: str, other: str) -> bool:
@@ -535,6 +552,6 @@ def _differ(unit: str, other: str) -> bool:
 
 
 def _sorted_numbers(texts: Iterable[str]) -> list[float]:
-    """The different numbers, [] if a text is none."""
-    found = {rules.number(text) for text in texts}
-    return [] if None in found else sorted(one for one in found if one is not None)
+    """The different numbers in these texts, sorted. Empty if a text is not a number."""
+    numbers = {rules.number(text) for text in texts}
+    return [] if None in numbers else sorted(number for number in numbers if number is not None)

@@ -1,4 +1,4 @@
-"""The inputs that one column gives a model, for many rows at once.
+"""Compute the model's inputs from one column, for many rows at once.
 
 `gossipd.inputs.columns` states the rules and follows them for a single row; a test compares
 both.
@@ -76,7 +76,8 @@ def write_encoded(columns: Sequence[tuple[Any, Numbers, Cells]], encoding: CellE
 
 
 def logarithms(values: Numbers, around: float) -> Numbers:
-    """What `typical` and `spread` describe in a column with this `log_around`, which may be 0."""
+    """Transform values to the scale on which a column's `typical` and `spread` are given. `around`
+    is its `log_around`; 0 leaves the values unchanged."""
     if not around:
         return values
     with numpy.errstate(over="ignore"):
@@ -87,13 +88,13 @@ def _scaled(column: Column, values: Numbers) -> Numbers:
     if not column.spread:
         return numpy.zeros(len(values))
     with numpy.errstate(over="ignore"):
-        found = logarithms(values, column.log_around) - column.typical
-        found /= column.spread
-    return found.clip(-rules.LIMIT, rules.LIMIT, out=found)
+        scaled = logarithms(values, column.log_around) - column.typical
+        scaled /= column.spread
+    return scaled.clip(-rules.LIMIT, rules.LIMIT, out=scaled)
 
 
 def unusual(column: Column, values: Numbers) -> Mask:
-    """Which numbers or dates are unlike those of training."""
+    """Mask of the numbers or dates that are far from those of training."""
     if column.kind not in rules.SCALED:
         return numpy.zeros(len(values), numpy.bool_)
     return abs(_scaled(column, values)) > rules.UNUSUAL
@@ -101,5 +102,5 @@ def unusual(column: Column, values: Numbers) -> Mask:
 
 def as_rule(column: Column) -> dict[str, Any]:
     """The column as `gossipd.inputs.columns` takes it, and as exported models carry it."""
-    found = {key: getattr(column, key) for key in Column.__slots__}
-    return {**found, "values": list(column.values), "levels": list(column.levels)}
+    fields = {key: getattr(column, key) for key in Column.__slots__}
+    return {**fields, "values": list(column.values), "levels": list(column.levels)}

@@ -1,14 +1,14 @@
-"""A time to an event in a table: one predicted column has the times, the other has `events`.
+"""Read time-to-event (survival) targets: one predicted column has the times, the other `events`.
 
     "days" = {kind = "number", typical = 900, spread = 700, predict = true}
     "state" = {kind = "category", values = ["alive", "dead"], predict = true, events = ["dead"]}
 
-With `censored_at`, rows without the event have their time in that column; only if it is empty does
-the other count, unless that looks like a code for a missing value. A row with the event never takes
-its time from there: a last visit is no day of death.
+With `censored_at`, rows without the event take their time from that column. If it is empty, they
+use the time column, unless its value looks like a code for a missing value. A row with the event
+never uses `censored_at`, because the day of the last visit is not the day of death.
 With `since`, the times are dates, and count in days from the date in that column.
 
-A time of 0 is a time. A negative one is none: its row is left out with a note.
+A time of 0 is valid. A row with a negative time is left out, with a note.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ from learner.job.columns import Column
 
 
 def time_and_event(columns: Mapping[str, Column]) -> tuple[str, str] | None:
-    """The names of the two predicted columns, None if the job predicts something else."""
+    """The names of the time column and the event column.
+    None if the job predicts something else."""
     names = [name for name, column in columns.items() if column.predict]
     names.sort(key=lambda name: bool(columns[name].events))
     return (names[0], names[1]) if len(names) == 2 and columns[names[1]].events else None
@@ -41,8 +42,11 @@ def no_value_in(name: str) -> Message:
 def followed(
     name: str, column: Column, cells: Mapping[str, Cells], has_event: Numbers
 ) -> tuple[Numbers, dict[Message, Mask]]:
-    """The times of the column `name`, and the rows without one by what they lack. `cells` has that
-    column, its `since`, and perhaps its `censored_at`. `has_event` is as `happened` returns it."""
+    """Return the follow-up times of the column `name`, and the rows without a time by the reason.
+
+    `cells` has that column, its `since`, and perhaps its `censored_at`. `has_event` is the result
+    of `happened`.
+    """
 
     def read(source: str) -> Numbers:
         if not column.since:
@@ -75,8 +79,8 @@ def followed(
 
 
 def without_negative(times: Numbers, table: Table) -> tuple[Numbers, Message, bool]:
-    """The times with NaN for negative ones, what to say of that, and whether they
-    are too many for mistakes."""
+    """Replace negative times by NaN. Also return a message about them, and whether they are too
+    many to be single mistakes."""
     is_negative = times < 0
     if not (count := int(is_negative.sum())):
         return times, NO_MESSAGE, False

@@ -1,4 +1,4 @@
-"""Which form of a column's cells its kind needs: numbers, texts as written, or value labels."""
+"""Choose the form of a column's cells that its kind needs: numbers, texts as written, or labels."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ SQL_NULL = "\\N"  # a job of an earlier release may have it among the values of 
 
 
 def for_draft(cells: Cells) -> Cells:
-    """The cells before their kind is known: 000071 and 18 digits are no amounts."""
+    """The cells for drafting a job, before their kind is known. Codes such as 000071, and numbers
+    of 18 digits, are given as texts."""
     if not cells.are_codes or cells.numbers is None:
         return cells
     return cells if (cells.numbers > numpy.floor(cells.numbers)).any() else cells.written
@@ -52,14 +53,17 @@ def for_column(
 def _labels_or_codes(
     cells: Cells, column: Column, own_words: Iterable[str]
 ) -> tuple[Cells, Message]:
-    """A job has the labels if it was drafted from such a file, else perhaps the codes. Whether
-    these mean the same at all sites, only the owner can tell."""
+    """Choose between the value labels of a column and its codes, and return a note if any.
+
+    A job has the labels if it was drafted from such a file, and otherwise perhaps the codes. Only
+    the owner can tell whether the codes mean the same at all sites.
+    """
     labels = cells if cells.labelled is None else cells.labelled
     codes = cells if cells.coded is None else cells.coded
     if column.kind == "category":
         known = {folded(value) for value in (*column.values, *own_words)}
         by_label, by_code = (
-            _share(one, lambda text: folded(text) in known) for one in (labels, codes)
+            _share(form, lambda text: folded(text) in known) for form in (labels, codes)
         )
         has_labels = by_label > by_code or (by_label == by_code and labels is cells)
     elif column.kind == "yes/no":
@@ -81,6 +85,6 @@ def _labels_or_codes(
 
 
 def _share(cells: Cells, fits: Callable[[str], bool]) -> float:
-    """Of the rows that have a value."""
+    """The share of cells that `fits` accepts, among those that have a value."""
     counts = {text: count for text, count in cells.counts.items() if not is_missing(text)}
     return sum(count for text, count in counts.items() if fits(text)) / max(1, sum(counts.values()))

@@ -1,9 +1,9 @@
-"""Columns that say whose a row is: read their ids, and recognise them.
+"""Read and detect group columns: those with the id of a patient, a customer or a device.
 
-Ages, postcodes and scores repeat too, so repeating is not enough. A column is taken for a group if
-its name says so ("patient", "customer_id", "MRN"). With another name for an id ("pnr_key"), or
-with codes as its values, rows with the same value must also resemble each other. `unnamed_ids`
-finds the others.
+Ages, postcodes and scores repeat too, so repeated values are not enough. A column counts as a group
+if its name says so ("patient", "customer_id", "MRN"). If it has another name for an id ("pnr_key"),
+or codes as its values, rows with the same value must also resemble each other. `unnamed_ids` finds
+the remaining ones.
 """
 
 from __future__ import annotations
@@ -31,13 +31,15 @@ WHO = re.compile(f"({_ID})?({_WHO})({_ID})?|id|uuid|recordid|medicalrecord({_ID}
 PLACE = re.compile("zip|post|plz|city|town|county|region|district|icd|diag|concept|itemid")
 # Names of columns that number records: patient_id, Case No.
 RECORD = re.compile(r"(^|[\W_])(id|ids|nr|no|uuid|key|number|nummer)\.?$|[a-z]I[Dd]$")
-# Fewer ids cannot be split; "patient" is then rather a kind of person.
+# Fewer ids cannot be split. A column "patient" with so few values probably names a kind of person.
 MIN_NAMED = 5
 MIN_OTHERS = 21
 # Two rows of one id resemble each other in a column if they differ less than this share of what
 # any two rows do.
 CLOSER = 0.5
-DENSE = 8  # a byte for each number in the range of the ids is no more than their digests need
+# Ids are counted with one byte for each number in their range, if that range is at most so many
+# times the rows. That needs no more memory than their digests.
+DENSE = 8
 COMPARED_COLUMNS = 30
 COMPARED_PAIRS = 5000
 
@@ -57,11 +59,12 @@ class Repeating:
 def ids_in(cells: Cells) -> tuple[Digests, Mask]:
     """A digest of each row's id, and which rows have one."""
     if (numbers := cells.numbers) is None:
-        found, has_id = digests.of_ids(cells.texts)
-        return found[cells.places], has_id[cells.places]
-    found = digests.of_numbers(numbers)
+        ids, has_id = digests.of_ids(cells.texts)
+        return ids[cells.places], has_id[cells.places]
+    ids = digests.of_numbers(numbers)
     has_id = numpy.isfinite(numbers)
-    # As numbers, 9100000000000003 and …04 are one id, and so are 7.1 and 7.10. 007 is 7 on purpose.
+    # As floats, 9100000000000003 and …04 would be one id, and so would 7.1 and 7.10. So use their
+    # texts. 007 and 7 are one id on purpose.
     is_long = has_id & (abs(numbers) >= EXACT)
     is_fraction = numbers > numpy.floor(numbers)
     if is_long.any() or is_fraction.any():
@@ -69,8 +72,8 @@ def ids_in(cells: Cells) -> tuple[Digests, Mask]:
         rows = is_long | (is_fraction & _has_longer_form(numbers, written))
         assert written.places is not None
         used, places = numpy.unique(written.places[rows], return_inverse=True)
-        found[rows] = digests.of_texts(written.texts[place] for place in used.tolist())[places]
-    return found, has_id
+        ids[rows] = digests.of_texts(written.texts[place] for place in used.tolist())[places]
+    return ids, has_id
 
 
 def _has_longer_form(numbers: Numbers, written: Cells) -> Mask:
@@ -79,26 +82,26 @@ def _has_longer_form(numbers: Numbers, written: Cells) -> Mask:
     different, places = numpy.unique(numbers, return_inverse=True)
     shortest = numpy.full(len(different), numpy.inf)
     numpy.minimum.at(shortest, places, lengths)
-    found: Mask = lengths > shortest[places]
-    return found
+    is_longer: Mask = lengths > shortest[places]
+    return is_longer
 
 
 def are_enough(rows: Mask, group: tuple[Digests, Mask] | None, least: int) -> bool:
-    """Whether these rows are of `least` groups or more. `group` is as `ids_in` returns it; a row
-    without an id is a group of its own."""
+    """Whether these rows belong to at least `least` groups. `group` is the result of `ids_in`. A
+    row without an id is a group of its own."""
     if group is None:
         return int(rows.sum()) >= least
     ids, has_id = group
     missing = least - int((rows & ~has_id).sum())
     known = ids[rows & has_id]
-    # Mostly the first rows tell.
+    # Try the first rows first: they are usually enough.
     return any(len(numpy.unique(some)) >= missing for some in (known[: 100 * least], known))
 
 
 def repeating(table: Table, names: Iterable[str], *, by_name: bool = False) -> list[Repeating]:
     """Which of these columns are repeating identifiers, the likeliest first. `by_name`: only those
     whose names say so, which is fast."""
-    found = []
+    ranked = []
     for name in names:
         cells = table.columns[name]
         is_named = WHO.fullmatch(plain(name)) is not None
@@ -106,13 +109,14 @@ def repeating(table: Table, names: Iterable[str], *, by_name: bool = False) -> l
             continue
         if cells.numbers is not None and (cells.numbers > numpy.floor(cells.numbers)).any():
             continue
-        one = Repeating(name, *_counted(cells))
-        if not (MIN_NAMED if is_named else MIN_OTHERS) <= one.ids < one.rows:
+        candidate = Repeating(name, *_counted(cells))
+        if not (MIN_NAMED if is_named else MIN_OTHERS) <= candidate.ids < candidate.rows:
             continue
         if is_named or _are_alike(table, name, *ids_in(cells)):
-            # Among several, the one with the fewest ids has the others in it: a patient's stays.
-            found.append((not is_named, one.ids, name, one))
-    return [one for *_, one in sorted(found)]
+            # The column with the fewest ids comes first, because it contains the others: a patient
+            # has several stays.
+            ranked.append((not is_named, candidate.ids, name, candidate))
+    return [candidate for *_, candidate in sorted(ranked)]
 
 
 def _counted(cells: Cells) -> tuple[int, int]:

@@ -1,12 +1,13 @@
 """Find heaps: one value in several rows, far from the other numbers of its column.
 
-Measurements thin out towards their ends, and seldom repeat there. A code does neither, whether it
-is 300 for an age over 89, 0 for a blood pressure that was not taken, or the day 1970-01-01.
+A heap is probably a code, such as 300 for an age over 89, 0 for a blood pressure that was not
+taken, or the day 1970-01-01. Real measurements become rare towards their ends, and seldom repeat
+there.
 
-A heap must be far in each of three ways, because each has an innocent cause:
-- beside the spread of the rest. Else it is an end of the scale, such as a cost of 0;
-- beside the length of the rest's tail. Else it is a large value of a skewed amount;
-- beside the steps between its neighbours. Else it is the last of some rounded values, or a dose.
+The gap before a heap must be large compared with each of three things:
+- the spread of the other values. Otherwise it is an end of the scale, such as a cost of 0;
+- the length of their tail. Otherwise it is a large value of a skewed amount;
+- the steps between its neighbours. Otherwise it is the last of some rounded values, or a dose.
 """
 
 from __future__ import annotations

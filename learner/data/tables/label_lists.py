@@ -30,7 +30,7 @@ from learner.schema import toml_value
 SEPARATOR = re.compile(r"[|;]")
 NOTHING = re.compile(r"no[ _-]?findings?|normal|healthy|negative")
 EMPTY_LISTS = ("", NONE, "nil", "-")
-ROWS_A_LABEL = 3  # on average; what is rarer is free text, which must not get into a job
+ROWS_A_LABEL = 3  # on average; with fewer, the column is free text, which must not get into a job
 
 
 def labels_of(table: Table, name: str, others: Sequence[str], account: Account) -> list[str]:
@@ -45,8 +45,8 @@ def labels_of(table: Table, name: str, others: Sequence[str], account: Account) 
     do_combine = sum(len(_labels(text)) for text in cells.counts) > len(labels)
     if not do_combine or not 2 <= len(labels) <= len(cells) / ROWS_A_LABEL:
         return []
-    found = sorted((labels | {one.casefold(): one for one in others}).values())
-    if taken := matched(found, table.columns.keys() - {name}):
+    names = sorted((labels | {label.casefold(): label for label in others}).values())
+    if taken := matched(names, table.columns.keys() - {name}):
         clash = Message(
             f"each cell is one class, because {named([*taken])} is a label in it, and a column",
             "to predict each label, rename that column",
@@ -54,8 +54,8 @@ def labels_of(table: Table, name: str, others: Sequence[str], account: Account) 
         account.add(Lost.RETYPED, clash, name=name)
         return []
     rows = Counter(map(str.casefold, counts.elements()))
-    if single := [label for label in found if rows[label.casefold()] == 1 and label not in others]:
-        if len(found) - len(single) < 2:
+    if single := [label for label in names if rows[label.casefold()] == 1 and label not in others]:
+        if len(names) - len(single) < 2:
             no_list = Message(
                 f"each cell is one class, so all members read {named(single)}, which only one row"
                 " has",
@@ -72,16 +72,16 @@ def labels_of(table: Table, name: str, others: Sequence[str], account: Account) 
             Message(f"only one row has {named(single)}, so it is not predicted", remedy),
             name=name,
         )
-        found = [label for label in found if label not in single]
+        names = [label for label in names if label not in single]
     how = Message(
-        f"a list, split into {len(found)} labels",
+        f"a list, split into {len(names)} labels",
         Remedy(
             "--kind category takes each cell as one class",
             page="to take each cell as one class, say that the outcome has classes",
         ),
     )
     account.add(Lost.RETYPED, how, name=name)
-    return found
+    return names
 
 
 def split_for_job(
@@ -131,14 +131,14 @@ def split_for_job(
 def _split(table: Table, name: str, words: Mapping[str, str], account: Account) -> None:
     """`words`: how the table writes each label."""
     cells = table.columns[name].as_texts
-    lists = {text: {one.casefold() for one in _labels(text)} for text in cells.texts}
+    lists = {text: {label.casefold() for label in _labels(text)} for text in cells.texts}
     known = {text for text in lists if lists[text] or text.lower() in EMPTY_LISTS}
     if known == {""} or any(NOTHING.fullmatch(label.casefold()) for label in words):
         known.discard("")
     elif count := cells.counts.get("", 0):
         why = "an empty cell counts as no label; write NA where the labels are not known"
         account.add(Lost.MERGED, why, name=name, count=count)
-    table.columns = {other: one for other, one in table.columns.items() if other != name}
+    table.columns = {other: column for other, column in table.columns.items() if other != name}
     for label, word in words.items():
         answers = dict.fromkeys(lists, "")
         answers |= {text: "yes" if word.casefold() in lists[text] else "no" for text in known}
@@ -152,7 +152,7 @@ def _labels(text: str) -> list[str]:
 
 def _counts(cells: Cells) -> Counter[str]:
     """The rows of each label, as it is written."""
-    found = Counter[str]()
+    rows_by_label = Counter[str]()
     for text, count in cells.counts.items():
-        found.update(dict.fromkeys(_labels(text), count))
-    return found
+        rows_by_label.update(dict.fromkeys(_labels(text), count))
+    return rows_by_label

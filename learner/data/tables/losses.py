@@ -1,4 +1,5 @@
-"""Count what a table loses on its way to the model, and find the losses that stop a job.
+"""Count the cells, rows and columns that a table loses on its way to the model, and find the losses
+that must stop a job.
 
 Rules kept here:
 - losses are found by comparing the cells with the values that were made of them, so a new rule of
@@ -110,7 +111,8 @@ def _count_merged(
             spellings.setdefault(place, []).append(text)
     if merged := [" = ".join(sorted(texts)) for texts in spellings.values() if len(texts) > 1]:
         reason = Message(named(merged))
-        # Spellings that the owner has joined, such as M and Male, are apart by default.
+        # Spellings that the owner has joined, such as M and Male, need no advice: they would be
+        # apart by default.
         differ_in_form = any(
             len(set(map(rules.folded, texts))) < len(texts) for texts in spellings.values()
         )
@@ -126,7 +128,9 @@ def _count_shared_labels(account: Account, name: str, cells: Cells) -> None:
     codes: dict[str, list[str]] = {}
     for label, code in sorted({*zip(cells, cells.coded, strict=True)}):
         codes.setdefault(label, []).append(code)
-    if shared := [f"{' = '.join(same)} ({label})" for label, same in codes.items() if same[1:]]:
+    if shared := [
+        f"{' = '.join(same)} ({label})" for label, same in codes.items() if len(same) > 1
+    ]:
         why = f"{named(shared)}; to keep these codes apart, give them different labels"
         account.add(Lost.MERGED, why, name=name)
 
@@ -253,7 +257,8 @@ def _lost_classes(
         if count < rows and not (count >= MOSTLY * rows and do_others_stay):
             continue
         if column.events:
-            # A rare status, such as "moved away", may go if others like it stay.
+            # A rare status, such as "moved away", may be lost if most rows of its side (event or
+            # censored) stay.
             is_event = value in column.events
             alike = [other for other in total if (other in column.events) == is_event]
             lost_alike = sum(counts.get(other, 0) for counts in lost.values() for other in alike)
@@ -309,8 +314,8 @@ def _stop_for_class(name: str, value: str, columns: Mapping[str, Column], findin
 
 
 def emptied_inputs(columns: Mapping[str, Column], values: Mapping[str, Numbers]) -> list[str]:
-    """Return the inputs that have values only in rows without an outcome, as a reason for dropping
-    out has."""
+    """Return the inputs that have values only in rows without an outcome. An example is a column
+    with the reason for dropping out."""
     targets = [name for name, column in columns.items() if column.predict]
     if not targets or not values.keys() >= set(targets):
         return []

@@ -44,20 +44,20 @@ def read_column(
     """Convert one column and note what is wrong with it."""
     words = all_words(own.values.get(name, {}))
     conversion = Conversion(table, name, here, column, own)
-    given, note = for_column(conversion.before_labels(table.columns.pop(here)), column, words)
+    original, note = for_column(conversion.before_labels(table.columns.pop(here)), column, words)
     if note:
         fitted.note(name, note)
-    cells = without_words(given, column, words)
+    cells = without_words(original, column, words)
     if column.kind == "picture":
-        cells, finding, are_many = picture_paths.located(table, given)
+        cells, finding, are_many = picture_paths.located(table, original)
         _report(fitted, name, finding, are_many)
     empty = missing(cells)
     fitted.values[name] = values = conversion.values(cells, empty)
-    losses.count_cells(fitted.account, name, column, given, values)
+    losses.count_cells(fitted.account, name, column, original, values)
     if column.predict and (column.events or not events.time_and_event(fitted.columns)):
-        fitted.stops += losses.unread_class(name, column, given, values)
+        fitted.stops += losses.unread_class(name, column, original, values)
     is_measured = column.kind == "number" and column.spread and not conversion.problems
-    if is_measured and (amounts := unread_amounts(given, values)):
+    if is_measured and (amounts := unread_amounts(original, values)):
         fitted.questions.append(Problem(name, amount_question(name, amounts), reasons.UNCLEAR))
     if column.kind in rules.WRITTEN:
         fitted.texts[name] = cells.as_texts
@@ -135,7 +135,7 @@ def read_time(
 
 
 def _note_date_codes(fitted: Fit, cells: Mapping[str, Cells], own: OwnTable) -> None:
-    """Note heaps among the dates from which a time is computed."""
+    """Add a note on dates that seem to be codes (`heaps`), in the columns that give a time."""
     for source, source_cells in cells.items():
         real_days = own.values.get(source, {})
         if codes := suspicions.date_codes(source_cells, is_time=True, explained=real_days):
@@ -153,8 +153,8 @@ def _without_real_days(own: OwnTable, name: str) -> OwnTable:
 
 
 def read_group(fitted: Fit, table: Table, pairs: Mapping[str, str], own: OwnTable) -> None:
-    """Read the ids of the job's group. A table can do without them: its rows may all be of
-    different patients. Without a group, a column that should be one is noted."""
+    """Read the ids of the job's group column. A table may lack it, because its rows may all be of
+    different patients. If the job has no group, note a column that seems to be one."""
     name = next((name for name, column in fitted.columns.items() if column.kind == "group"), "")
     here = pairs.get(name, "")
     if here in table.columns:
@@ -197,7 +197,7 @@ def read_group(fitted: Fit, table: Table, pairs: Mapping[str, str], own: OwnTabl
 
 
 def _report(fitted: Fit, name: str, finding: Message, are_many: bool) -> None:
-    """Many wrong cells are a problem, and a few are a note."""
+    """Report wrong cells: as a problem if they are many, and otherwise as a note."""
     if are_many:
         fitted.problems.append(Problem(name, finding, reasons.KIND))
     elif finding:

@@ -66,10 +66,16 @@ def fit(
     is_strict: bool = False,
     can_ask: bool = False,
 ) -> Fit:
-    """How the table fits the columns. It takes the cells out of the table, to need less memory.
-    Groups matter only if it `is_split` for training. Stops are problems if it `is_strict`, and else
-    notes: jobs of earlier releases train in spite of them. Questions are problems if the caller
-    `can_ask` the owner, and else notes, so that a stored job goes on."""
+    """Match the table with the job's columns. This takes the cells out of the table, to save
+    memory.
+
+    The options:
+    - `is_split`: the rows will be split for training. Only then do groups matter;
+    - `is_strict`: a `losses.Stop` is a problem. Otherwise it is a note, because jobs of earlier
+      releases train in spite of it;
+    - `can_ask`: the caller can ask the owner, so a question is a problem. Otherwise it is a note,
+      so that a stored job goes on.
+    """
     own = own or OwnTable()
     fitted = Fit(columns)
     own = with_job_names(_with_matching(fitted, table, own), columns, table.columns)
@@ -150,7 +156,7 @@ def fit(
 
 
 def _with_matching(fitted: Fit, table: Table, own: OwnTable) -> OwnTable:
-    """Put the owner's stored matching in force, as far as it holds for this table."""
+    """Apply the owner's stored matching, as far as it still holds for this table."""
     if not own.has_matching_for(table.columns):
         headings = list(own.matching["names"].values())
         fitted.note("", f"your matching is not used: there is no {named(headings)}")

@@ -1,5 +1,5 @@
-"""Rewrite a column as its owner says that it is meant: codes for missing values, own words for
-values, and dates that are counted from some day."""
+"""Apply the owner's settings to a column: codes for missing values, the owner's own words for
+values, and dates that are stored as a number of days."""
 
 from __future__ import annotations
 
@@ -24,15 +24,16 @@ NO_FINDING = frozenset({"nil", "none", "-", "--", "–", "—"})
 
 
 def by_column(setting: Mapping[str, Any], names: Iterable[str], own: OwnTable) -> dict[str, Any]:
-    """A setting by the table's `names`. It may name a column as the job or as the table does."""
+    """Key a setting by the table's column `names`. The owner may have used the job's names or the
+    table's."""
     pairs = matched([own.names.get(key, key) for key in setting], names)
     chosen = {own.names.get(key, key): value for key, value in setting.items()}
     return {here: chosen[key] for key, here in pairs.items()}
 
 
 def with_job_names(own: OwnTable, names: Collection[str], in_table: Collection[str]) -> OwnTable:
-    """Key `own.values` by the job's `names`. A founder has given them before there were any, by the
-    headings `in_table`."""
+    """Key `own.values` by the job's `names`. A founder gave the values before the job had names, so
+    they are keyed by the headings `in_table`."""
     headings = [key for key in own.values if key not in names and key in in_table]
     if not headings:
         return own
@@ -56,15 +57,15 @@ def unknown_columns(names: Iterable[str], own: OwnTable) -> list[Message]:
 
 def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:
     """The columns without the owner's codes for missing values, and with dates for counted days."""
-    found = dict(columns)
+    rewritten = dict(columns)
     codes = by_column(own.missing, columns, own)
     for name, cells in columns.items() if own.missing else ():
         chosen = {folded(str(c)) for c in (*own.missing.get(ALL_COLUMNS, ()), *codes.get(name, ()))}
         if chosen and (rows := rows_with_codes(cells, chosen)).any():
-            found[name] = _emptied(cells, rows)
+            rewritten[name] = _emptied(cells, rows)
     for name, count in by_column(own.date_numbers, columns, own).items():
-        found[name] = _dated(found[name], count)
-    return found
+        rewritten[name] = _dated(rewritten[name], count)
+    return rewritten
 
 
 def rows_with_codes(cells: Cells, codes: set[str]) -> Mask:

@@ -1,4 +1,4 @@
-"""The rounded means and spreads of an owner's columns, for `gossipctl data share`.
+"""Compute the rounded means and spreads of an owner's columns, for `gossipctl data share`.
 
 The owners agree on one scale from them. A column that too few records have is left out.
 """

@@ -1,7 +1,7 @@
-"""The inputs of a table's columns of pictures, and what else the files say of the rows.
+"""Turn a table's columns of pictures into inputs, and take the rows' ids from the files.
 
-As in a folder, a record is known by what its pictures show, and DICOM files name their patient. So
-the same pictures are held out whatever the files are called.
+As in a folder, a record is identified by what its pictures show, and DICOM files name their
+patient. So the same pictures are held out whatever the files are called.
 """
 
 from __future__ import annotations
@@ -46,36 +46,42 @@ class ByPath:
             yield row[0].numpy()
 
 
-def columns_of(found: Fit) -> list[str]:
+def columns_of(fitted: Fit) -> list[str]:
     """The names of the columns of pictures."""
-    return [name for name in found.texts if found.columns[name].kind == "picture"]
+    return [name for name in fitted.texts if fitted.columns[name].kind == "picture"]
 
 
-def files_of(found: Fit) -> list[Path]:
+def files_of(fitted: Fit) -> list[Path]:
     """The pictures of the rows that have all targets."""
-    targets = [found.values[name] for name, column in found.columns.items() if column.predict]
+    targets = [fitted.values[name] for name, column in fitted.columns.items() if column.predict]
     rows = ~numpy.isnan(targets).any(0)
-    return sorted({f for name in columns_of(found) for f in files_in(found.texts[name].only(rows))})
+    return sorted(
+        {f for name in columns_of(fitted) for f in files_in(fitted.texts[name].only(rows))}
+    )
 
 
-def encoded(found: Fit, data: Data, own: OwnTable, encoding: Encoding) -> ByPath:
-    """The features of the pictures. Sets the `keys` of `found`, and its `group` if it has none.
+def encoded(fitted: Fit, data: Data, own: OwnTable, encoding: Encoding) -> ByPath:
+    """The features of the pictures. Sets the `keys` of `fitted`, and its `group` if it has none.
     Raises LearnerError."""
-    files = files_of(found)
+    files = files_of(fitted)
     brightness.refuse_unlike(files, data, own)
     x, marks = encoding.pictures(files, Look.of(data))
     places = {str(file): place for place, file in enumerate(files)}
     if not files:
         return ByPath(x, places, encoding.width)
     # [columns, rows]; −1 without a picture
-    at = numpy.array([[places.get(p, -1) for p in found.texts[name]] for name in columns_of(found)])
+    at = numpy.array(
+        [[places.get(p, -1) for p in fitted.texts[name]] for name in columns_of(fitted)]
+    )
     has_picture = (at >= 0).any(0)
     shown = digests.of_bytes(mark.tobytes() for mark in marks)[at] * (at >= 0)
-    inputs = {name: one for name, one in found.values.items() if not found.columns[name].predict}
-    found.keys = numpy.where(has_picture, shown.sum(0), digests.of_columns(inputs))
-    if found.group is None:
+    inputs = {
+        name: values for name, values in fitted.values.items() if not fitted.columns[name].predict
+    }
+    fitted.keys = numpy.where(has_picture, shown.sum(0), digests.of_columns(inputs))
+    if fitted.group is None:
         groups = groups_of(files, [*map(ids_of, files)], ())
         if groups.named_by:
-            ids, has_id = (one[at.max(0)] for one in digests.of_ids(groups.ids))
-            found.group = groups.named_by, ids, has_id & has_picture
+            ids, has_id = (of_file[at.max(0)] for of_file in digests.of_ids(groups.ids))
+            fitted.group = groups.named_by, ids, has_id & has_picture
     return ByPath(x, places, encoding.width)

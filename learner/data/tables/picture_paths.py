@@ -45,7 +45,7 @@ NOT_FOUND = Message(
 
 
 class Finder:
-    """For the table in one folder."""
+    """Finds the files that the cells of a table name, starting from the table's folder."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -69,8 +69,9 @@ class Finder:
 
     @functools.cached_property
     def _by_name(self) -> dict[str, str]:
-        """The pictures by each end of their paths; '' if several have it."""
-        found: dict[str, str] = {}
+        """The pictures' paths, keyed by each tail of the path.
+        '' if several pictures share a tail."""
+        paths: dict[str, str] = {}
         for folder, inner, files in os.walk(self._folder, followlinks=True):
             parts = Path(folder).relative_to(self._folder).parts
             inner[:] = [name for name in inner if name[0] != "." and len(parts) < DEPTH]
@@ -78,13 +79,16 @@ class Finder:
                 for start in range(len(parts) + 1):
                     end = unicodedata.normalize("NFC", "/".join([*parts[start:], file]))
                     for name in (end, end.rpartition(".")[0]):
-                        found[name] = "" if name in found else os.path.join(folder, file)
-        return found
+                        paths[name] = "" if name in paths else os.path.join(folder, file)
+        return paths
 
 
 def located(table: Table, cells: Cells) -> tuple[Cells, Message, bool]:
-    """The cells as absolute paths, '' without a file; what to say of the files that are not found,
-    if any; and whether those are too many. It quotes no path, which may name a patient."""
+    """Look up the files that the cells name.
+
+    Returns the absolute paths ('' if there is no file), a message about files that are not found,
+    and whether those are too many. The message quotes no path, because a path may name a patient.
+    """
     paths = cells.written.with_texts(Finder(table.folder).path)
     is_named = ~missing(cells)
     if not (lost := paths.rows_with([""]) & is_named).any():

@@ -35,7 +35,7 @@ class Samples:
 
 
 def samples(fitted: Fit, encoding: CellEncoding | None = None) -> Samples:
-    """The model's inputs and what it is to predict, without rows that lack the latter. It takes the
+    """Build the model's inputs and targets, leaving out rows without a target. This takes the
     values out of `fitted`. Raises ValueError if no row is left."""
     targets = [name for name, column in fitted.columns.items() if column.predict]
     usable: Mask = numpy.ones(len(fitted.values[targets[0]]), numpy.bool_)
@@ -44,7 +44,8 @@ def samples(fitted: Fit, encoding: CellEncoding | None = None) -> Samples:
     if not usable.any():
         raise ValueError(f"no row has a value for {named(targets)}")
     if left := int((~usable).sum()):
-        some, are = (f"{left} rows", "are") if left > 1 else ("1 row", "is")
+        some = f"{left} rows" if left > 1 else "1 row"
+        are = "are" if left > 1 else "is"
         fitted.note("", f"{some} without {named(targets)} {are} left out")
     rows = slice(None) if not left else usable
     read = {name: values for name, values in fitted.values.items() if name not in targets}
@@ -91,7 +92,7 @@ def inputs(fitted: Fit, usable: Mask, encoding: CellEncoding | None = None) -> A
                 ),
             ),
         )
-    # A column is in one piece: writing every 20th number of a large table takes much longer.
+    # Store x column by column: writing every 20th number of a large table takes much longer.
     x = numpy.zeros((width, int(usable.sum())), numpy.float32).T
     begin = 0
     are_all = bool(usable.all())

@@ -31,7 +31,8 @@ from learner.job.settings import Data
 from learner.schema import suggestion
 
 SHOWN_PROBLEMS = 4
-# Whole numbers of which so few occur are amounts, not classes.
+# If the largest class number reaches this and most smaller ones are absent, the numbers are
+# probably amounts.
 MAX_CLASSES = 20
 DRAFT = Remedy(
     "gossipd init --data FILE --predict COLUMN writes a job for such a table",
@@ -63,23 +64,25 @@ def by_columns(
     read. Raises LearnerError (data)."""
     wanted = meaning.read(columns)
     table = opened(source, own, preparation=data.preparation if data else NEWEST)
-    found = fit(table, wanted, own, is_strict=data is not None and data.preparation >= WHOLE)
-    if found.problems:
-        raise does_not_fit(source, found.problems, own)
+    fitted = fit(table, wanted, own, is_strict=data is not None and data.preparation >= WHOLE)
+    if fitted.problems:
+        raise does_not_fit(source, fitted.problems, own)
     of_cells: CellEncoding | None = encoding
-    if picture_inputs.columns_of(found):
+    if picture_inputs.columns_of(fitted):
         if encoding is None or data is None:
             raise LearnerError(
                 "job", Message("a column of pictures needs the job's base", "use load_job")
             )
-        of_cells = picture_inputs.encoded(found, data, own, encoding)
+        of_cells = picture_inputs.encoded(fitted, data, own, encoding)
     try:
-        made = samples(found, of_cells)
+        converted = samples(fitted, of_cells)
     except ValueError as error:
         raise LearnerError("data", f"{source}: {error}", UNREADABLE) from None
     predicted = [column for column in wanted.values() if column.predict]
     classes = predicted[0].classes if len(predicted) == 1 else ()
-    return TableSamples(made.x, made.y, classes, notes=_notes(table, found), by_columns=made)
+    return TableSamples(
+        converted.x, converted.y, classes, notes=_notes(table, fitted), by_columns=converted
+    )
 
 
 def does_not_fit(source: str, problems: Sequence[Problem], own: OwnTable) -> LearnerError:
@@ -153,23 +156,23 @@ def of_numbers(source: str, data: Data, own: OwnTable) -> TableSamples:
     wanted = data.options.get("target", "")
     names = [wanted] if isinstance(wanted, str) else list(wanted)
     is_first = data.preparation == AS_STORED
-    found = _as_written(source, names) if is_first else None
+    table = _as_written(source, names) if is_first else None
     try:
-        found = found or _interpreted(source, names, data, own)
+        table = table or _interpreted(source, names, data, own)
     except LearnerError:
-        if is_first or (found := _as_written(source, names)) is None:
+        if is_first or (table := _as_written(source, names)) is None:
             raise
-    if not data.task.has_classes or data.classes or found.classes or is_first:
-        return found
-    return replace(found, notes=found.notes + _on_class_numbers(source, names[0], found.y))
+    if not data.task.has_classes or data.classes or table.classes or is_first:
+        return table
+    return replace(table, notes=table.notes + _on_class_numbers(source, names[0], table.y))
 
 
 def _as_written(source: str, names: Sequence[str]) -> TableSamples | None:
-    if (found := plain_numbers.read(source, names)) is None:
+    if (numbers := plain_numbers.read(source, names)) is None:
         return None
-    y = found.y[:, 0] if len(names) == 1 else found.y
-    inputs = [name.removeprefix("#").strip() for name in found.inputs]
-    return TableSamples(found.x, y, (), _compared(inputs))
+    y = numbers.y[:, 0] if len(names) == 1 else numbers.y
+    inputs = [name.removeprefix("#").strip() for name in numbers.inputs]
+    return TableSamples(numbers.x, y, (), _compared(inputs))
 
 
 def _interpreted(source: str, names: Sequence[str], data: Data, own: OwnTable) -> TableSamples:

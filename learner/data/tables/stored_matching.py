@@ -1,4 +1,4 @@
-"""Whether an accepted matching (`learner.job.proposal`) still holds for the columns of a table.
+"""Check whether an accepted matching (`learner.job.proposal`) still holds for a table's columns.
 
 Values and factors hold only for the heading and the unit that the accepted check saw. A factor from
 pounds would otherwise be applied to next year's export in kilograms.

@@ -1,9 +1,9 @@
-"""What the numbers of a column suggest, although each of them can be read: another unit, another
-coding, days counted from another year, a code for missing values.
+"""Detect likely mistakes in a column whose cells are all valid numbers: another unit, another
+coding of the answers, days counted from another year, or a code for missing values.
 
 Rules kept here:
-- other patients are no mistake: a suspicion needs more than a shifted mean;
-- nothing is converted on a suspicion. The owner is asked, and may say that all is right.
+- a site may simply have other patients, so a shifted mean alone raises no suspicion;
+- nothing is converted because of a suspicion. The owner is asked, and may confirm the data.
 """
 
 from __future__ import annotations
@@ -37,17 +37,17 @@ SIMILAR_TIMES = 3.0
 # The same for the median of a skewed amount: a factor of 10, less the 1.5 that the rounding of
 # `log_around` may take.
 SKEWED_TIMES = 6.5
-MIN_COMPARED_ROWS = 20  # rows for a comparison of more than the median
-ENOUGH = 100_000  # rows for any comparison
+MIN_COMPARED_ROWS = 20  # with fewer rows, only the median is compared
+ENOUGH = 100_000  # no comparison uses more rows
 LARGEST_CODE = 10  # of answers such as 1 = male, 2 = female
 # What forms and statistics programs have for "unknown", "refused" and "does not apply".
 _HIGH = {nines - less for nines in (99, 999, 9999, 99999, 999999) for less in (0, 1, 2)}
 _HIGH |= {int(digit * count) for digit in "78" for count in (2, 3, 4, 5)}
 CODES = frozenset({*_HIGH, *(-code for code in _HIGH), 999.9, -999.9, 9, 0, -1, -7, -8, -9})
 MEASURED = 10  # a column with so many different numbers is a measurement
-NEAR_DAYS = (
-    3652  # dates of one study are rarely further apart; the closest counts differ by so much
-)
+# Dates of one study are rarely further apart, and the closest origins of DATE_NUMBERS differ by so
+# many days.
+NEAR_DAYS = 3652
 # Databases write for "no date" these days, and years such as 0001, 2999 and 9999. Other future
 # dates are real: they may be shifted for privacy, or count Buddhist years.
 NO_DATES = ("1753-01-01", "1800-01-01", "1899-12-30", "1899-12-31", "1900-01-01", "2099-12-31")
@@ -129,11 +129,11 @@ def is_other_coding(own: Sequence[float], jobs: Sequence[float]) -> bool:
 
 def are_answers(numbers: Sequence[float]) -> bool:
     """Whether numbers are like the codes of answers on a form."""
-    return all(abs(one) <= LARGEST_CODE and one == round(one) for one in numbers)
+    return all(abs(value) <= LARGEST_CODE and value == round(value) for value in numbers)
 
 
 def may_be_other_coding(own: Sequence[float], column: Column) -> bool:
-    """The same with less evidence, as when an owner lacks one of the answers."""
+    """Like `is_other_coding`, with less evidence, as when an owner lacks one of the answers."""
     if not own or not are_answers(own) or not column.spread:
         return False
     if not (jobs := sorted(column.levels)):  # two answers, where the job has others or an amount
@@ -196,8 +196,10 @@ def usual_codes(known: Numbers, column: Column | None = None) -> dict[float, int
     different, counts = numpy.unique(known, return_counts=True)
     if len(different) == 1:
         code = float(different[0])
-        return {code: len(known)} if column and _is_no_value(code, len(known), column) else {}
-    found: dict[float, int] = {}
+        return (
+            {code: len(known)} if column and _is_constant_a_code(code, len(known), column) else {}
+        )
+    rows_by_code: dict[float, int] = {}
     low = 0
     high = len(different)
     # From the inside, so that -9 is found beside -8, and 99 beside 999.
@@ -207,7 +209,7 @@ def usual_codes(known: Numbers, column: Column | None = None) -> dict[float, int
         low += 1
     for end in range(high, len(different)):
         if _is_above(float(different[end]), int(counts[end]), different[low:end], counts[low:end]):
-            found |= dict(zip(different[end:].tolist(), counts[end:].tolist(), strict=True))
+            rows_by_code |= dict(zip(different[end:].tolist(), counts[end:].tolist(), strict=True))
             high = end
             break
     else:
@@ -217,17 +219,18 @@ def usual_codes(known: Numbers, column: Column | None = None) -> dict[float, int
         if _is_below(
             float(different[end - 1]), int(counts[end - 1]), different[rest], counts[rest]
         ):
-            found |= dict(zip(different[:end].tolist(), counts[:end].tolist(), strict=True))
+            rows_by_code |= dict(zip(different[:end].tolist(), counts[:end].tolist(), strict=True))
             break
-    if different[low] == 0 and _is_no_zero(
+    if different[low] == 0 and _are_zeros_codes(
         int(counts[low]), different[low + 1 : high], counts[low + 1 : high]
     ):
-        found[0.0] = int(counts[low])
-    return dict(sorted(found.items()))
+        rows_by_code[0.0] = int(counts[low])
+    return dict(sorted(rows_by_code.items()))
 
 
-def _is_no_value(code: float, rows: int, column: Column) -> bool:
-    """Whether a number in every row is rather a code, for a column that varies in the job."""
+def _is_constant_a_code(code: float, rows: int, column: Column) -> bool:
+    """Whether a number that fills every row is probably a code,
+    in a column that varies in the job."""
     if rows < MIN_COMPARED_ROWS or column.levels or not column.spread:
         return code not in column.levels and abs(code) > LARGEST_CODE - 2
     return code != 0 or (not column.log_around and column.typical > column.spread)
@@ -254,9 +257,9 @@ def _is_below(code: float, count: int, rest: Numbers, counts: Places) -> bool:
     return bool(gap > 1)
 
 
-def _is_no_zero(count: int, rest: Numbers, counts: Places) -> bool:
-    """Whether zeros are more than a few outliers, among measurements that stay far from 0, as a
-    blood pressure does."""
+def _are_zeros_codes(count: int, rest: Numbers, counts: Places) -> bool:
+    """Whether zeros stand for missing values: there are more than a few, and the other values stay
+    far from 0, as a blood pressure does."""
     if len(rest) < MEASURED or count < max(3, counts.sum() / 200):
         return False
     mean = numpy.average(rest, weights=counts)
@@ -290,7 +293,7 @@ def code_question(name: str, codes: Mapping[str, int], *, are_numbers: bool) -> 
 
 
 def about_codes(codes: Mapping[float, int] | Mapping[str, int]) -> str:
-    """'0 (49 rows) may stand for a missing value'."""
+    """Describe suspected codes: '0 (49 rows) may stand for a missing value'."""
     shown = []
     for code, count in codes.items():
         text = code if isinstance(code, str) else number_text(code)

@@ -16,9 +16,13 @@ from learner.job.columns import Column
 
 @dataclass(slots=True)
 class Fit:
-    """`values`: for each column that the model reads or predicts the numbers float64 [n], NaN where
-    a value is missing; of a category they are places in its `values` and then its `buckets`, −1
-    for another value; of a text they are hashes, and `texts` has its cells."""
+    """A table's columns, converted as the job says, and what is wrong with them.
+
+    `values` has float64 [n] for each column that the model reads or predicts, with NaN where a
+    value is missing:
+    - for a category, the index in its `values` and then its `buckets`, or −1 for another value;
+    - for a text, a hash. `texts` has the cells themselves.
+    """
 
     columns: Mapping[str, Column]
     problems: list[Problem] = field(default_factory=list)

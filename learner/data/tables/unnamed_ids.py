@@ -1,13 +1,13 @@
-"""Recognise ids that repeat by their values, also under a heading that says nothing.
+"""Detect columns of patient ids by their values alone, when the heading gives no hint.
 
 The rows of one patient agree in the patient's own columns, such as age and sex. So a column may be
 an id if its values form many small groups, and each group has one value in some other column.
 
-What is no id, and why it is not taken for one:
+These columns also repeat, and are told apart from ids as follows:
 - an age, a dose or another coarse measurement joins the rows of different patients, which disagree;
 - an age agrees with its band, and a weight with itself in pounds. But such a column follows the
-  value, so that neighbouring values agree as well. The neighbours of an id are strangers;
-- a year agrees with that year's prices. It is told by its range;
+  value, so that neighbouring values agree as well. Neighbouring ids are unrelated patients;
+- a year agrees with that year's prices. It is recognised by its range;
 - a centre or a diagnosis has few values, or large groups, or a few values that dominate;
 - a patient's income repeats like the id beside it. But it is spread like a measurement, or some
   patients share it, who have nothing else in common.
@@ -39,8 +39,9 @@ FIRST_ROWS = 5000  # they suffice to reject most columns of a long table
 # A column agrees if the rows of an id differ in it less than this share of what neighbouring ids
 # do. That allows for a birthday between two visits, and for mistakes.
 AGREEMENT = 0.1
-# Neighbouring values are strangers in a column if they differ as any two do, up to this share. In
-# a function of the value they hardly differ, and in a cycle, such as odd and even, they always do.
+# Rows with neighbouring values count as unrelated ("strangers") in a column if they differ as much
+# as any two rows, up to this share. In a function of the value they hardly differ, and in a cycle,
+# such as odd and even, they always do.
 STRANGERS = 0.75
 MIN_DIFFERENCES = 7  # expected by chance among the pairs; none of them occurs with e**-7 = 0.1 %
 MIN_CHANGES = 4  # from one value to the next; a column with fewer is cut into blocks, such as arms
@@ -57,9 +58,11 @@ Matrix = numpy.ndarray[tuple[int, int], numpy.dtype[numpy.float64]]
 
 @dataclass(frozen=True, slots=True)
 class UnnamedId:
-    """A column whose rows with one value agree in the columns `agreeing`.
+    """A column that seems to hold ids: rows with the same value agree in the columns `agreeing`.
 
-    It `is_plain` if its values also look assigned, and the rows agree in much of the table."""
+    `is_plain` means that the evidence is strong: the values also look like assigned ids, and the
+    rows agree in many columns.
+    """
 
     column: Repeating
     agreeing: tuple[str, ...]

@@ -13,14 +13,18 @@ from learner.job.columns import Column
 
 
 def by_labels(cells: Cells, column: Column, own_words: Iterable[str]) -> Cells | None:
-    """The cells with the job's values; None if they do not have its labels. The labels in a file of
-    SPSS or Stata count more than its codes, and the owner's own words more than both."""
+    """Replace the job's labels in the cells by the job's values. None if the cells have no such
+    labels.
+
+    The labels in a file of SPSS or Stata take priority over its codes, and the owner's own words
+    over both.
+    """
     texts = cells if cells.labelled is None else cells.labelled
     own = {*map(folded, own_words)}
     if not column.labels or texts.numbers is not None or (own and cells.legend):
         return None
     values = {
-        word: one for word, one in values_by_label(as_rule(column)).items() if word not in own
+        word: value for word, value in values_by_label(as_rule(column)).items() if word not in own
     }
     words = {
         text: rows

@@ -28,18 +28,16 @@ EXACT = 2.0**53  # below it, a float64 has every whole number
 
 @dataclass(frozen=True)
 class Cells:
-    """Either `numbers`, NaN where a cell is empty, or `texts` and the `places` of the rows in
-    it. `are_codes`: the numbers are written with zeros in front, or with more digits than a float
-    has. Of numbers with value labels, one column is the `labelled` form of the other, and that is
-    its `coded` form; the `legend` is '1 = no, 2 = yes'."""
+    """The cells of a column: either `numbers`, or `texts` and `places`."""
 
-    numbers: Numbers | None = None
-    texts: tuple[str, ...] = ()
-    places: Places | None = None
+    numbers: Numbers | None = None  # NaN where a cell is empty.
+    texts: tuple[str, ...] = ()  # The different texts.
+    places: Places | None = None  # For each row, the index of its text in `texts`.
+    # The numbers are written with leading zeros, or have more digits than a float.
     are_codes: bool = False
-    labelled: Cells | None = None
-    coded: Cells | None = None
-    legend: str = ""
+    labelled: Cells | None = None  # For numbers with value labels: the same column with the labels.
+    coded: Cells | None = None  # For a column of labels: the same column with the numbers.
+    legend: str = ""  # The value labels, such as '1 = no, 2 = yes'.
     read_again: Callable[[], Cells] | None = field(default=None, repr=False, compare=False)
 
     def __len__(self) -> int:
@@ -47,7 +45,7 @@ class Cells:
 
     @property
     def as_texts(self) -> Cells:
-        """The same with texts: 2.0 is '2'. Long codes have all their digits."""
+        """The same column with texts instead of numbers: 2.0 is '2'. Long codes keep all digits."""
         # Not cached: a column that refers to itself stays in memory long after its use.
         return self if self.numbers is None else self._numbers_as_texts
 
@@ -76,15 +74,15 @@ class Cells:
         """How many rows have each text; '' is an empty cell."""
         same = self.as_texts
         assert same.places is not None
-        found = numpy.bincount(same.places, minlength=len(same.texts))
+        rows_of_text = numpy.bincount(same.places, minlength=len(same.texts))
         counts: dict[str, int] = {}
-        for text, count in zip(same.texts, found.tolist(), strict=True):
+        for text, count in zip(same.texts, rows_of_text.tolist(), strict=True):
             if count:
                 counts[text] = counts.get(text, 0) + count
         return counts
 
     def converted(self, convert: Callable[[str], float | None]) -> Numbers:
-        """What `convert` makes of each cell's text, NaN for None."""
+        """Apply `convert` to each cell's text. None becomes NaN."""
         same = self.as_texts
         values = numpy.array([convert(text) for text in same.texts], numpy.float64)
         return values[same.places]
@@ -96,7 +94,7 @@ class Cells:
         return numpy.array([text in chosen for text in same.texts], numpy.bool_)[same.places]
 
     def only(self, rows: Any) -> Cells:
-        """Some of the rows: a mask, or their numbers."""
+        """Select rows by a mask or by their indices."""
         again = self.read_again
         return Cells(
             None if self.numbers is None else self.numbers[rows],
@@ -127,27 +125,27 @@ class Typed(str):
 
 @dataclass(slots=True)
 class Contents:
-    """What the reader of a format has found. `columns` has the cells whose texts are still to be
-    interpreted, and `typed`, by the column's place, those whose file says what they are. A column
-    may have both: then each has '' in the rows of the other.
+    """A table as the reader of a file format returns it, before its texts are interpreted.
 
-    `separator`: that of the cells, from which the decimal mark follows if no text tells
-    it; `mark`: the decimal mark if it is known. `lines`: the lines of some rows, which count from 0
-    and are sorted.
+    `columns` has the cells whose texts are still to be interpreted. `typed` has, by the column's
+    index, the cells whose type the file states. A column may have both: then each has '' in the
+    rows of the other.
 
-    With `parts`, the rows are only a sample of a long file, whose parts that function reads. A part
-    has the number of the `rows_below` it."""
+    If `parts` is set, the rows are only a sample of a long file, and that function reads the whole
+    file in parts.
+    """
 
     names: list[str]
     columns: list[Cells | None]
     notes: list[str]
     typed: dict[int, Cells] = field(default_factory=dict)
-    separator: str = ""
-    mark: str | None = None
+    separator: str = ""  # Between cells. It decides the decimal mark if no text shows that.
+    mark: str | None = None  # The decimal mark, if it is known.
+    # Gives the lines of the file for sorted row indices, which count from 0.
     lines: Callable[[Sequence[int]], list[int]] = lambda rows: [row + 1 for row in rows]
     codebook: dict[str, Entry] = field(default_factory=dict)
     parts: Callable[[], Iterator[Contents]] | None = None
-    rows_below: int | None = None
+    rows_below: int | None = None  # In a part: the number of rows that follow it.
     durations: set[str] = field(default_factory=set)  # names of columns
 
     def add(self, name: str, cells: Sequence[float | str]) -> None:
@@ -168,14 +166,15 @@ class Contents:
 
 
 def of_numbers(numbers: Numbers, exact: Callable[[], Cells]) -> Cells:
-    """A column of typed numbers. `exact` gives their texts; it is kept if a float lacks digits."""
+    """Build a column of typed numbers. `exact` gives their texts, and is kept only if a float
+    cannot hold all digits."""
     if (abs(numbers) >= EXACT).any():
         return Cells(numbers, are_codes=True, read_again=exact)
     return Cells(numbers)
 
 
 def joined(texts: Cells, typed: Cells | None) -> Cells:
-    """One column of its interpreted and its typed cells."""
+    """Join the interpreted and the typed cells of a column."""
     if typed is None:
         return texts
     assert texts.places is not None
@@ -192,7 +191,7 @@ def of_texts(texts: Sequence[str]) -> Cells:
 
 
 def of_places(texts: Iterable[str], places: Places | None) -> Cells:
-    """A column whose `texts` may be equal."""
+    """Build a column from `texts` that may repeat. Equal texts are merged."""
     assert places is not None
     different: dict[str, int] = {}
     moved = [different.setdefault(text, len(different)) for text in texts]

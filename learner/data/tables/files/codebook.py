@@ -1,4 +1,4 @@
-"""What an owner's files say of the meaning of a table's columns."""
+"""The codebook of a table: descriptions and value labels of its columns, from the owner's files."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ MAX_CHARACTERS = 200  # a form may have a page of instructions in a label
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """`labels` are by code. `is_choice`: the cells have codes, which are no amounts."""
+    """The description of one column. `labels` maps codes to their meaning. `is_choice`: the cells
+    are codes of choices, not amounts."""
 
     description: str = ""
     labels: Mapping[str, str] = field(default_factory=dict)
@@ -22,7 +23,7 @@ class Entry:
 
     @classmethod
     def of(cls, description: str, labels: Mapping[str, str], *, is_choice: bool = False) -> Entry:
-        """With texts that a job may have: short and printable."""
+        """Build an entry whose texts are short and printable, as a job requires."""
         short = {code: text for code, label in labels.items() if (text := _short(label))}
         return cls(_short(description), short, is_choice)
 

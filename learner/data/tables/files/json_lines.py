@@ -38,7 +38,7 @@ def _encoding(start: bytes) -> str:
 
 
 def read(packed: Packed) -> Contents:
-    """Raises Unclear, OSError."""
+    """Read all records as a table. Raises Unclear, OSError."""
     packed.check_beginning()
     columns: dict[str, list[Any]] = {}
     lines: list[int] = []
@@ -52,23 +52,23 @@ def read(packed: Packed) -> Contents:
                 cells += [None] * (len(lines) - len(cells))
             cells.append(value)
         lines.append(line)
-    found = Contents([], [], [], lines=lambda rows: [lines[row] for row in rows])
+    contents = Contents([], [], [], lines=lambda rows: [lines[row] for row in rows])
     for key in [*columns]:
         cells = columns.pop(key)
         name = tidy(_encodable(key))
         if any(isinstance(cell, list | dict) for cell in cells):
-            found.notes.append(
+            contents.notes.append(
                 LossNote(f"{name:.60}: lists and objects are no single values: left out", name)
             )
             continue
-        found.add(name, [*map(_cell, cells), *[""] * (len(lines) - len(cells))])
-    if not found.names:
+        contents.add(name, [*map(_cell, cells), *[""] * (len(lines) - len(cells))])
+    if not contents.names:
         raise Unclear(Message("has no record with single values", ONE_A_LINE))
-    return found
+    return contents
 
 
 def _check_size(rows: int, columns: int, size_bytes: int) -> None:
-    """A few bytes can name a new column, which all rows then have. Raises Unclear."""
+    """Check the table's size so far: a few bytes can add a column to all rows. Raises Unclear."""
     sizes.check_columns(columns)
     sizes.check_cells(rows * columns * CELL_BYTES // sizes.CELL_BYTES)
     if rows * columns * CELL_BYTES > (allowed := unpacked_limit(size_bytes)):
@@ -120,9 +120,9 @@ def _records(packed: Packed) -> Iterator[tuple[int, dict[str, Any]]]:
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    if len(found := dict(pairs)) < len(pairs):
+    if len(record := dict(pairs)) < len(pairs):
         raise KeyError(Counter(key for key, _ in pairs).most_common(1)[0][0])
-    return found
+    return record
 
 
 def _whole_number(digits: str) -> int | str:
@@ -144,5 +144,5 @@ def _cell(value: Any) -> float | str:
 
 
 def _encodable(text: str) -> str:
-    """JSON can have half of a character, which cannot be printed."""
+    """Replace lone surrogates, which JSON allows but which cannot be printed."""
     return text if text.isascii() else text.encode(errors="replace").decode()

@@ -20,7 +20,7 @@ from learner.data.tables.files.cells import Cells
 
 DAY_FIRST = "day first"
 MONTH_FIRST = "month first"
-# With the order that the owner can choose if a file does not tell.
+# Date formats. The value is the order that the owner can choose if the file does not show it.
 DATES = {
     "%Y-%m-%d": "", "%Y/%m/%d": "", "%Y.%m.%d": "", "%d %b %Y": "", "%d-%b-%Y": "",
     "%b %d, %Y": "", "%B %d, %Y": "", "%d %B %Y": "", "%d.%m.%Y": DAY_FIRST, "%d/%m/%Y": DAY_FIRST,
@@ -66,8 +66,8 @@ class LossNote(str):
 
 
 def tidy(text: str) -> str:
-    """A cell without the spaces around it. Word processors and macOS write some characters in ways
-    that only look the same."""
+    """Strip a cell, and normalize characters that word processors and macOS write in other ways
+    that look the same."""
     if text.isascii():
         return text.strip()
     return unicodedata.normalize("NFC", text).translate(PLAIN).strip()
@@ -120,7 +120,7 @@ def decimal_mark(texts: Iterable[str], separator: str) -> str:
     marks = Counter[str]()
     doubtful = ""
     for text in texts:
-        core = found[2] if (found := FORMATTED.fullmatch(text)) else ""
+        core = parts[2] if (parts := FORMATTED.fullmatch(text)) else ""
         if not ("." in core or "," in core) or (mark := SURE.fullmatch(core)) is None:
             continue
         if THOUSAND.fullmatch(core):
@@ -151,7 +151,7 @@ def decimal_mark(texts: Iterable[str], separator: str) -> str:
 
 def has_points_only(texts: Iterable[str]) -> bool:
     """Whether some of the texts have a decimal point for certain, and none has a comma."""
-    cores = [found[2] for text in texts if (found := FORMATTED.fullmatch(text))]
+    cores = [parts[2] for text in texts if (parts := FORMATTED.fullmatch(text))]
     if any("," in core for core in cores):
         return False
     return any(SURE.fullmatch(core) and not THOUSAND.fullmatch(core) for core in cores)
@@ -161,17 +161,19 @@ def plain_numbers(cells: Cells, mark: str) -> Cells:
     """The column with numbers such as 1234.5 whose decimal mark is `mark`."""
 
     def change(text: str) -> str:
-        found = FORMATTED.fullmatch(text)
-        if found is None or found[2].isdecimal():
+        parts = FORMATTED.fullmatch(text)
+        if parts is None:
             return text
-        core = found[2]
+        before, core, after = parts.groups()
+        if core.isdecimal():
+            return text
         if GROUPED[mark].fullmatch(core):
             core = re.sub(rf"[{'.' if mark == ',' else ','} ’']", "", core)
         if mark == "," and re.fullmatch(r"\d+,\d+", core):
             core = core.replace(",", ".")
         elif mark == "," and "." in core:
             return text  # a point in the wrong place: no number
-        return f"{found[1]}{core}{found[3]}"
+        return f"{before}{core}{after}"
 
     return cells.with_texts(change)
 
@@ -224,6 +226,6 @@ def in_lines(lines: Sequence[int], count: int) -> str:
 
 
 def named(texts: Sequence[str], most: int = 5) -> str:
-    """The first of several texts, for a message."""
+    """List the first of several texts, for a message."""
     more = f" and {len(texts) - most} more" if len(texts) > most else ""
     return ", ".join(" ".join(text[:60].splitlines()) for text in texts[:most]) + more

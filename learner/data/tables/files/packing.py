@@ -1,4 +1,4 @@
-"""Where the bytes of a table are: in a plain file, a compressed one, or a zip archive.
+"""Open the bytes of a table, which may be in a plain file, a compressed file, or a zip archive.
 
 Rules kept here:
 - the first bytes of a file tell how it is packed, not its name;
@@ -65,7 +65,7 @@ class Packed:
 
     @property
     def name(self) -> str:
-        """What the owner types for it."""
+        """The name by which the owner refers to the table."""
         return f"{self.path.name}#{self.member}" if self.member else self.path.name
 
     @property
@@ -85,7 +85,8 @@ class Packed:
 
     @contextmanager
     def for_arrow(self) -> Iterator[Any]:
-        """The same for pyarrow's threads, which are faster without Python. The caller counts."""
+        """Like `opened`, for pyarrow, whose threads are faster without Python code. The caller must
+        count the unpacked bytes."""
         import pyarrow
 
         if self.codec in ("zip", "xz"):
@@ -106,18 +107,19 @@ class Packed:
         if not self.codec:
             return self.path
         self.check_beginning()
-        found = io.BytesIO()
+        content = io.BytesIO()
         with self.opened() as file:
             while chunk := file.read(CHUNK_BYTES):
-                if lack := beyond_memory(2 * found.tell()):
+                if lack := beyond_memory(2 * content.tell()):
                     raise Unclear(Message(f"needs {lack}", UNPACK))
-                found.write(chunk)
-        return found.getvalue()
+                content.write(chunk)
+        return content.getvalue()
 
     def check_beginning(self) -> None:
         """Unpack the beginning without keeping it, so that a small file with too much in it is
         refused before it takes memory. Raises Unclear, OSError."""
-        if self.codec in ("", "zip"):  # an archive has said its size
+        # An archive's directory gives the size, which is checked already.
+        if self.codec in ("", "zip"):
             return
         with self.path.open("rb") as file, self._unpacking(file) as unpacked:
             count = 0
@@ -132,7 +134,7 @@ class Packed:
         import pyarrow
 
         with ExitStack() as stack:
-            with _damage():
+            with _explain_damage():
                 if self.codec == "zip":
                     stream: Any = stack.enter_context(open_zip(file)).open(self.member)
                 elif self.codec == "xz":
@@ -144,7 +146,7 @@ class Packed:
 
     def _counted(self, stream: IO[bytes]) -> Iterator[bytes]:
         count = 0
-        with _damage():
+        with _explain_damage():
             while chunk := stream.read(CHUNK_BYTES // 16):
                 count += len(chunk)
                 sizes.check_unpacked(count, self.size_bytes)
@@ -152,7 +154,8 @@ class Packed:
 
 
 class Chunks(io.RawIOBase):
-    """A file with these pieces in it. pyarrow's threads read ahead, so `close` waits for them."""
+    """A file that reads from an iterator of byte strings. pyarrow's threads read ahead, so `close`
+    waits for them."""
 
     def __init__(self, pieces: Iterator[bytes]) -> None:
         self._pieces = pieces
@@ -177,7 +180,7 @@ class Chunks(io.RawIOBase):
 
 
 @contextmanager
-def _damage() -> Iterator[None]:
+def _explain_damage() -> Iterator[None]:
     try:
         yield
     except (zipfile.BadZipFile, lzma.LZMAError, zlib.error, EOFError, OSError) as error:
@@ -219,12 +222,14 @@ def located(source: str) -> Packed:
 def _member(archive: str, members: list[zipfile.ZipInfo], part: str) -> tuple[zipfile.ZipInfo, str]:
     """The table of an archive, and the rest of `part`. Raises Unclear."""
     files = {
-        one.filename: one for one in members if not one.is_dir() and not BESIDE.search(one.filename)
+        member.filename: member
+        for member in members
+        if not member.is_dir() and not BESIDE.search(member.filename)
     }
     part = part.replace(os.sep, "/")  # it was the end of a path
-    for name, one in files.items():
+    for name, entry in files.items():
         if part == name or part.startswith(f"{name}#"):
-            return one, part[len(name) + 1 :]
+            return entry, part[len(name) + 1 :]
     tables = [name for name in files if PurePosixPath(name).suffix.lower() in TABLES]
     tables = [name for name in tables if not ABOUT.match(PurePosixPath(name).name)] or tables
     if len(files) == 1:

@@ -53,16 +53,18 @@ def opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
     path = py_buffer(whole) if isinstance(whole, bytes) else whole
     try:
         with parquet.ParquetFile(path) as file:
-            facts = file.metadata
+            metadata = file.metadata
             schema = file.schema_arrow
         fields = [(f.name, f.type) for f in schema if not f.name.startswith("__index_level_")]
         sizes.check_parquet(
-            facts, [*plain_fields(fields).values()], packed.size_bytes, is_whole=is_whole
+            metadata, [*plain_fields(fields).values()], packed.size_bytes, is_whole=is_whole
         )
-        leaves = range(facts.num_columns)
+        leaves = range(metadata.num_columns)
         buffers = {} if is_whole else {"buffer_size": BUFFER_BYTES, "pre_buffer": False}
         # As dictionaries, so that a long text is in memory once, however many rows have it.
-        with parquet.ParquetFile(path, metadata=facts, read_dictionary=leaves, **buffers) as file:
+        with parquet.ParquetFile(
+            path, metadata=metadata, read_dictionary=leaves, **buffers
+        ) as file:
             yield file, fields
     except Unclear:
         raise
@@ -89,26 +91,28 @@ def _sample(packed: Packed) -> Contents | None:
             return None
         length = count * math.ceil(rows / count**2)  # a multiple of the sample's step
         sample = pyarrow.concat_tables(_compact(t[::count]) for t in _tables(file, names, length))
-    found = of_table(sample, fields)
-    texts = {n: c.texts for n, c in zip(found.names, found.columns, strict=True) if c is not None}
+    contents = of_table(sample, fields)
+    texts = {
+        n: c.texts for n, c in zip(contents.names, contents.columns, strict=True) if c is not None
+    }
     if text_parts.are_ambiguous(texts.values(), decimal="."):
         return None
     shared = {name: text_parts.few_of(some) for name, some in texts.items()}
-    found.lines = lambda some: [row * count + 1 for row in some]
-    found.parts = partial(_parts, packed, length, shared)
-    return found
+    contents.lines = lambda some: [row * count + 1 for row in some]
+    contents.parts = partial(_parts, packed, length, shared)
+    return contents
 
 
 def _parts(packed: Packed, length: int, shared: dict[str, Sequence[str]]) -> Iterator[Contents]:
     def part(begin: int, table: Any) -> Contents:
-        found = of_table(_compact(table), fields)
-        found.columns = [
+        contents = of_table(_compact(table), fields)
+        contents.columns = [
             None if cells is None else text_parts.also_listing(cells, shared.get(name, ()))
-            for name, cells in zip(found.names, found.columns, strict=True)
+            for name, cells in zip(contents.names, contents.columns, strict=True)
         ]
-        found.lines = lambda some: [begin + row + 1 for row in some]
-        found.rows_below = file.metadata.num_rows - begin - len(table)
-        return found
+        contents.lines = lambda some: [begin + row + 1 for row in some]
+        contents.rows_below = file.metadata.num_rows - begin - len(table)
+        return contents
 
     with opened(packed, is_whole=False) as (file, fields):
         yield from map(
@@ -135,7 +139,7 @@ def _tables(file: Any, names: list[str], length: int) -> Iterator[Any]:
 
 
 def _compact(table: Any) -> Any:
-    """Without the texts that only other rows have."""
+    """Remove from a table's dictionaries the texts that none of its rows uses."""
     from pyarrow import DictionaryArray, chunked_array, types
 
     def own(chunk: Any) -> Any:
@@ -160,38 +164,38 @@ def _in_order(table: Any, fields: Fields) -> list[Any]:
     column "a"."""
     from pyarrow import types
 
-    found: dict[str, list[Any]] = {}
+    by_name: dict[str, list[Any]] = {}
     for column, cells in zip(table.schema, table.columns, strict=True):
         if not types.is_nested(column.type):
-            found.setdefault(column.name, []).append(cells)
-    return [found[name].pop() for name, kind in fields[::-1] if not types.is_nested(kind)]
+            by_name.setdefault(column.name, []).append(cells)
+    return [by_name[name].pop() for name, kind in fields[::-1] if not types.is_nested(kind)]
 
 
 def _contents(fields: Fields, columns: list[Any]) -> Contents:
-    """It takes the cells out of `columns`, to need less memory."""
+    """Convert pyarrow's columns. This empties `columns`, to need less memory."""
     import pyarrow
 
-    found = Contents([], [], [], mark=".")
+    contents = Contents([], [], [], mark=".")
     for name, kind in fields:
         left_out = LossNote(f"{name}: {kind} is no single value in each row: left out", name)
         if pyarrow.types.is_nested(kind):
-            found.notes.append(left_out)
+            contents.notes.append(left_out)
             continue
         try:
             cells = _cells(columns.pop())
         except pyarrow.ArrowException:
             no_text = LossNote(f"{name}: its bytes are not all UTF-8 text: left out", name)
-            found.notes.append(no_text if "binary" in str(kind) else left_out)
+            contents.notes.append(no_text if "binary" in str(kind) else left_out)
             continue
         if pyarrow.types.is_duration(kind):
-            found.durations.add(tidy(name))
-            found.notes.append(f"{name}: its durations are read as days")
+            contents.durations.add(tidy(name))
+            contents.notes.append(f"{name}: its durations are read as days")
         is_typed = cells.numbers is not None or pyarrow.types.is_temporal(kind)
         if is_typed:
-            found.typed[len(found.names)] = cells
-        found.columns.append(None if is_typed else cells)
-        found.names.append(tidy(name))
-    return found
+            contents.typed[len(contents.names)] = cells
+        contents.columns.append(None if is_typed else cells)
+        contents.names.append(tidy(name))
+    return contents
 
 
 def _cells(column: Any) -> Cells:

@@ -31,8 +31,8 @@ AMOUNT = re.compile(r"[<>≤≥=+-]*\d[\d.,]*")
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """A line that fits the rows below it: its `place` among the rows, how many `names` it has, and
-    how many `rows` its table."""
+    """A line that may be the header of the rows below it. `place` is its index among the rows,
+    `names` the number of its names, and `rows` the length of its table."""
 
     place: int
     names: int
@@ -40,7 +40,8 @@ class Header:
 
     @property
     def rank(self) -> tuple[bool, int]:
-        """Names and values are rather a preamble than a table, however many they are."""
+        """The key by which the best header is chosen. Lines with only a name and a value are
+        probably a preamble, so any wider table wins over them."""
         return self.names > PAIR, self.names * self.rows
 
 

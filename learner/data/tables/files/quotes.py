@@ -1,4 +1,4 @@
-"""Rows of a text file, and whether a quotation mark begins a cell of several lines or is stray.
+"""Split a text file into rows, and detect stray quotation marks.
 
 To any CSV reader, a cell that begins with a quotation mark goes on until the next one. Exports that
 do not quote their cells have marks that mean no such thing, and the rows up to the next mark would
@@ -21,11 +21,13 @@ from gossipd.inputs.columns import NUMBER
 from gossipd.messages import Message
 from learner.data.tables.files.notation import Unclear
 
-# Lines between two marks are rows if so many numbers are in place, or if they are so many.
+# The lines between two marks count as rows if so many numbers are in the expected columns, or if
+# there are so many lines.
 SURE_NUMBERS = 3
 SURE_LINES = 5
 ALIKE = 0.8  # of these lines; a title or a footer may be among them
-# Lines are read again after a stray mark: so many, and so many times those of the file.
+# Lines are read again after a stray mark. The limit is MAX_AGAIN lines, plus TIMES_AGAIN times the
+# lines read so far.
 MAX_AGAIN = 100_000
 TIMES_AGAIN = 20
 
@@ -106,7 +108,7 @@ def rows_in(
         if source.has_ended or (len(taken) > 1 and _is_stray(taken, cells, separator, width)):
             cells = _cells(taken[0], separator)
             is_stray = True
-            again = again + len(taken) - 1
+            again += len(taken) - 1
             if again > MAX_AGAIN + TIMES_AGAIN * end + longest // 8:
                 raise Unclear(
                     Message(
@@ -118,7 +120,7 @@ def rows_in(
             source.take_back(taken[1:])
             del taken[1:]
         yield Row(cells, end + 1, end + len(taken), is_stray)
-        end = end + len(taken)
+        end += len(taken)
         width = width if is_known else len(cells) or width
 
 
@@ -163,8 +165,8 @@ def _cells(line: str, separator: str) -> list[str]:
     line = line.rstrip("\r\n")
     if '"' not in line:
         return line.split(separator)
-    found = _cell(separator).findall(line + separator)
-    return [quoted.replace('""', '"') + rest + plain for quoted, rest, plain in found]
+    matches = _cell(separator).findall(line + separator)
+    return [quoted.replace('""', '"') + rest + plain for quoted, rest, plain in matches]
 
 
 @functools.cache

@@ -114,12 +114,12 @@ class Table:
 
     def places(self, chosen: Mask) -> str:
         """Where some rows are in the file: 'lines 2, 52, 102'."""
-        found = self.rows[chosen]
-        return in_lines(self._lines(found[:SHOWN_LINES].tolist()), len(found))
+        rows = self.rows[chosen]
+        return in_lines(self._lines(rows[:SHOWN_LINES].tolist()), len(rows))
 
     def with_known_lines(self) -> tuple[Table, Places]:
-        """The same table for many questions about lines, and its `lines`: its file is searched
-        once."""
+        """Return the same table with its line numbers cached, and these numbers. Use it for many
+        questions about lines: the file is then searched only once."""
         rows = self.rows
         lines = numpy.array(self.lines, numpy.int64)
         return replace(self, _lines=lambda some: lines[rows.searchsorted(some)].tolist()), lines
@@ -156,20 +156,22 @@ def read(
 def _contents(packed: packing.Packed, own: OwnTable, preparation: int, in_parts: bool) -> Contents:
     start = packed.start(START_BYTES)
     if start.startswith(WORKBOOKS):
-        found = _workbook(packed, preparation)
+        contents = _workbook(packed, preparation)
     elif packed.member and packed.sheet:
         raise Unclear(Message(f"has no {packed.sheet}", f"its table is {packed.member}"))
     elif start.startswith(parquet.START):
-        found = parquet.read(packed, in_parts=in_parts)
+        contents = parquet.read(packed, in_parts=in_parts)
     elif form := statistics.format_of(start):
-        found = statistics.read(packed, form)
+        contents = statistics.read(packed, form)
     elif json_lines.is_json(start):
-        found = json_lines.read(packed)
+        contents = json_lines.read(packed)
     elif other := next((text for magic, text in OTHER_FILES.items() if re.match(magic, start)), ""):
         raise Unclear(other)
     else:
-        found = (text_parts.read if in_parts else text_files.read)(packed, own.decimal, preparation)
-    return found
+        contents = (text_parts.read if in_parts else text_files.read)(
+            packed, own.decimal, preparation
+        )
+    return contents
 
 
 def _workbook(packed: packing.Packed, preparation: int) -> Contents:
@@ -179,11 +181,11 @@ def _workbook(packed: packing.Packed, preparation: int) -> Contents:
         raise Unclear(Message.of(error)) from None
     rows = dict(filled)
     table = table_rows(((number, _AsTexts(cells)) for number, cells in filled), preparation)
-    found = Contents([], [], [*table.notes], lines=lambda some: [table.lines[n] for n in some])
+    contents = Contents([], [], [*table.notes], lines=lambda some: [table.lines[n] for n in some])
     below = [rows[line] for line in table.lines]
     for place, name in enumerate(table.names):
-        found.add(name, [_sheet_cell(row[place]) for row in below])
-    return found
+        contents.add(name, [_sheet_cell(row[place]) for row in below])
+    return contents
 
 
 class _AsTexts(Sequence[str]):
@@ -227,13 +229,14 @@ def _finished(contents: Contents, own: OwnTable, preparation: int) -> Table:
         mark = decimal_mark_after_spaces(texts[name].texts for name in spaced)
         if not mark:
             raise
-    notes += ["your file is read with decimal commas"] if mark == "," else []
-    found: dict[str, Cells] = {}
+    if mark == ",":
+        notes.append("your file is read with decimal commas")
+    columns: dict[str, Cells] = {}
     for name, place in places.items():
         column = contents.columns[place]
         typed = contents.typed.get(place)
         if column is None or name not in texts:
-            found[name] = contents.typed[place] if column is None else column
+            columns[name] = contents.typed[place] if column is None else column
             continue
         try:
             plain = plain_dates(column, own.dates)
@@ -250,10 +253,10 @@ def _finished(contents: Contents, own: OwnTable, preparation: int) -> Table:
             if name in spaced and name not in bands:
                 plain = plain.with_texts(as_plain_number)
         written = column.read_again or partial(joined, column, typed)
-        found[name] = replace(joined(plain, typed), read_again=written)
-    everything = numpy.arange(len(next(iter(found.values()))))
+        columns[name] = replace(joined(plain, typed), read_again=written)
+    everything = numpy.arange(len(next(iter(columns.values()))))
     table = Table(
-        found,
+        columns,
         notes,
         unclear,
         everything,
@@ -268,7 +271,7 @@ def _finished(contents: Contents, own: OwnTable, preparation: int) -> Table:
         raise Unclear("there is no row below the column names")
     if is_left_out.any():
         table.rows = numpy.flatnonzero(~is_left_out)
-        table.columns = {name: column.only(table.rows) for name, column in found.items()}
+        table.columns = {name: column.only(table.rows) for name, column in columns.items()}
     return table
 
 
@@ -315,8 +318,8 @@ def _mark(contents: Contents, columns: Sequence[Cells]) -> str:
 
 
 def _superfluous(table: Table, goes_on: bool) -> Mask:
-    """Rows without any value, repeated column names, and a last row of sums. They are noted.
-    `goes_on`: another part follows."""
+    """Mask of the rows to leave out: empty rows, repeated column names, and a last row of sums.
+    Adds notes to the table. `goes_on`: another part follows."""
     columns = table.columns
     notes = table.notes
     first = next(iter(columns.values()))

@@ -1,4 +1,4 @@
-"""Limits of tables, checked from what a file says of itself and while it is unpacked."""
+"""Size limits for tables. They are checked against a file's metadata, and while it is unpacked."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from learner.data.tables.files.notation import Unclear
 
 MAX_COLUMNS = 1_000_000  # a methylation array has 935,000
 CELL_BYTES = 8  # a number, or the place of a text; training needs more
-# Parquet stores a million equal cells in a few bytes. Any file may have so many cells, as the text
-# of UNPACKED_BYTES has; a larger one so many for each of its bytes.
+# Parquet stores a million equal cells in a few bytes. Any file may have PARQUET_CELLS, as many as a
+# text of UNPACKED_BYTES has. A larger file may have PARQUET_CELLS_PER_BYTE for each byte.
 PARQUET_CELLS = 100_000_000
 PARQUET_CELLS_PER_BYTE = 50
 MAX_FOOTER_BYTES = 256 << 20  # about 300 bytes for a column, and 100 more in each row group
@@ -26,12 +26,12 @@ UNPACK = "if it is a table, unpack it and name the unpacked file"
 
 
 def part_rows(columns: int) -> int:
-    """The most rows of a part."""
+    """The maximum number of rows in one part of a table with so many columns."""
     return min(MAX_PART_ROWS, max(MIN_PART_ROWS, PART_CELLS // columns))
 
 
 def check_columns(count: int) -> None:
-    """Raises Unclear."""
+    """Raises Unclear if a table has too many columns."""
     if count > MAX_COLUMNS:
         raise Unclear(
             Message(
@@ -48,8 +48,8 @@ def check_cells(count: int) -> None:
 
 
 def check_parquet_footer(file: IO[bytes]) -> None:
-    """A Parquet file ends with its description, the size of that, and 4 letters. Raises Unclear,
-    OSError."""
+    """Check the size of a Parquet file's footer, which its last 8 bytes state (4 for the size, 4
+    for "PAR1"). Raises Unclear, OSError."""
     size = file.seek(max(file.seek(0, os.SEEK_END) - 8, 0))
     claimed = int.from_bytes(file.read(4), "little")
     if MAX_FOOTER_BYTES < claimed < size:
@@ -62,14 +62,14 @@ def check_parquet_footer(file: IO[bytes]) -> None:
         )
 
 
-def check_parquet(facts: Any, kinds: Sequence[Any], size_bytes: int, *, is_whole: bool) -> None:
-    """`facts`: pyarrow's FileMetaData; `kinds`: the types of the columns that are read;
+def check_parquet(metadata: Any, kinds: Sequence[Any], size_bytes: int, *, is_whole: bool) -> None:
+    """`metadata`: pyarrow's FileMetaData; `kinds`: the types of the columns that are read;
     `is_whole`: all rows must fit into the memory, not only a part. Raises Unclear."""
     check_columns(len(kinds))
-    groups = [facts.row_group(number) for number in range(facts.num_row_groups)]
+    groups = [metadata.row_group(number) for number in range(metadata.num_row_groups)]
     # Bytes of a fixed length are repeated in each row, and count as several cells.
     width = sum(max(1, _fixed_bytes(kind) // CELL_BYTES) for kind in kinds)
-    cells = width * max(facts.num_rows, sum(abs(group.num_rows) for group in groups))
+    cells = width * max(metadata.num_rows, sum(abs(group.num_rows) for group in groups))
     if cells > (allowed := max(PARQUET_CELLS, PARQUET_CELLS_PER_BYTE * size_bytes)):
         raise Unclear(
             Message(
@@ -91,6 +91,6 @@ def _fixed_bytes(kind: Any) -> int:
 
 
 def check_unpacked(unpacked_bytes: int, size_bytes: int) -> None:
-    """Raises Unclear."""
+    """Raises Unclear if a file unpacks to too much for its size on disk."""
     if excess := beyond_expansion(unpacked_bytes, size_bytes):
         raise Unclear(Message(excess, UNPACK))

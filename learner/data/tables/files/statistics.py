@@ -5,7 +5,7 @@ Rules kept here:
 - a number with the format of a date is that date, whichever day its program counts from;
 - numbers keep their value labels beside them. SAS has these in another file, which is not read.
 
-This module is that process too.
+That process runs this module as a script.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def format_of(start: bytes) -> str:
 
 
 def read(packed: Packed, form: str) -> Contents:
-    """Raises Unclear, OSError."""
+    """Read a file in one of the `FORMATS`. Raises Unclear, OSError."""
     program = PROGRAMS[form]
     if importlib.util.find_spec("pyreadstat") is None:
         command = install_command("statistics")
@@ -101,27 +101,29 @@ def read(packed: Packed, form: str) -> Contents:
         raise Unclear(
             Message(f"is no readable file of {program} ({reason})", "save it as .csv")
         ) from None
-    found = Contents([], [], notes)
+    contents = Contents([], [], notes)
     partly = []
     for name, shown_as, numbers, texts, places, labels, description in columns:
-        found.names.append(tidy(name))
+        contents.names.append(tidy(name))
         by_code = {c if isinstance(c, str) else number_text(c): word for c, word in labels}
-        found.codebook[tidy(name)] = Entry.of(description, by_code)
+        contents.codebook[tidy(name)] = Entry.of(description, by_code)
         if numbers is None:
-            found.columns.append(of_places(map(tidy, texts), numpy.frombuffer(places, numpy.int64)))
+            contents.columns.append(
+                of_places(map(tidy, texts), numpy.frombuffer(places, numpy.int64))
+            )
             continue
-        found.typed[len(found.columns)] = cells = _column(
+        contents.typed[len(contents.columns)] = cells = _column(
             numpy.frombuffer(numbers).copy(), program, shown_as, dict(labels)
         )
-        found.columns.append(None)
+        contents.columns.append(None)
         if cells.labelled is not None:
             partly.append(f"{name} ({cells.legend})")
     if partly:
-        found.notes.append(
+        contents.notes.append(
             "only some values have labels, so these are numbers, also where a label says that"
             f" one is missing: {named(partly, SHOWN_COLUMNS)}"
         )
-    return found
+    return contents
 
 
 def _column(values: Numbers, program: str, shown_as: str, labels: Mapping[float, str]) -> Cells:
@@ -160,7 +162,8 @@ def _column(values: Numbers, program: str, shown_as: str, labels: Mapping[float,
 
 
 def _dates(values: Numbers, origin: str, unit: Any, times: float) -> Cells:
-    """A number that is no day of the calendar stays a number, and is reported as no date."""
+    """Convert numbers to dates. A number outside the calendar stays a number, and is later reported
+    as an invalid date."""
     different, places = numpy.unique(numpy.floor(values * times + 1e-9), return_inverse=True)
     is_day = abs(different) < (1e6 if unit == "D" else 3e4)
     steps = numpy.where(is_day, different, 0).astype(numpy.int64)
@@ -191,19 +194,19 @@ def _read(file: IO[bytes], allowed_bytes: int, form: str) -> tuple[list[Any], li
     chosen = dict[str, str]()
     while True:
         try:
-            _, facts = parsed(metadataonly=True, **chosen)
-            if facts.number_columns > sizes.MAX_COLUMNS:
+            _, metadata = parsed(metadataonly=True, **chosen)
+            if metadata.number_columns > sizes.MAX_COLUMNS:
                 raise limited.Refused(f"has more than {sizes.MAX_COLUMNS:,} columns, the limit")
-            if (facts.number_rows or 0) * facts.number_columns * CELL_BYTES > allowed_bytes:
+            if (metadata.number_rows or 0) * metadata.number_columns * CELL_BYTES > allowed_bytes:
                 raise MemoryError
-            cells, facts = parsed(**chosen)
+            cells, metadata = parsed(**chosen)
             break
         except (UnicodeDecodeError, pyreadstat.ReadstatError) as error:
             if chosen or not re.search("encoding|decode|character set", str(error)):
                 raise
             chosen = {"encoding": "WINDOWS-1252"}
             notes.append("its encoding is not clear: read as Windows text; check its accents")
-    return [_packed(name, cells.pop(name), facts) for name in facts.column_names], notes
+    return [_packed(name, cells.pop(name), metadata) for name in metadata.column_names], notes
 
 
 def _check_xport(file: IO[bytes]) -> None:
@@ -217,13 +220,13 @@ def _check_xport(file: IO[bytes]) -> None:
         raise limited.Refused(f"has {tables} tables; export each to a file of its own")
 
 
-def _packed(name: str, cells: Sequence[Any], facts: Any) -> list[Any]:
+def _packed(name: str, cells: Sequence[Any], metadata: Any) -> list[Any]:
     """The name, the format, either numbers or texts and their places, the value labels, and the
     column's own label."""
-    kind = facts.readstat_variable_types[name]
-    shown_as = facts.original_variable_types[name] or ""
-    labels = facts.variable_value_labels.get(name, {})
-    description = facts.column_names_to_labels.get(name) or ""
+    kind = metadata.readstat_variable_types[name]
+    shown_as = metadata.original_variable_types[name] or ""
+    labels = metadata.variable_value_labels.get(name, {})
+    description = metadata.column_names_to_labels.get(name) or ""
     if kind == "string":
         known: dict[str, int] = {}
         texts = (cell if isinstance(cell, str) else "" for cell in cells)

@@ -54,19 +54,18 @@ class TooManyRows(Exception):
 
 @dataclass(slots=True)
 class Met:
-    """What pyarrow has met: the `rejected` rows, which have another number of cells, and whether a
-    row may have several lines. Of the other `rows`, one in `step` was kept."""
+    """What pyarrow has found so far while it reads a file."""
 
-    rejected: list[str] = field(default_factory=list)
-    has_long_rows: bool = False
-    rows: int = 0
-    step: int = 1
+    rejected: list[str] = field(default_factory=list)  # The rows that have another number of cells.
+    has_long_rows: bool = False  # Whether a row may have several lines.
+    rows: int = 0  # The number of rows that were not rejected.
+    step: int = 1  # One of so many rows is kept.
 
 
 @dataclass(frozen=True, slots=True)
 class TextFile:
-    """A file that was read to its end. `rejected`: as `text_lines.of_rows` takes it; `rows`,
-    `step`: see `Met`."""
+    """A file that was read to its end. For `rejected` see `text_lines.of_rows`, and for `rows` and
+    `step` see `Met`."""
 
     packed: Packed
     form: Form
@@ -76,18 +75,19 @@ class TextFile:
     step: int
 
     def contents(self, columns: Sequence[Cells], written: Callable[[int], Cells]) -> Contents:
-        """With some or all of its rows. `written` gives the texts of the column at a place."""
+        """Build the contents from some or all of the file's rows. `written` gives the texts of the
+        column with an index."""
         form = self.form
-        found = Contents([*form.names], [], [*self.notes], separator=form.separator)
-        found.mark = form.decimal if "double" in form.types else None
-        found.lines = self._lines
+        contents = Contents([*form.names], [], [*self.notes], separator=form.separator)
+        contents.mark = form.decimal if "double" in form.types else None
+        contents.lines = self._lines
         for place, column in enumerate(columns):
             numbers = column.numbers
             is_long = numbers is not None and numpy.fmax.reduce(numbers) >= EXACT
             again = partial(written, place)
             are_codes = numbers is not None and (bool(is_long) or place in form.codes)
-            found.columns.append(replace(column, are_codes=are_codes, read_again=again))
-        return found
+            contents.columns.append(replace(column, are_codes=are_codes, read_again=again))
+        return contents
 
     def _lines(self, kept: Sequence[int]) -> list[int]:
         rows = [row * self.step for row in kept]
@@ -96,9 +96,9 @@ class TextFile:
     def written(self, place: int) -> Cells:
         """The texts of one column in the kept rows. Raises LearnerError (data)."""
         with suppress(OSError, ValueError):
-            (found,) = _read_rows(self.packed, self.form, met := Met(step=self.step), only=place)
+            (cells,) = _read_rows(self.packed, self.form, met := Met(step=self.step), only=place)
             if met.rows == self.rows:
-                return found
+                return cells
         raise self.changed()
 
     def changed(self) -> LearnerError:
@@ -145,7 +145,7 @@ def read_through(
         if len(met.rejected) >= MAX_REJECTED:
             _remarks(packed, form, met, survey)
         form = _other_form(form, failure)
-        surprises = surprises + 1
+        surprises += 1
         if surprises > MAX_SURPRISES:
             form = replace(form, types=("text",) * len(form.types))
     notes = [*form.notes, *_remarks(packed, form, met, survey)]
@@ -312,7 +312,7 @@ class Texts:
 
 
 def _other_form(form: Form, error: str) -> Form:
-    """The form after pyarrow's error. Raises Unclear."""
+    """Return the form with which to try again after pyarrow's error. Raises Unclear."""
     if "invalid UTF8" in error and form.encoding != WINDOWS:
         return replace(form, encoding=WINDOWS)
     if TOO_LONG in error:
@@ -323,10 +323,10 @@ def _other_form(form: Form, error: str) -> Form:
                 "look for a quote that is not closed",
             )
         ) from None
-    if (found := NOT_A_TYPE.search(error)) is None:
+    if (match := NOT_A_TYPE.search(error)) is None:
         raise Unclear(f"cannot be read: {error}") from None
     types = list(form.types)
-    types[int(found[1])] = "text"
+    types[int(match[1])] = "text"
     return replace(form, types=tuple(types))
 
 

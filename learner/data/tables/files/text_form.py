@@ -1,5 +1,5 @@
-"""How a text file with a table is written, as its beginning shows: the encoding, the separator of
-the cells, where the column names are, the decimal mark, and which columns are numbers."""
+"""Detect how a text file with a table is written, from its beginning: the encoding, the separator
+of the cells, the line of the column names, the decimal mark, and which columns are numbers."""
 
 from __future__ import annotations
 
@@ -93,7 +93,8 @@ def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
     if not rows:
         raise Unclear("the file is empty")
     place, names = _header(rows, preparation)
-    notes += [f"cells separated by {separator!r}"] if separator != "," else []
+    if separator != ",":
+        notes.append(f"cells separated by {separator!r}")
     if place > (1 if chosen else 0) or rows[place].begin > rows[0].begin:
         notes.append(
             LossNote(f"the column names are in line {rows[place].begin}; what is above is left out")
@@ -136,7 +137,9 @@ def _sample(packed: Packed) -> tuple[bytes, bool, int]:
         wanted = 1
         lines = 0
         longest = 0
-        length, marks = 0, Counter[int]()  # of the line that is not complete yet
+        # The length and the separators of the line that is not complete yet.
+        length = 0
+        marks = Counter[int]()
         while len(pieces) < wanted and lines < SAMPLE_BYTES:
             pieces.append(file.read(SAMPLE_BYTES))
             first, *others = pieces[-1].replace(b"\r\n", b"\n").replace(b"\r", b"\n").split(b"\n")
@@ -147,7 +150,7 @@ def _sample(packed: Packed) -> tuple[bytes, bool, int]:
                 raise Unclear(LONG_LINE)
             sizes.check_columns(1 + max(marks.values(), default=0))
             if others:
-                lines = lines + len(others)
+                lines += len(others)
                 length = len(others[-1])
                 marks = _separators(others[-1])
             if len(pieces[-1]) < SAMPLE_BYTES:
@@ -177,9 +180,9 @@ def _decoded(raw: bytes) -> tuple[str, str]:
     except UnicodeDecodeError:
         encoding = WINDOWS
         text = raw.decode(encoding, "replace")
-    if found := CONTROL.search(text):
-        line = len(LINE_END.findall(text[: found.start()].encode())) + 1
-        raise Unclear(f"{NO_TEXT}: line {line} has the control character {found[0]!r}")
+    if control := CONTROL.search(text):
+        line = len(LINE_END.findall(text[: control.start()].encode())) + 1
+        raise Unclear(f"{NO_TEXT}: line {line} has the control character {control[0]!r}")
     return text.replace("\r\n", "\n").replace("\r", "\n"), encoding
 
 
@@ -192,7 +195,8 @@ def _line_of_other_text(raw: bytes) -> int:
 
 
 def _table_separator(text: str, is_whole: bool) -> str:
-    """That of most lines, unless these are a preamble above a table with another one."""
+    """Find the separator of the table. It is that of most lines, unless those are a preamble above
+    a table with another separator."""
     usual = _separator(text, is_whole)
     header = find_header(_rows(text, usual, is_whole))
     if header is not None and header.names > PAIR and usual != " ":
@@ -210,23 +214,25 @@ def _table_separator(text: str, is_whole: bool) -> str:
 
 
 def _separator(text: str, is_whole: bool) -> str:
-    """The one with which most rows have the same number of cells."""
-    best = 0.0, ","
+    """Find the separator with which most rows have the same number of cells."""
+    best_share = 0.0
+    best_mark = ","
     for mark in (mark for mark in SEPARATORS if mark in text):
         try:
             widths = Counter(len(row.cells) for row in _rows(text, mark, is_whole))
         except Unclear:  # with this separator, the quotation marks make no sense
             continue
         width, count = widths.most_common(1)[0] if widths else (0, 0)
-        if width > 1 and count / widths.total() > best[0] + 0.02:
-            best = count / widths.total(), mark
-    return best[1]
+        if width > 1 and count / widths.total() > best_share + 0.02:
+            best_share = count / widths.total()
+            best_mark = mark
+    return best_mark
 
 
 def _rows(text: str, separator: str, is_whole: bool) -> list[Row]:
     """The rows that are not empty, without the last one if the sample may end in it."""
-    found = rows_in(io.StringIO(text), separator, longest=len(text), is_whole=is_whole)
-    rows = [row for row in found if any(map(str.strip, row.cells))]
+    all_rows = rows_in(io.StringIO(text), separator, longest=len(text), is_whole=is_whole)
+    rows = [row for row in all_rows if any(map(str.strip, row.cells))]
     return rows if is_whole or len(rows) < 2 else rows[:-1]
 
 

@@ -26,7 +26,7 @@ ROWS_AT_ONCE = 1000
 
 @dataclass(slots=True)
 class Some:
-    """How many rows there are of a kind, and the first of them."""
+    """The number of rows of one kind, and the first few of them."""
 
     count: int = 0
     first: list[Row] = field(default_factory=list)
@@ -40,16 +40,16 @@ class Some:
 
 @dataclass(slots=True)
 class Survey:
-    """The rows with a `stray` quotation mark, those with `several` lines, and the lines of those
-    with another number of cells."""
+    """The irregular rows of a file."""
 
-    stray: Some = field(default_factory=Some)
-    several: Some = field(default_factory=Some)
+    stray: Some = field(default_factory=Some)  # Rows with a stray quotation mark.
+    several: Some = field(default_factory=Some)  # Rows of several lines.
+    # The lines of rows with another number of cells.
     ragged: list[int] = field(default_factory=list)
 
     @property
     def notes(self) -> list[str]:
-        """What the owner is told."""
+        """The notes for the owner."""
         notes = []
         if count := self.stray.count:
             lines = in_lines([row.begin for row in self.stray.first], count)
@@ -63,16 +63,16 @@ class Survey:
 
 
 def surveyed(packed: Packed, form: Form) -> Survey:
-    """Raises Unclear, OSError."""
-    found = Survey()
+    """Go through all rows, and collect the irregular ones. Raises Unclear, OSError."""
+    survey = Survey()
     for row in _rows(packed, form):
         if row.has_stray_quote:
-            found.stray.add(row)
+            survey.stray.add(row)
         if row.end > row.begin:
-            found.several.add(row)
-        if len(row.cells) != len(form.names) and len(found.ragged) < MAX_RAGGED:
-            found.ragged.append(row.begin)
-    return found
+            survey.several.add(row)
+        if len(row.cells) != len(form.names) and len(survey.ragged) < MAX_RAGGED:
+            survey.ragged.append(row.begin)
+    return survey
 
 
 @contextmanager
@@ -94,23 +94,25 @@ def mended(packed: Packed, form: Form) -> Iterator[IO[bytes]]:
 def of_rows(
     packed: Packed, form: Form, rejected: Sequence[str] | None, rows: Sequence[int]
 ) -> list[int]:
-    """The lines in which these rows begin; they count from 0, and are sorted. `rejected`: the lines
-    that are no rows, None if rows may have several lines."""
-    found: list[int] = []
+    """Return the lines in which these `rows` begin. Rows count from 0 and are sorted.
+
+    `rejected` has the lines that are not rows. It is None if rows may have several lines.
+    """
+    first_lines: list[int] = []
     count = 0
     for lines in of_all_rows(packed, form, rejected):
-        wanted = rows[len(found) : bisect_left(rows, count + len(lines))]
-        found += (lines[row - count] for row in wanted)
+        wanted = rows[len(first_lines) : bisect_left(rows, count + len(lines))]
+        first_lines += (lines[row - count] for row in wanted)
         count += len(lines)
-        if len(found) == len(rows):
+        if len(first_lines) == len(rows):
             break
-    return found
+    return first_lines
 
 
 def of_all_rows(
     packed: Packed, form: Form, rejected: Sequence[str] | None
 ) -> Iterator[Sequence[int]]:
-    """The same for all rows, some at a time."""
+    """Like `of_rows`, for all rows, in chunks."""
     if rejected is None:
         yield from ([row.begin] for row in _rows(packed, form) if len(row.cells) == len(form.names))
         return
@@ -124,20 +126,20 @@ def of_all_rows(
 
 
 def with_texts(packed: Packed, form: Form, texts: Sequence[str]) -> list[int]:
-    """The first lines below the column names that have one of these texts, as many as these."""
+    """Find the lines below the column names that have one of these texts, at most `len(texts)`."""
     wanted = set(texts)
-    found = list[int]()
+    matching = list[int]()
     for first, chunk in _chunks(packed, form) if texts else ():
         if any(f"\n{text}\n" in chunk for text in wanted):
             lines = enumerate(chunk.split("\n")[1:-1], first)
-            found += (line for line, text in lines if text in wanted)
-        if len(found) >= len(texts):
+            matching += (line for line, text in lines if text in wanted)
+        if len(matching) >= len(texts):
             break
-    return found[: len(texts)]
+    return matching[: len(texts)]
 
 
 def _chunks(packed: Packed, form: Form) -> Iterator[tuple[int, str]]:
-    """Many lines at once, each between two line feeds, and the number of the first."""
+    """Yield the number of a line, and a chunk of lines from it on, each between two line feeds."""
     with packed.opened() as file, io.TextIOWrapper(file, form.encoding, "replace") as text:
         for _ in range(form.begin):
             text.readline(MAX_BLOCK_BYTES)

@@ -27,19 +27,19 @@ from learner.data.tables.files.text_files import Met, Numbers, TextFile, Texts
 
 DAY_OR_MONTH = re.compile(r"((0?[1-9]|1[0-2])[/-]){2}\d{4}")
 THOUSAND_OR_FRACTION = re.compile(r"\D{0,4}[1-9]\d{0,2}[.,]\d{3}\D{0,10}$")
-SHARED_TEXTS = 1000  # of a column
-SMALLER_BLOCKS = 8  # times, than in the first reading
+SHARED_TEXTS = 1000  # at most so many texts of a sample's column are listed in all parts
+SMALLER_BLOCKS = 8  # the second reading uses blocks that are so many times smaller
 
 
 def read(packed: Packed, decimal: str, preparation: int) -> Contents:
     """As `text_files.read`; of a long file, a sample with `parts`."""
     file, columns = text_files.read_through(packed, decimal, preparation, may_sample=True)
-    if file.step > 1 and are_ambiguous((one.texts for one in columns), decimal):
+    if file.step > 1 and are_ambiguous((column.texts for column in columns), decimal):
         return text_files.read(packed, decimal, preparation)
-    found = file.contents(columns, file.written)
+    contents = file.contents(columns, file.written)
     if file.step > 1:
-        found.parts = partial(_parts, file, [few_of(one.texts) for one in columns])
-    return found
+        contents.parts = partial(_parts, file, [few_of(column.texts) for column in columns])
+    return contents
 
 
 def are_ambiguous(columns: Iterable[Sequence[str]], decimal: str) -> bool:
@@ -56,7 +56,8 @@ def few_of(texts: Sequence[str]) -> Sequence[str]:
 
 
 def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents]:
-    """A part's `written` cells are there until the next part is read. Raises LearnerError."""
+    """Yield the parts. A part's `written` cells are available until the next part is read. Raises
+    LearnerError."""
     types = file.form.types
     count = math.ceil(file.rows / sizes.part_rows(len(types)))
     ends = [file.rows * number // count for number in range(count + 1)]
@@ -80,11 +81,11 @@ def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents
             also_listing(column.cells(), texts)
             for column, texts in zip(columns, shared, strict=True)
         ]
-        found = file.contents(whole, partial(written, begin, end))
+        contents = file.contents(whole, partial(written, begin, end))
         own = [*islice(lines, length)]
-        found.lines = lambda rows: [own[row] for row in rows]
-        found.rows_below = file.rows - end
-        return found
+        contents.lines = lambda rows: [own[row] for row in rows]
+        contents.rows_below = file.rows - end
+        return contents
 
     with (
         closing(_Blocks(file, types)) as typed,
@@ -130,7 +131,8 @@ class _Blocks:
 
 
 def _blocks(file: TextFile, types: Sequence[str]) -> Generator[Any]:
-    """pyarrow reads 32 blocks ahead, so they are small, until a row does not fit into one."""
+    """Yield the file's blocks. pyarrow reads 32 blocks ahead, so start with small ones, and change
+    to the full size when a row does not fit."""
     done = 0
     kinds = dict(enumerate(types))
     small = replace(file.form, block_bytes=file.form.block_bytes // SMALLER_BLOCKS)
@@ -146,7 +148,7 @@ def _blocks(file: TextFile, types: Sequence[str]) -> Generator[Any]:
 
 
 def release_memory() -> None:
-    """pyarrow keeps what it has freed, where numpy and PyTorch cannot use it."""
+    """Make pyarrow return freed memory to the system, so that numpy and PyTorch can use it."""
     import pyarrow
 
     pyarrow.default_memory_pool().release_unused()

@@ -1,9 +1,9 @@
-"""The rows of a workbook's sheet, read in a process of its own (`limited`).
+"""Read the rows of a workbook's sheet, in a process of its own (`limited`).
 
-calamine fills the whole rectangle up to a sheet's last cell, and copies a text for each cell that
-names it, in all four formats.
+The memory must be limited because the library, calamine, fills the whole rectangle up to a sheet's
+last cell, and copies a shared text for each cell that uses it. This holds in all four formats.
 
-This module is that process too. It needs no numpy.
+That process runs this module as a script, and needs no numpy.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def _unreadable(reason: object) -> str:
 
 
 def _read(file: IO[bytes], allowed_bytes: int, name: str, wanted: str) -> list[SheetRow]:
-    """Raises Refused, MemoryError."""
+    """Read the sheet `wanted`, or the only one that has rows. Raises Refused, MemoryError."""
     from python_calamine import CalamineError, CalamineWorkbook
 
     filled: list[str] = []
