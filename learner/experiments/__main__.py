@@ -30,13 +30,13 @@ RUNS: dict[str, Any] = {
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line. Returns the exit status: 0, 1 for a job that cannot run, 2 for invalid
     input."""
-    given = parser().parse_args(arguments)
+    options = parser().parse_args(arguments)
     escape_output()  # experiments, stores and data may come from other people
     # Imported here, because it loads PyTorch, and --help should not wait for it.
-    module, _, function = given.act.partition(":")
+    module, _, function = options.act.partition(":")
     act = getattr(importlib.import_module(f"learner.experiments.commands.{module}"), function)
     try:
-        return int(act(given))
+        return int(act(options))
     except (SchemaError, OSError, sqlite3.Error) as error:
         is_damaged = getattr(error, "sqlite_errorcode", 0) & 0xFF in DAMAGED
         print(RECOVER if is_damaged else error, file=sys.stderr)

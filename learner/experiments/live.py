@@ -67,9 +67,11 @@ def picture_of(folder: Path, picture: Path) -> int:
     paths[AVERAGE] = torch.stack([own[-1], *others.values()]).mean(0)[None]
     plane, variance = principal_plane(paths)
     samples = evaluator.samples(limit=SAMPLES)
-    found = on_plane(evaluator, plane, samples, "now, on this peer's held-out data", SIZE, variance)
-    draw(picture, job.name, found)
-    return found.evaluated
+    landscape = on_plane(
+        evaluator, plane, samples, "now, on this peer's held-out data", SIZE, variance
+    )
+    draw(picture, job.name, landscape)
+    return landscape.evaluated
 
 
 def _read(path: Path) -> Tensor:

@@ -38,11 +38,11 @@ from learner.training.evaluation import Evaluation
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Step:
-    """What a peer has yet to add: the messages of an exchange, float32 [m], their weight, and the
-    round in which it sent `mine`."""
+    """An exchange that a peer has not yet added to its model: both messages, float32 [m], their
+    weight, and the round in which the peer `sent` its own."""
 
-    mine: Tensor
-    theirs: Tensor
+    own_message: Tensor
+    other_message: Tensor
     weight: float
     sent: int
 
@@ -86,7 +86,7 @@ class Asynchronous:
 
     @property
     def count(self) -> int:
-        """n."""
+        """The number of peers, n."""
         return len(self.peers)
 
     @property
@@ -106,7 +106,7 @@ class Asynchronous:
 
     @property
     def shared(self) -> Tensor:
-        """All models without the layers that stay at home."""
+        """All models without their personal layers, which are not exchanged."""
         return take(self.x, self.peers[0].shared_ranges)
 
     @property
@@ -167,9 +167,9 @@ class Asynchronous:
                 self._give_step(other, peer, min(weight / ratio, back))
 
     def _give_step(self, peer: int, other: int, weight: float) -> None:
-        mine = self._offered[peer]
-        theirs = self._offered[other]
-        self._steps[peer][other] = Step(mine, theirs, weight, self.completed[peer])
+        self._steps[peer][other] = Step(
+            self._offered[peer], self._offered[other], weight, self.completed[peer]
+        )
 
     def _mixed(self, peer: int, number: int, own: Tensor) -> Tensor:
         """A peer's message, float32 [1, m], after the steps that have arrived."""
@@ -179,7 +179,12 @@ class Asynchronous:
             return own
         self.staleness[peer] = sum(number - 1 - step.sent for step in steps) / len(steps)
         received = [
-            as_if_current(step.theirs, mine=step.mine, own=own[0], not_additive=self._not_additive)
+            as_if_current(
+                step.other_message,
+                mine=step.own_message,
+                own=own[0],
+                not_additive=self._not_additive,
+            )
             for step in steps
         ]
         mixer = self._mixers[peer]

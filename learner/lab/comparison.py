@@ -1,4 +1,5 @@
-"""Whether training together pays for a script: its four ways, for `gossipd local --compare`.
+"""Compare four ways to train a script, for `gossipd local --compare`: alone, with federated
+averaging, with gossipd, and on pooled data.
 
     python -m learner.lab.comparison
 
@@ -41,7 +42,7 @@ NO_METRICS = (
     " app, the ClientApp has to evaluate, and the strategy has to ask it to"
 )
 CURVE_POINTS = 20
-PROBE_ROUNDS = 4  # the first has no changes to compress yet
+PROBE_ROUNDS = 4  # rounds that measure a message's size; the first has no changes to compress yet
 
 
 class _Comparison:

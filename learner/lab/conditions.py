@@ -151,10 +151,10 @@ class Faults:
     def sides(self, round: int) -> list[list[int]]:
         """The present peers, divided into those that reach each other in a round."""
         cuts = [apart for first, last, *apart in self._conditions.cuts if first <= round <= last]
-        found: dict[tuple[bool, ...], list[int]] = {}
+        by_side: dict[tuple[bool, ...], list[int]] = {}
         for peer in self.present:
-            found.setdefault(tuple(peer in apart for apart in cuts), []).append(peer)
-        return list(found.values())
+            by_side.setdefault(tuple(peer in apart for apart in cuts), []).append(peer)
+        return list(by_side.values())
 
     def next_change(self, round: int) -> int | None:
         """The first later round before which a peer joins or leaves, or a cut ends."""
@@ -176,8 +176,9 @@ class Faults:
         if chosen.loss:
             ways = sorted({(min(pair), max(pair)) for pair in _pairs(weights)})
             lost = self._toss(chosen.loss, len(ways)).tolist()
-            for (one, other), fails in zip(ways, lost, strict=True):
-                missing |= {(one, other), (other, one)} if fails else set()
+            for (first_peer, second_peer), fails in zip(ways, lost, strict=True):
+                if fails:
+                    missing |= {(first_peer, second_peer), (second_peer, first_peer)}
         if chosen.one_way_loss:
             ways = sorted(_pairs(weights))
             lost = self._toss(chosen.one_way_loss, len(ways)).tolist()

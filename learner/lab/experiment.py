@@ -132,7 +132,8 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
         for values in itertools.product(*experiment.grid.values())
     ]
     runs = []
-    pins: dict[str, dict[str, Any]] = {}  # each base is pinned once, so all its runs have one
+    # Each base is pinned once, so that all its runs use the same version.
+    pins: dict[str, dict[str, Any]] = {}
     needs_models = experiment.measures or experiment.landscapes
     snapshots = max(experiment.snapshots, 1 if needs_models else 0)
     varied = [{"seed": seed} for seed in experiment.seeds] or [{}]
@@ -158,8 +159,8 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
         job = job_from_table(table["job"], source=where)
         liars = parse(Liars, table["liars"], source=where)
         script = _script_of(script_settings, experiment, job, liars, where)
-        given = experiment.conditions, experiment.federation, liars
-        runs.append(Spec(point, kind, job, *given, data_dir, snapshots, script))
+        simulated = experiment.conditions, experiment.federation, liars
+        runs.append(Spec(point, kind, job, *simulated, data_dir, snapshots, script))
     return runs
 
 

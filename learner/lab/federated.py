@@ -101,17 +101,17 @@ class Federated:
 
     @property
     def count(self) -> int:
-        """n."""
+        """The number of clients, n."""
         return len(self._samples)
 
     @property
     def present(self) -> list[int]:
-        """The server."""
+        """Only the server counts as a peer."""
         return [0]
 
     @property
     def measured(self) -> list[int]:
-        """The server."""
+        """Only the server's model is measured."""
         return self.present
 
     @property
@@ -121,7 +121,7 @@ class Federated:
 
     @property
     def shared(self) -> Tensor:
-        """The same."""
+        """The server's model too: this baseline has no personal layers."""
         return self.model
 
     @property
@@ -171,7 +171,7 @@ class Federated:
 
     def _take_losses(self, answers: list[int]) -> None:
         """Store the mean training loss of the answers."""
-        found = [(trainer, trainer.take_progress().losses) for trainer in self._trainers]
-        rows = [torch.zeros(len(t)) if losses is None else losses for t, losses in found]
-        if any(losses is not None for _, losses in found):  # a script need not report them
+        progress = [(trainer, trainer.take_progress().losses) for trainer in self._trainers]
+        rows = [torch.zeros(len(t)) if losses is None else losses for t, losses in progress]
+        if any(losses is not None for _, losses in progress):  # a script need not report them
             self.losses = [float(torch.cat(rows)[answers].mean())]

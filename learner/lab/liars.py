@@ -89,7 +89,7 @@ class Inboxes:
         float32 [n, m]. `full` are the round's weights without faults, `remaining` those after
         faults."""
         forged = self._forged(messages, full, number, present)
-        found = {}
+        inboxes = {}
         for peer in present:
             row = remaining.rows[peer]
             inbox = [forged.get((other, peer), messages[other]) for other in row]
@@ -99,8 +99,8 @@ class Inboxes:
                 inbox += [forged[-1 - extra, peer] for extra in range(self._each)]
                 weights += [self._weight(full, peer)] * self._each
             received = torch.stack(inbox) if inbox else messages[:0]
-            found[peer] = received, weights
-        return found
+            inboxes[peer] = received, weights
+        return inboxes
 
     def _weight(self, full: Round, peer: int) -> float:
         """The weight of each added attacker: that of a neighbour with the victim's degree."""
@@ -167,13 +167,13 @@ def with_flipped_labels(
     (y → classes − 1 − y), and the peers' parts in it."""
     chosen = [torch.arange(len(dataset.y_train))]
     y = [dataset.y_train]
-    found = list(parts)
+    new_parts = list(parts)
     end = len(dataset.y_train)
     for peer in sorted(set(attackers)):
-        mine = parts[peer]
-        chosen.append(mine)
-        y.append(flip_labels(dataset.y_train[mine], dataset.classes))
-        found[peer] = torch.arange(end, end + len(mine))
-        end += len(mine)
+        own_part = parts[peer]
+        chosen.append(own_part)
+        y.append(flip_labels(dataset.y_train[own_part], dataset.classes))
+        new_parts[peer] = torch.arange(end, end + len(own_part))
+        end += len(own_part)
     x = select(dataset.x_train, torch.cat(chosen))
-    return replace(dataset, x_train=x, y_train=torch.cat(y)), found
+    return replace(dataset, x_train=x, y_train=torch.cat(y)), new_parts

@@ -1,7 +1,7 @@
-"""Simulate peers with a fixed plan, which send compressed changes.
+"""Simulate peers that follow a fixed plan: they send compressed changes of their models.
 
-The messages and their mean are those of the network. As there, a peer sends changes if all that it
-reaches have what these refer to, and else its whole message.
+The messages and their mean are those of the network. As there, a peer sends changes only if all its
+receivers have the model to which the changes refer. Otherwise it sends its whole message.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class PlannedPeers(Lockstep):
         self._wire = WireFormat("fp32", self.groups[0].part(1), seed=job.seed)
         for model in self._models:
             model.keep_start()
-        self._turn = Turn()  # as on a network, the first one is without the plan
+        self._turn = Turn()  # as on a network, the first turn does not follow the plan
         self._turn_end = 1
 
     def step(self) -> None:

@@ -33,9 +33,12 @@ def completed(
     engine: Engine = "local",
     on_round: Callable[[int], None] | None = None,
 ) -> Iterator[tuple[int, T]]:
-    """(number, result) of each task as it ends: in `workers` processes (default: one per core), or
-    in this process for a single task, which gets `on_round`. A task that fails does not stop the
-    others: the first error is raised at the end."""
+    """Yield (number, result) of each task as it ends.
+
+    The tasks run in `workers` processes (default: one per core). A single task runs in this
+    process, and gets `on_round`. A task that fails does not stop the others: the first error is
+    raised at the end.
+    """
     count = workers or usable_cores()
     if engine == "ray" and tasks:
         ended = _on_ray(tasks)
@@ -92,7 +95,7 @@ def _begin_worker() -> None:
 
 
 def _on_ray(tasks: Sequence[partial[T]]) -> Ended[T]:
-    """On the cluster that RAY_ADDRESS names, or on a local one."""
+    """Run the tasks on the cluster that RAY_ADDRESS names, or on a local one."""
     try:
         import ray
     except ImportError:
@@ -111,7 +114,7 @@ def _on_ray(tasks: Sequence[partial[T]]) -> Ended[T]:
 
 
 def _outcome(task: partial[T]) -> T | LearnerError:
-    """Ray would wrap an error into another one."""
+    """Return a LearnerError instead of raising it, because Ray would wrap it in another error."""
     try:
         return task()
     except LearnerError as error:

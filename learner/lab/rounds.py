@@ -1,5 +1,8 @@
 """Simulate synchronous peers: all do their local work, then mix by `W @ messages`.
 
+A *group* is one algorithm object with its trainer. It computes either all peers at once, or a
+single peer if the peers must be treated separately, as with churn.
+
 Rules kept here:
 - the algorithm objects are those of the learner process; only the exchange differs, with all
   messages in one matrix;
@@ -47,7 +50,7 @@ ForEach = Callable[[Callable[[Any], Any], Iterable[Any]], Iterable[Any]]
 
 
 class Lockstep:
-    """n synchronous peers. `bytes_sent` has each one's total, for all its receivers."""
+    """n synchronous peers. `bytes_sent` has the total that each peer has sent to all receivers."""
 
     def __init__(
         self,
@@ -75,7 +78,8 @@ class Lockstep:
         trainers = trainers or many_peers(job, dataset, parts, singly=singly, device=device)
         self.groups = [algorithms.build(trainer, job) for trainer in trainers]
         self.paces = Paces(job, self.groups, conditions.work, alone=alone)
-        self._rules = [rule_of(job) for _ in parts]  # one from outside may have state
+        # One for each peer, because a user's own rule may have state.
+        self._rules = [rule_of(job) for _ in parts]
         self._inboxes = Inboxes(liars, len(parts))
         self._by_rows = job.robust.active or liars.active
         self._weights = weights
@@ -105,7 +109,7 @@ class Lockstep:
 
     @property
     def count(self) -> int:
-        """n."""
+        """The number of peers, n."""
         return len(self._samples)
 
     @property
@@ -119,7 +123,7 @@ class Lockstep:
         honest = set(self._inboxes.honest)
         return [peer for peer in self.present if peer in honest]
 
-    judged = measured  # its first name, for programs that use it
+    judged = measured  # the former name, for programs that use it
 
     @property
     def x(self) -> Tensor:
@@ -128,7 +132,7 @@ class Lockstep:
 
     @property
     def shared(self) -> Tensor:
-        """All models without the layers that stay at home."""
+        """All models without their personal layers, which are not exchanged."""
         return take(self.x, self.groups[0].shared_ranges) if self._job.model.personal else self.x
 
     @property
@@ -178,7 +182,8 @@ class Lockstep:
             self._masses = [float(self._sites.of(peer)) for peer in range(self.count)]
         job = self._job = merging_job(self._job)
         self.groups = [Consensus(group.trainer, job) for group in self.groups]
-        self._top_k, self._slow_lines = None, SlowLines((), 1)  # peers wait for slow lines
+        self._top_k = None
+        self._slow_lines = SlowLines((), 1)  # in the merge, peers wait for slow lines
         steps = robust_exchanges(len(self.present))
         sent_models = 0
         if not self._by_rows:
@@ -222,17 +227,19 @@ class Lockstep:
         done = self._slow_lines.completed(self.round, self.present)
         if not done:
             return
-        mine = torch.zeros(self.count, self.groups[0].message_values)
-        theirs = mine.clone()
+        own_messages = torch.zeros(self.count, self.groups[0].message_values)
+        partner_messages = own_messages.clone()
         shares = torch.zeros(self.count, 1)
         for exchange in done:
-            mine[list(exchange.pair)] = exchange.messages
-            theirs[list(exchange.pair)] = exchange.messages.flip(0)
+            own_messages[list(exchange.pair)] = exchange.messages
+            partner_messages[list(exchange.pair)] = exchange.messages.flip(0)
             sizes = torch.tensor([[float(self._sites.of(peer))] for peer in exchange.pair])
             shares[list(exchange.pair)] = (
                 sizes.flip(0) / sizes.sum() if weighs_records(self._job) else 0.5
             )
-        rows = zip(self.groups, *map(self._by_group, (shares, mine, theirs)), strict=True)
+        rows = zip(
+            self.groups, *map(self._by_group, (shares, own_messages, partner_messages)), strict=True
+        )
         for group, share, own, other in rows:
             round_of(group).apply_late(share, own, other)
 
@@ -334,8 +341,8 @@ class Lockstep:
         """All peers' mixed copies, float32 [n, m], from the weighted means."""
         for peer in self.present:
             row = weights.rows[peer]
-            theirs = [(weight, self._copies[other]) for other, weight in row.items()]
-            means[peer] = top_k.mix(means[peer], self._copies[peer], theirs)
+            neighbours = [(weight, self._copies[other]) for other, weight in row.items()]
+            means[peer] = top_k.mix(means[peer], self._copies[peer], neighbours)
         return means
 
     def _mixed_by_rows(self, message: Tensor, full: Round, remaining: Round) -> Tensor:
@@ -350,13 +357,14 @@ class Lockstep:
                 continue
             assert mixture.weights is not None  # see job.combinations
             senders = [*remaining.rows[peer], *[-1] * len(weights)]
-            theirs = [self._copy_of(senders[row], received[row]) for row in good.passed]
-            pairs = zip(mixture.weights, theirs, strict=True)
+            copies = [self._copy_of(senders[row], received[row]) for row in good.passed]
+            pairs = zip(mixture.weights, copies, strict=True)
             mixed[peer] = self._top_k.mix(mixture.vector, self._copies[peer], pairs)
         return mixed
 
     def _copy_of(self, sender: int, message: Tensor) -> Copy:
-        """A neighbour's public copy. A liar claims to have sent all values in this round."""
+        """A neighbour's public copy. A Byzantine peer claims to have sent all
+        values in this round."""
         if sender in self._inboxes.honest:
             return self._copies[sender]
         assert self._top_k is not None

@@ -44,7 +44,7 @@ class Figures:
 
     Accuracies are fractions (an empty list for values). `loss` is the last training loss (None: not
     trained). `distance` is sqrt(mean ‖x_i − x̄‖²) / ‖x̄‖ over these peers, None if x̄ is zero; layers
-    that stay at home do not count. `metrics` has the mean of each figure, also of those that a
+    that are personal do not count. `metrics` has the mean of each figure, also of those that a
     script's `evaluate` names itself; a store does not keep it.
     """
 
@@ -129,7 +129,7 @@ class Peers(Protocol):
 
     @property
     def shared(self) -> Tensor:
-        """The same without the layers that stay at home (`model.personal`)."""
+        """All models without their personal layers (`model.personal`)."""
 
     @property
     def vectors_sent(self) -> int:
@@ -254,7 +254,7 @@ def _train(
 
 
 def _finish(peers: Peers, outcome: Outcome) -> None:
-    """Give the algorithm its call after the last round, whose figures are then of the result."""
+    """Call the algorithm's hook after the last round, and measure that round again if it ran."""
     try:
         if isinstance(peers, Lockstep | Asynchronous) and peers.finish():
             outcome.rounds[-1] = measure(peers)
@@ -265,7 +265,7 @@ def _finish(peers: Peers, outcome: Outcome) -> None:
 
 
 def _merge(peers: Peers, outcome: Outcome) -> None:
-    """End with one model. What is measured then follows the last round."""
+    """Average the peers' models into one. The result is recorded as a further round."""
     assert isinstance(peers, Lockstep)
     if exchanges := peers.merge():
         outcome.models_sent += exchanges
@@ -274,15 +274,20 @@ def _merge(peers: Peers, outcome: Outcome) -> None:
 
 
 def _score(peers: Peers, outcome: Outcome, scoring: Scoring) -> None:
-    """Compute the metrics. They cost more than a small model's round, so only the end has them."""
+    """Compute the metrics. This is done only at the end, because it costs more than a round of a
+    small model."""
     seen = peers.evaluate(keeps=True)
     if not seen or not (measured := sorted(peers.measured, key=lambda i: seen[i].loss or 0.0)):
         return
-    each = [scoring.figures(found) for i in measured if (found := seen[i].predictions) is not None]
+    by_peer = [
+        scoring.figures(predictions)
+        for i in measured
+        if (predictions := seen[i].predictions) is not None
+    ]
     outcome.metrics = {
-        name: _mean([one[name] for one in each])
-        for name in each[0]
-        if all(name in one for one in each)
+        name: _mean([figures[name] for figures in by_peer])
+        for name in by_peer[0]
+        if all(name in figures for figures in by_peer)
     }
     median = measured[len(measured) // 2]
     scores = scored(seen[median], scoring, peers.dataset).scores
@@ -417,7 +422,7 @@ def peer_samples(job: Job, dataset: Dataset) -> list[Tensor]:
     return [part.long() for part in partition.parts_of(dataset, job.partition, job.seed)]
 
 
-shares = peer_samples  # its first name, for programs that import it
+shares = peer_samples  # the former name, for programs that import it
 
 
 def measure(peers: Peers) -> Figures:

@@ -50,19 +50,15 @@ class CannotPool(LearnerError):
 
 @dataclass(slots=True)
 class ScriptOutcome(Outcome):
-    """Its `job` has the script's length, and the algorithm that gossipd has chosen. Its `metrics`
-    are means over the owners, and `warning` has all `notes`.
+    """The result of a script's run. Its `job` has the script's length and the algorithm that
+    gossipd has chosen. Its `metrics` are means over the owners, and `warning` joins all `notes`."""
 
-    `steps` has each owner's. `step_s` is the slowest owner's usual step, and `work_s` the CPU time
-    that gossipd needs for one owner's round. `message_bytes` is the size of the last whole
-    message. `first_weights` is float32 [1, d]."""
-
-    steps: list[int] = field(default_factory=list)
-    step_s: float = 0.0
-    work_s: float = 0.0
-    message_bytes: int = 0
+    steps: list[int] = field(default_factory=list)  # The number of steps of each owner.
+    step_s: float = 0.0  # The median time of a step at the slowest owner.
+    work_s: float = 0.0  # The CPU time that gossipd needs for one owner's round.
+    message_bytes: int = 0  # The size of the last whole message.
     follows_plans: bool = False
-    first_weights: Tensor | None = None
+    first_weights: Tensor | None = None  # float32 [1, d]
     notes: list[str] = field(default_factory=list)
 
 
@@ -177,7 +173,7 @@ def _as_on_a_network(job: Job, script: Script, proposal: Proposal, notes: list[s
 def _peers(
     owners: Owners, kind: str, conditions: Conditions, federation: Federation, liars: Liars
 ) -> Lockstep | Federated:
-    # Only their lengths count.
+    # The scripts hold the samples, so these parts only have the right lengths.
     parts = [torch.zeros(1).expand(trainer.samples[0]) for trainer in owners.trainers]
     peers: Peers
     if kind == "federated":
@@ -200,7 +196,7 @@ def _peers(
 
 
 class _FederatedScripts(Federated):
-    """The server's model is scored by all owners."""
+    """Federated averaging of scripts. All owners evaluate the server's model."""
 
     def __init__(
         self, owners: Owners, parts: Sequence[Tensor], federation: Federation, liars: Liars
@@ -221,7 +217,8 @@ class _FederatedScripts(Federated):
 
 
 class _PooledScripts(Lockstep):
-    """Their weights stay equal by their gradients. The rounds average BatchNorm's statistics."""
+    """Scripts that average their gradients, and so keep equal weights. The rounds only average
+    BatchNorm's statistics."""
 
     def __init__(self, owners: Owners, parts: Sequence[Tensor]) -> None:
         super().__init__(

@@ -1,13 +1,13 @@
-"""What the simulated peers tell each other, as on the network: their numbers of records
-(`learner.job.sizes`), and their paces in simulated time (`learner.job.pace`).
+"""Simulate what peers announce to each other on the network: their numbers of records
+(`learner.job.sizes`), and their paces, in simulated time (`learner.job.pace`).
 
 Rules kept here:
-- a peer counts from its first round to the end, also after it has left;
-- against a robust rule, liars claim as many records as a peer can. Without one they tell the truth,
-  because they could take all the weight;
-- a step of a peer takes its `conditions.work`, an exchange no time, and a round as long as its
-  slowest peer's steps;
-- all peers hear a pace at once. Liars tell their true one.
+- a peer's records count from its first round to the end, also after it has left;
+- against a robust rule, Byzantine peers claim as many records as a peer can. Without such a rule
+  they announce the true number, because otherwise they could take all the weight;
+- a step of a peer takes its `conditions.work`, an exchange takes no time, and a round lasts as long
+  as the steps of its slowest peer;
+- all peers learn a pace at once. Byzantine peers announce their true pace.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Sites:
         """`parts`: each peer's training samples."""
         self._job = job
         self._claims = [sizes.told(job, len(part)) for part in parts]
-        self._told: dict[int, int] = {}
+        self._announced: dict[int, int] = {}
         self._outside: dict[int, int] = {}  # the claims of liars outside the graph
         self._counted: dict[int, int] = {}
         if liars.active and job.robust.active:
@@ -52,8 +52,8 @@ class Sites:
         """These peers take part from now on. The `weights` follow, if the job weighs records."""
         if not sizes.are_told(self._job):
             return
-        self._told |= {peer: self._claims[peer] for peer in peers}
-        self._counted = sizes.counted(self._job, self._told | self._outside)
+        self._announced |= {peer: self._claims[peer] for peer in peers}
+        self._counted = sizes.counted(self._job, self._announced | self._outside)
         if weights is not None and sizes.weighs_records(self._job):
             weights.set_sizes(self._counted)
 
@@ -80,7 +80,7 @@ class Paces:
         self._work = work
         self._alone = alone
         self._own: dict[int, OwnPace] = {}
-        self._told: dict[int, Pace] = {}
+        self._announced: dict[int, Pace] = {}
         self.seconds = 0.0
         for peer, group in enumerate(groups if work and job.training.round_s else ()):
             group.clock = RoundClock(group.trainer, job, partial(self._worked_s, peer))
@@ -91,7 +91,7 @@ class Paces:
         job = self._job
         paces = {
             peer: (pace.at(round, job.training.round_s), sites.of(peer))
-            for peer, pace in self._told.items()
+            for peer, pace in self._announced.items()
         }
         effective = partial(
             effective_steps, momentum=job.restarted_momentum, is_robust=job.robust.active
@@ -109,7 +109,7 @@ class Paces:
             self.seconds += (1 + transfer) * max(map(self._worked_s, present))
         for peer in present if self._own else ():
             if pace := self._own[peer].after(round, self._groups[peer].trainer.steps_done):
-                self._told[peer] = pace
+                self._announced[peer] = pace
 
     def _worked_s(self, peer: int) -> float:
         group = self._groups[peer if len(self._groups) > 1 else 0]

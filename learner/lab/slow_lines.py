@@ -44,7 +44,7 @@ class SlowLines:
     def left_out(self, weights: Round, *, push: bool) -> Round:
         """A round's weights without the slow pairs."""
         pairs = self._pairs(weights)
-        return weights.without(pairs | {(other, one) for one, other in pairs}, push=push)
+        return weights.without(pairs | {(higher, lower) for lower, higher in pairs}, push=push)
 
     def begin(self, round: int, weights: Round, messages: Tensor) -> None:
         """After a round's local work: start an exchange for each slow pair of which both peers are

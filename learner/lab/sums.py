@@ -49,7 +49,8 @@ class MaskedSums(Lockstep):
     ) -> None:
         """The job is submitted to the peers that are present at the start. Raises LearnerError."""
         job = _submitted(job, len(parts), len(parts) - len(set(conditions.absent)))
-        differ = bool(conditions.miss or conditions.cuts)  # in the rounds in which they take part
+        # Then the peers take part in different rounds.
+        differ = bool(conditions.miss or conditions.cuts)
         weights = Weights(job, len(parts))
         super().__init__(
             job,
@@ -63,7 +64,7 @@ class MaskedSums(Lockstep):
         self._conditions = conditions
         self._values = JointValues(self.groups[0])
         self._joint = self._values.take(self.x)[0].clone()
-        self._circle = set(self.present)
+        self._known_members = set(self.present)
         self._time = 0  # the round of the conditions; ahead of `round` after the peers have waited
         self.group: list[int] = []
         self.bytes_sent = [0] * self.count
@@ -79,20 +80,22 @@ class MaskedSums(Lockstep):
                 raise LearnerError("job", self._why_stuck())
             self._go_to(later)
         is_slow = not set(self._conditions.slow).isdisjoint(self.group)
-        self.paces.after(self.round, self.group, transfer=self._conditions.slow_rounds * is_slow)
+        self.paces.after(
+            self.round, self.group, transfer=self._conditions.slow_rounds if is_slow else 0.0
+        )
         self._take_losses()
         for peer in self.group:
             self._rounds_done[peer] = self.round
         self._follow(side, self.round)
 
     def merge(self) -> int:
-        """0: the members have one model after every round."""
+        """No-op: the members have one model after every round. Returns 0 models sent."""
         return 0
 
     def _go_to(self, time: int) -> None:
         self._time = time
         self._join_and_leave(*self._faults.churn(time))
-        self._circle.update(self.present)
+        self._known_members.update(self.present)
 
     def _bootstrap(self, peer: int, newcomers: set[int]) -> None:
         """No-op: a peer takes the joint model when it reaches the members (`_follow`)."""
@@ -127,7 +130,7 @@ class MaskedSums(Lockstep):
     def _group_of(self, ready: Collection[int]) -> list[int]:
         """The largest group that all its members accept; empty if there is none."""
         group = sorted(ready)
-        if set(group) != self._circle:
+        if set(group) != self._known_members:
             group = [peer for peer in group if not self._repeats(peer)]
         return group if len(group) >= self._job.peers_needed else []
 
@@ -164,7 +167,7 @@ class MaskedSums(Lockstep):
         return mixed
 
     def _follow(self, peers: Collection[int], round: int) -> None:
-        """Those of `peers` that lack it take the joint model, which is that of `round`."""
+        """Give the joint model, which is that of `round`, to those of `peers` that lack it."""
         for peer in peers:
             if self._rounds_done[peer] != round:
                 algorithm = self.groups[peer]
@@ -183,7 +186,7 @@ class MaskedSums(Lockstep):
             return f"{stuck}: {len(present)} are present, and a sum needs {needed}; {hint}"
         peer = next(filter(self._repeats, present))
         return (
-            f"{stuck}: peer {peer} needs all {len(self._circle)} members in a sum, because"
+            f"{stuck}: peer {peer} needs all {len(self._known_members)} members in a sum, because"
             f" {self._repeats(peer)}; let all return, or take fewer records in a round"
         )
 

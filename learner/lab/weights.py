@@ -58,10 +58,12 @@ class Round:
 
     def by_masses(self, masses: Sequence[float]) -> tuple[Round, list[float]]:
         """W of a step of the merge for models with these masses, and the masses afterwards."""
-        each = dict(enumerate(masses))
-        found = [weights_by_masses(each[peer], each, row) for peer, row in enumerate(self.rows)]
-        rows = [row for row, _ in found]
-        return Round(rows, [1.0 - sum(row.values()) for row in rows]), [mass for _, mass in found]
+        mass_of = dict(enumerate(masses))
+        steps = [
+            weights_by_masses(mass_of[peer], mass_of, row) for peer, row in enumerate(self.rows)
+        ]
+        rows = [row for row, _ in steps]
+        return Round(rows, [1.0 - sum(row.values()) for row in rows]), [mass for _, mass in steps]
 
     @functools.cached_property
     def matrix(self) -> Tensor:
@@ -97,8 +99,8 @@ class Mixing(Protocol):
         """Only these peers mix from now on."""
 
     def set_sizes(self, sizes: Mapping[int, int]) -> None:
-        """From now on, each of these records of the peers counts the same. Neighbours outside the
-        graph count as the largest peer."""
+        """From now on, weigh the peers by these numbers of records, so that each record counts the
+        same. Neighbours outside the graph count as the largest peer."""
 
     @property
     def period(self) -> int:
@@ -149,7 +151,7 @@ class Weights:
         names: Sequence[str] = (),
         seed: str = "",
         extra_neighbours: int = 0,
-        beside: int = 0,  # the first name of `extra_neighbours`, for programs that use it
+        beside: int = 0,  # the former name of `extra_neighbours`, for programs that use it
     ) -> None:
         """`names` are the peers' ids (default: their numbers, or the names in the job's edges) and
         `seed` is the network's id; they determine the peers' positions on the rings. Every peer has
@@ -157,8 +159,12 @@ class Weights:
         here. Raises ValueError for an unknown topology, LearnerError (job) if the edges have
         another number of peers."""
         self._extra_neighbours = extra_neighbours or beside
-        given = job.gossip.edges
-        usual = peer_names(given, count) if given else [str(number) for number in range(count)]
+        listed_edges = job.gossip.edges
+        usual = (
+            peer_names(listed_edges, count)
+            if listed_edges
+            else [str(number) for number in range(count)]
+        )
         self._names = list(names or usual)
         if len(self._names) != count:
             raise LearnerError(
@@ -218,7 +224,7 @@ class Weights:
             self._topology.invalidate()
             self._made.clear()
 
-    keep = set_present  # its first name, for programs that use it
+    keep = set_present  # the former name, for programs that use it
 
     def at(self, round: int) -> Round:
         if self._topology.problem:
@@ -232,49 +238,55 @@ class Weights:
         return sorted(self._numbers[name] for name in self._topology.links(self._names[peer]))
 
     def _make(self, step: int) -> Round:
-        given = [
+        graph_rows = [
             {self._numbers[other]: w for other, w in self._topology.row(name, step).items()}
             if name in self._present
             else {}
             for name in self._names
         ]
-        receivers = [0] * len(given)  # of each peer's message
-        for row in given:
+        receivers = [0] * len(graph_rows)  # of each peer's message
+        for row in graph_rows:
             for other in row:
                 receivers[other] += 1
         if self._extra_neighbours:
-            self._refuse_given_weights(given)
+            self._refuse_given_weights(graph_rows)
             receivers = [degree + self._extra_neighbours for degree in receivers]
         if self._sizes:
-            return self._by_records(given)
-        rows = [self._weighed(row, len(row) + self._extra_neighbours, receivers) for row in given]
+            return self._by_records(graph_rows)
+        rows = [
+            self._weighed(row, len(row) + self._extra_neighbours, receivers) for row in graph_rows
+        ]
         if self._rule == "push":
             return Round(rows, [1 / (1 + degree) for degree in receivers])
         return Round(rows, [1.0 - sum(row.values()) for row in rows])
 
-    def _by_records(self, given: list[dict[int, float | None]]) -> Round:
+    def _by_records(self, graph_rows: list[dict[int, float | None]]) -> Round:
         outside = dict.fromkeys(range(-self._extra_neighbours, 0), max(self._sizes.values()))
-        own = [self._sizes.get(peer, 1) for peer in range(len(given))]
-        sizes = [{other: own[other] for other in row} | outside for row in given]
-        around = list(map(records_around, own, sizes, given))
+        own = [self._sizes.get(peer, 1) for peer in range(len(graph_rows))]
+        sizes = [{other: own[other] for other in row} | outside for row in graph_rows]
+        around = list(map(records_around, own, sizes, graph_rows))
         rows = [
             weights_by_records(own[peer], sizes[peer], row, {other: around[other] for other in row})
-            for peer, row in enumerate(given)
+            for peer, row in enumerate(graph_rows)
         ]
         extra = [outside[-1] / records for records in around] if outside else []
         return Round(rows, [1.0 - sum(row.values()) for row in rows], extra)
 
-    def _refuse_given_weights(self, given: list[dict[int, float | None]]) -> None:
-        if any(weight is not None for row in given for weight in row.values()):
+    def _refuse_given_weights(self, graph_rows: list[dict[int, float | None]]) -> None:
+        if any(weight is not None for row in graph_rows for weight in row.values()):
             raise LearnerError(
                 "job", "this graph has its own weights, so liars cannot be added to it; use another"
                 " topology, or list liars among its peers (liars.peers)",
             )  # fmt: skip
 
-    def _weighed(self, given: dict[int, float | None], degree: int, receivers: list[int]) -> Row:
-        theirs = {other: receivers[other] for other in given}
+    def _weighed(
+        self, graph_row: dict[int, float | None], degree: int, receivers: list[int]
+    ) -> Row:
+        degrees = {other: receivers[other] for other in graph_row}
         if self._rule == "push":
-            return push_row(degree, theirs)
+            return push_row(degree, degrees)
         rule = metropolis_row if self._rule == "metropolis" else uniform_row
-        row = rule(degree, theirs)
-        return {other: row[other] if weight is None else weight for other, weight in given.items()}
+        row = rule(degree, degrees)
+        return {
+            other: row[other] if weight is None else weight for other, weight in graph_row.items()
+        }

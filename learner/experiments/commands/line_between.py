@@ -20,59 +20,61 @@ from learner.experiments.store.results import Results, StoredRun
 MODEL = re.compile(r"(?P<run>[^:@]+)(:(?P<peer>\d+))?(@(?P<round>\d+))?")
 
 
-def line(given: argparse.Namespace) -> int:
+def line(arguments: argparse.Namespace) -> int:
     """Print the loss at points of the line, and its barriers."""
-    results = open_results(given)
-    (first, one), (second, other) = (_model(results, name) for name in given.models)
+    results = open_results(arguments)
+    (first, start), (second, end) = (_model(results, name) for name in arguments.models)
     with open_evaluator(second) as evaluator:
         second_layout = evaluator.layout
     with open_evaluator(first) as evaluator:
-        if second_layout != evaluator.layout or len(one) != len(other):
-            names = " and ".join(given.models)
+        if second_layout != evaluator.layout or len(start) != len(end):
+            names = " and ".join(arguments.models)
             raise LearnerError("job", f"{names} are different networks: no line joins them")
-        samples = evaluator.samples(given.on, given.samples)
-        whole = lines.line(evaluator, one, other, samples)
-        by_layer = lines.layer_lines(evaluator, one, other, samples)
+        samples = evaluator.samples(arguments.on, arguments.samples)
+        whole = lines.line(evaluator, start, end, samples)
+        by_layer = lines.layer_lines(evaluator, start, end, samples)
     steps = len(whole.losses) - 1
     print(aligned([
         ["part of the way, %", *(f"{100 * k / steps:.0f}" for k in range(steps + 1))],
         ["loss, nats", *map(number, whole.losses)],
     ]))  # fmt: skip
-    print(f"barrier: {number(whole.barrier)} nats, on {evaluator.describe(samples)} ({given.on})")
-    for layer, found in by_layer.items():
-        print(f"barrier of layer {layer}: {number(found.barrier)}")
-    if given.png:
-        _draw(given.png, " to ".join(given.models), {"all layers": whole, **by_layer})
-        print(given.png)
+    print(
+        f"barrier: {number(whole.barrier)} nats, on {evaluator.describe(samples)} ({arguments.on})"
+    )
+    for layer, layer_line in by_layer.items():
+        print(f"barrier of layer {layer}: {number(layer_line.barrier)}")
+    if arguments.png:
+        _draw(arguments.png, " to ".join(arguments.models), {"all layers": whole, **by_layer})
+        print(arguments.png)
     return 0
 
 
 def _model(results: Results, name: str) -> tuple[StoredRun, Tensor]:
     """A run, and one of its stored models: float32 [d]."""
-    found = MODEL.fullmatch(name)
-    if found is None:
+    match = MODEL.fullmatch(name)
+    if match is None:
         raise LearnerError("job", f"{name!r} names no model; write {MODEL_HELP}")
-    run = results.find(found["run"])[-1]
+    run = results.find(match["run"])[-1]
     rounds = results.snapshot_rounds(run)
-    round = int(found["round"] or rounds[-1])
+    round = int(match["round"] or rounds[-1])
     if round not in rounds:
         known = ", ".join(map(str, rounds))
         raise LearnerError("job", f"run {run.run} has no models of round {round}, but of {known}")
     shot = results.snapshot(run, round)
-    if found["peer"] is None:
+    if match["peer"] is None:
         return run, shot.mixed.mean(0)
-    if int(found["peer"]) >= len(shot.local):
-        message = f"run {run.run} has the peers 0 to {len(shot.local) - 1}, not {found['peer']}"
+    if int(match["peer"]) >= len(shot.local):
+        message = f"run {run.run} has the peers 0 to {len(shot.local) - 1}, not {match['peer']}"
         raise LearnerError("job", message)
-    return run, shot.local[int(found["peer"])]
+    return run, shot.local[int(match["peer"])]
 
 
-def _draw(path: Path, title: str, found: dict[str, lines.Line]) -> None:
+def _draw(path: Path, title: str, by_name: dict[str, lines.Line]) -> None:
     drawn = figure(size=(6, 4))
     axes = drawn.subplots()
-    for place, (name, one) in enumerate(found.items()):
-        shares = [k / (len(one.losses) - 1) for k in range(len(one.losses))]
-        axes.plot(shares, one.losses, label=name, color="black" if place == 0 else None,
+    for place, (name, curve) in enumerate(by_name.items()):
+        shares = [k / (len(curve.losses) - 1) for k in range(len(curve.losses))]
+        axes.plot(shares, curve.losses, label=name, color="black" if place == 0 else None,
                   linewidth=2 if place == 0 else 1)  # fmt: skip
     axes.set_xlabel("part of the way")
     axes.set_ylabel("loss, nats")

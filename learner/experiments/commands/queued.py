@@ -25,30 +25,30 @@ from learner.experiments.store.results import Results
 from learner.schema import Problem, SchemaError
 
 
-def run(given: argparse.Namespace) -> int:
+def run(arguments: argparse.Namespace) -> int:
     """`gossipd lab run`. Returns the exit status."""
     options = Options(
-        folder=given.out or STORE,
-        again=given.again,
-        workers=given.workers,
-        threads=given.threads,
-        device=given.device,
-        engine=given.engine,
-        data_dir=given.data_dir,
-        is_quiet=given.quiet or given.json,
-        has_files=given.out is not None,
+        folder=arguments.out or STORE,
+        again=arguments.again,
+        workers=arguments.workers,
+        threads=arguments.threads,
+        device=arguments.device,
+        engine=arguments.engine,
+        data_dir=arguments.data_dir,
+        is_quiet=arguments.quiet or arguments.json,
+        has_files=arguments.out is not None,
     )
-    if len(given.files) == 1:
-        found = run_experiment(given.files[0], options)
-        print(json.dumps(found.as_dict()) if given.json else found)
+    if len(arguments.files) == 1:
+        summary = run_experiment(arguments.files[0], options)
+        print(json.dumps(summary.as_dict()) if arguments.json else summary)
         return 0
-    plans, mistakes = _checked(given.files, options.data_dir)
+    plans, mistakes = _checked(arguments.files, options.data_dir)
     if mistakes:
         print(*mistakes.values(), sep="\n", file=sys.stderr)
         print(f"nothing has run; correct {_named(list(mistakes))}", file=sys.stderr)
         return EXIT_USAGE
-    Results(options.folder)  # a store that cannot be opened would fail them all
-    failed = _run_queue(plans, options, as_json=given.json)
+    Results(options.folder)  # open the store now: if that fails, all experiments would fail
+    failed = _run_queue(plans, options, as_json=arguments.json)
     if failed:
         message = f"{len(failed)} of {len(plans)} experiments failed: {_named(failed)}"
         print(message, file=sys.stderr)
@@ -87,7 +87,7 @@ def _run_queue(plans: Sequence[Plan], options: Options, *, as_json: bool) -> lis
             title = f"{plan.file}: {plan.experiment.name} ({number} of {len(plans)})"
             print(title if number == 1 else f"\n{title}", flush=True)
         try:
-            found = run_plan(plan, replace(options, plot=f"plot-{number}.png"))
+            summary = run_plan(plan, replace(options, plot=f"plot-{number}.png"))
         except Exception as error:  # also of the user's own code, and a worker that was killed
             reason = str(error)
             if not isinstance(error, LearnerError | SchemaError | OSError | sqlite3.Error):
@@ -97,7 +97,7 @@ def _run_queue(plans: Sequence[Plan], options: Options, *, as_json: bool) -> lis
             print(f"{plan.file}: {reason}", file=sys.stderr)
             print(json.dumps(head | {"error": reason}) if as_json else "failed", flush=True)
         else:
-            print(json.dumps(head | found.as_dict()) if as_json else found, flush=True)
+            print(json.dumps(head | summary.as_dict()) if as_json else summary, flush=True)
     return failed
 
 

@@ -10,12 +10,12 @@ from learner.data import partition
 from learner.job.reading import job_from_file
 
 
-def split(given: argparse.Namespace) -> int:
+def split(arguments: argparse.Namespace) -> int:
     """Print the split, and draw it. Returns the exit status."""
-    job = job_from_file(given.file)
-    dataset = data.load_job(job, "", given.data_dir)
+    job = job_from_file(arguments.file)
+    dataset = data.load_job(job, "", arguments.data_dir)
     report = partition.report(dataset, job.partition, job.seed)
-    print(json.dumps(report.as_dict()) if given.json else report)
-    if given.png:
-        report.plot(given.png)
+    print(json.dumps(report.as_dict()) if arguments.json else report)
+    if arguments.png:
+        report.plot(arguments.png)
     return 0

@@ -22,21 +22,21 @@ from learner.lab.run import Outcome
 from learner.schema import flat
 
 
-def open_results(given: argparse.Namespace) -> Results:
-    folder: Path = given.out
+def open_results(arguments: argparse.Namespace) -> Results:
+    folder: Path = arguments.out
     if not (folder / "results.sqlite").exists():
         raise LearnerError("job", f"there are no results in {folder}: gossipd lab run FILE")
     return Results(folder)
 
 
-def _found(given: argparse.Namespace, results: Results) -> list[StoredRun]:
-    found = [run for name in given.runs for run in results.find(name)]
-    return list({run.run: run for run in found}.values())
+def _named_runs(arguments: argparse.Namespace, results: Results) -> list[StoredRun]:
+    runs = [run for name in arguments.runs for run in results.find(name)]
+    return list({run.run: run for run in runs}.values())
 
 
-def list_runs(given: argparse.Namespace) -> int:
+def list_runs(arguments: argparse.Namespace) -> int:
     """`gossipd lab list`."""
-    results = open_results(given)
+    results = open_results(arguments)
     rows = [
         [
             str(run.run), run.key, run.experiment, run.spec.label or run.spec.kind,
@@ -59,10 +59,10 @@ def _moment(unix_s: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M", time.localtime(unix_s))
 
 
-def show(given: argparse.Namespace) -> int:
+def show(arguments: argparse.Namespace) -> int:
     """`gossipd lab show`."""
-    results = open_results(given)
-    for run in _found(given, results):
+    results = open_results(arguments)
+    for run in _named_runs(arguments, results):
         outcome = results.outcome(run.key) if run.key else None
         print(f"run {run.run} of {run.experiment}: {run.spec.label or run.spec.kind}")
         print(f"computed by {run.code or 'an earlier version'} in {run.seconds:.1f} s")
@@ -111,13 +111,13 @@ def _show_measures(round: int, measures: dict[str, list[float]]) -> None:
             print(f"{name}: {number(values[0])}")
 
 
-def compare(given: argparse.Namespace) -> int:
+def compare(arguments: argparse.Namespace) -> int:
     """`gossipd lab compare`: the settings that differ, and the figures."""
-    runs = _found(given, open_results(given))
+    runs = _named_runs(arguments, open_results(arguments))
     settings = [_flat_settings(run.spec) for run in runs]
-    names = list(dict.fromkeys(name for one in settings for name in one))
-    different = [name for name in names if len({str(one.get(name)) for one in settings}) > 1]
-    rows = [[name, *(str(one.get(name, "")) for one in settings)] for name in different]
+    names = list(dict.fromkeys(name for of_run in settings for name in of_run))
+    different = [name for name in names if len({str(of_run.get(name)) for of_run in settings}) > 1]
+    rows = [[name, *(str(of_run.get(name, "")) for of_run in settings)] for name in different]
     rows.append(["accuracy", *(percent(run.accuracy) for run in runs)])
     rows.append(["seconds", *(f"{run.seconds:.1f}" for run in runs)])
     print(aligned([["", *(f"run {run.run}" for run in runs)], *rows]))
@@ -129,47 +129,54 @@ def _flat_settings(spec: Spec) -> dict[str, Any]:
     return flat({"kind": spec.kind, **json.loads(spec.job.to_json()), **script})
 
 
-def delete(given: argparse.Namespace) -> int:
+def delete(arguments: argparse.Namespace) -> int:
     """`gossipd lab delete`."""
-    results = open_results(given)
-    runs = _found(given, results)
+    results = open_results(arguments)
+    runs = _named_runs(arguments, results)
     results.delete(runs)
     print(f"deleted {len(runs)} runs")
     return 0
 
 
-def export(given: argparse.Namespace) -> int:
+def export(arguments: argparse.Namespace) -> int:
     """`gossipd lab export`."""
-    results = open_results(given)
-    for path in write_csv(results) if given.format == "csv" else write_parquet(results):
+    results = open_results(arguments)
+    for path in write_csv(results) if arguments.format == "csv" else write_parquet(results):
         print(path)
     return 0
 
 
-def landscape(given: argparse.Namespace) -> int:
+def landscape(arguments: argparse.Namespace) -> int:
     """`gossipd lab landscape`."""
     from learner.experiments.report.contours import draw
 
-    results = open_results(given)
-    run = results.find(given.run)[-1]
+    results = open_results(arguments)
+    run = results.find(arguments.run)[-1]
     began = time.perf_counter()
-    found = drawing.compute(
-        results, run, given.kind, on=given.on, size=given.size, samples=given.samples
+    computed = drawing.compute(
+        results,
+        run,
+        arguments.kind,
+        on=arguments.on,
+        size=arguments.size,
+        samples=arguments.samples,
     )
-    path = given.png or given.out / f"landscape-{run.run}-{given.kind}.png"
-    draw(path, f"{run.experiment}: {run.spec.label or run.spec.kind}", found)
+    path = arguments.png or arguments.out / f"landscape-{run.run}-{arguments.kind}.png"
+    draw(path, f"{run.experiment}: {run.spec.label or run.spec.kind}", computed)
     seconds = time.perf_counter() - began
-    print(f"{path}: {found.evaluated} of {given.size**2} points evaluated, {seconds:.0f} s")
+    print(f"{path}: {computed.evaluated} of {arguments.size**2} points evaluated, {seconds:.0f} s")
     return 0
 
 
-def report(given: argparse.Namespace) -> int:
+def report(arguments: argparse.Namespace) -> int:
     """`gossipd lab report`."""
     from learner.experiments.report.page import write
 
-    results = open_results(given)
-    names = given.experiment or list(dict.fromkeys(run.experiment for run in results.runs()))
-    command = shell.join(["gossipd", "lab", "report", *given.experiment, "--out", str(given.out)])
-    write(given.html, results, names, command)
-    print(given.html)
+    results = open_results(arguments)
+    names = arguments.experiment or list(dict.fromkeys(run.experiment for run in results.runs()))
+    command = shell.join(
+        ["gossipd", "lab", "report", *arguments.experiment, "--out", str(arguments.out)]
+    )
+    write(arguments.html, results, names, command)
+    print(arguments.html)
     return 0

@@ -1,4 +1,4 @@
-"""Do all that an experiment file asks for, and go on where an earlier call was interrupted.
+"""Do all that an experiment file asks for. After an interruption, continue where it stopped.
 
 Rules kept here:
 - a run is stored as soon as it has ended, and is not computed again (`store.reuse`);
@@ -31,7 +31,7 @@ from learner.lab.experiment import Experiment, Line, Spec, load, run_spec, specs
 from learner.lab.queue import Engine, completed
 from learner.lab.run import Outcome, Snapshot, torch_threads
 
-LOADED_ROUNDS = 16  # whose models are in memory at a time
+LOADED_ROUNDS = 16  # the models of at most so many rounds are in memory at a time
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class Options:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """An experiment as it was read: later changes of its file do not count."""
+    """An experiment as it was read. Later changes of its file have no effect."""
 
     file: Path
     text: str
@@ -61,7 +61,7 @@ class Plan:
 
     @classmethod
     def of(cls, file: Path, data_dir: str) -> Plan:
-        """Raises SchemaError, OSError."""
+        """Read an experiment file, and list its runs. Raises SchemaError, OSError."""
         experiment = load(file)
         todo = specs(experiment, data_dir=data_dir, source=str(file))
         return cls(file, read_text(file), experiment, todo)
@@ -91,21 +91,22 @@ class Summary:
 
 
 def run_experiment(file: Path, options: Options) -> Summary:
-    """Raises SchemaError, LearnerError, OSError, sqlite3.Error."""
+    """Read and run an experiment file. Raises SchemaError, LearnerError, OSError, sqlite3.Error."""
     return run_plan(Plan.of(file, options.data_dir), options)
 
 
 def run_plan(plan: Plan, options: Options) -> Summary:
-    """Raises LearnerError, OSError, sqlite3.Error."""
+    """Compute the runs, measures and landscapes that the store lacks. Raises LearnerError, OSError,
+    sqlite3.Error."""
     experiment = plan.experiment
     todo = plan.todo
     results = Results(options.folder)
     results.describe(experiment.name, _command(plan.file, options), plan.text)
-    found = _run_all(experiment, todo, results, options)
-    done = [(spec, outcome) for spec, (_, outcome) in zip(todo, found, strict=True)]
+    keyed_outcomes = _run_all(experiment, todo, results, options)
+    done = [(spec, outcome) for spec, (_, outcome) in zip(todo, keyed_outcomes, strict=True)]
     lines = table(done, best_of=experiment.best_of)
     stored = {run.key: run for run in results.runs()}
-    runs = [stored[key] for key, _ in found]
+    runs = [stored[key] for key, _ in keyed_outcomes]
     if experiment.measures:
         _measure_all(experiment, [run for run in runs if not run.error], results, options)
     _draw_all(experiment, runs, results, options)
@@ -126,17 +127,18 @@ def _command(file: Path, options: Options) -> str:
 def _run_all(
     experiment: Experiment, todo: list[Spec], results: Results, options: Options
 ) -> list[tuple[str, Outcome]]:
-    """The keys and outcomes in order, without models."""
+    """Compute the runs that are not stored. Returns all keys and outcomes in order,
+    without models."""
     keys = Keys(options.threads)
     stored, unusable = find_stored(results, todo, keys)
     for reason, count in unusable.items():
         print(f"stored runs that are computed again: {count}, because {reason}", file=sys.stderr)
-    found = {
+    by_place = {
         place: (key, outcome)
         for place, key in enumerate(stored)
         if key and not options.again and (outcome := results.outcome(key))
     }
-    missing = [(at, keys.of(spec)) for at, spec in enumerate(todo) if at not in found]
+    missing = [(at, keys.of(spec)) for at, spec in enumerate(todo) if at not in by_place]
     tasks = [
         partial(run_spec, todo[place], threads=options.threads, device=options.device)
         for place, _ in missing
@@ -158,10 +160,10 @@ def _run_all(
                 results.delete([run for run in results.runs() if run.key == stored[place]])
             outcome.models = None
             outcome.snapshots = []
-            found[place] = key, outcome
+            by_place[place] = key, outcome
             if not rounds:
                 bar.update()
-    return [found[place] for place in range(len(todo))]
+    return [by_place[place] for place in range(len(todo))]
 
 
 def measure_run(run: StoredRun, shot: Snapshot, threads: int) -> dict[str, list[float]]:
@@ -226,7 +228,7 @@ class Bar:
             self._bar.close()
 
     def update(self) -> None:
-        """One more is done."""
+        """Count one more unit as done."""
         if self._bar is not None:
             self._bar.update()
 

@@ -17,8 +17,10 @@ from learner.errors import LearnerError
 from learner.experiments.landscape.evaluator import Evaluator, Samples
 from learner.training.objective import Objective
 
-ESTIMATES, PRODUCTS = 4, 4  # of the trace, with the Hessian
-LANCZOS, RESTARTS = 10, 10  # products between two restarts, and their number
+ESTIMATES = 4  # independent estimates of the trace
+PRODUCTS = 4  # Hessian-vector products for each estimate
+LANCZOS = 10  # Hessian-vector products between two restarts of the Lanczos iteration
+RESTARTS = 10
 TOLERANCE = 1e-2  # relative, of the largest eigenvalue
 
 
@@ -86,5 +88,5 @@ def trace(evaluator: Evaluator, vector: Tensor, samples: Samples) -> Estimate:
         from curvlinops import xtrace
 
         torch.default_generator.manual_seed(0)
-        found = torch.stack([xtrace(operator, PRODUCTS) for _ in range(ESTIMATES)]).double()
-    return Estimate(float(found.mean()), float(found.std()) / math.sqrt(ESTIMATES))
+        estimates = torch.stack([xtrace(operator, PRODUCTS) for _ in range(ESTIMATES)]).double()
+    return Estimate(float(estimates.mean()), float(estimates.std()) / math.sqrt(ESTIMATES))

@@ -1,5 +1,7 @@
-"""Compute the landscape of a stored run, and keep every point: an interrupted computation goes on,
-and drawing again costs nothing."""
+"""Compute the loss landscape of a stored run.
+
+Every point is stored, so an interrupted computation continues, and drawing again costs nothing.
+"""
 
 from __future__ import annotations
 
@@ -30,16 +32,16 @@ AVERAGE = "average"
 
 @dataclass(frozen=True, slots=True)
 class Landscape:
-    """`losses[j][i]` at the coordinates (a[i], b[j]); `marks` are where models lie; `variance` is
-    the part that a plane of paths shows of all differences between its models."""
+    """The losses on a grid in a plane of models."""
 
     name: str
     a: list[float]
     b: list[float]
-    losses: list[list[float]]
-    marks: dict[str, list[tuple[float, float]]]
+    losses: list[list[float]]  # `losses[j][i]` is the loss at the coordinates (a[i], b[j]).
+    marks: dict[str, list[tuple[float, float]]]  # The coordinates of named models.
+    # For a plane of paths: the share of the models' variance that lies in it.
     variance: float | None
-    evaluated: int
+    evaluated: int  # The number of points that were evaluated and not interpolated.
 
 
 def compute(
@@ -82,7 +84,7 @@ def on_plane(
     variance: float | None = None,
 ) -> Landscape:
     """The landscape of a plane, without a store."""
-    points = _explore(evaluator, plane, samples, size, {}, lambda found: None)
+    points = _explore(evaluator, plane, samples, size, {}, lambda new_points: None)
     return _landscape(name, plane.low, plane.high, plane.marks, size, points, variance)
 
 
@@ -97,7 +99,7 @@ def _explore(
     """The evaluated points of a plane; `store` gets each batch of new ones."""
 
     def evaluate(points: list[Point]) -> Mapping[Point, Values]:
-        found: dict[Point, Values] = {}
+        evaluated: dict[Point, Values] = {}
         for start in range(0, len(points), AT_ONCE):
             batch = points[start : start + AT_ONCE]
             where = torch.tensor([[_at(plane, k, n, size) for k, n in enumerate(p)] for p in batch])
@@ -109,8 +111,8 @@ def _explore(
             ]
             now = dict(zip(batch, values, strict=True))
             store(now)
-            found |= now
-        return found
+            evaluated |= now
+        return evaluated
 
     return explore(size, evaluate, known)
 
@@ -153,10 +155,10 @@ def _plane(
     if kind == "models":
         if len(last.local) < 2:
             raise LearnerError("job", "a plane through models needs two peers or more")
-        one, other = _furthest(last.local)
-        names = [f"peer {one}", f"peer {other}", AVERAGE]
+        first, second = _furthest(last.local)
+        names = [f"peer {first}", f"peer {second}", AVERAGE]
         return plane_through(
-            torch.stack([last.local[one], last.local[other], average]), names
+            torch.stack([last.local[first], last.local[second], average]), names
         ), None
     if kind == "paths":
         paths = {
@@ -180,5 +182,5 @@ def _furthest(models: Tensor) -> tuple[int, int]:
     """The two models with the largest distance."""
     distances = torch.cdist(models, models)
     place = int(distances.argmax())
-    one, other = divmod(place, len(models))
-    return min(one, other), max(one, other)
+    first, second = divmod(place, len(models))
+    return min(first, second), max(first, second)

@@ -33,13 +33,14 @@ SamplesT = TypeVar("SamplesT")
 
 
 class ModelLosses(Protocol[SamplesT]):
-    """What a landscape needs: of `Evaluator`, or of the one for scripts."""
+    """The interface that a landscape needs. `Evaluator` and `ScriptEvaluator` implement it."""
 
     job: Job
     layout: Layout
 
     def samples(self, on: str = HELD_OUT, limit: int = SAMPLES) -> SamplesT:
-        """Choose what `on` names: the held-out samples, or a peer's. Raises LearnerError."""
+        """Select the samples that `on` names: the held-out ones, or a peer's.
+        Raises LearnerError."""
 
     def describe(self, samples: SamplesT) -> str:
         """Say what the losses are of."""
@@ -58,7 +59,7 @@ def peer_in(on: str, peers: int) -> int:
 
 
 class Evaluator:
-    """The models of a job and its data."""
+    """Evaluates weight vectors with a job's network on its data."""
 
     def __init__(
         self,
@@ -138,9 +139,9 @@ class Evaluator:
         with self.module(vector) as model:
             parameters = [p for p in model.parameters() if p.requires_grad]
             loss = self.objective.loss(model(x), y)
-            found = dict(zip(parameters, torch.autograd.grad(loss, parameters), strict=True))
+            gradients = dict(zip(parameters, torch.autograd.grad(loss, parameters), strict=True))
             ordered = map(model.get_parameter, self.layout.names[: self.layout.parameters])
-            rows = [found.get(p, torch.zeros_like(p)).flatten() for p in ordered]
+            rows = [gradients.get(p, torch.zeros_like(p)).flatten() for p in ordered]
         flat = torch.zeros(self.layout.dimension)
         gradient = torch.cat(rows)
         flat[: len(gradient)] = gradient

@@ -37,30 +37,30 @@ class Line:
 
 def line(
     evaluator: ModelLosses[SamplesT],
-    one: Tensor,
-    other: Tensor,
+    start: Tensor,
+    end: Tensor,
     samples: SamplesT,
     points: int = POINTS,
 ) -> Line:
     """The line between two models, float32 [d], with their buffers."""
     shares = torch.linspace(0, 1, points)[:, None]
-    seen = evaluator.evaluate((1 - shares) * one + shares * other, samples)
+    seen = evaluator.evaluate((1 - shares) * start + shares * end, samples)
     return Line([float("nan") if e.loss is None else e.loss for e in seen])
 
 
 def layer_lines(
     evaluator: ModelLosses[SamplesT],
-    one: Tensor,
-    other: Tensor,
+    start: Tensor,
+    end: Tensor,
     samples: SamplesT,
     points: int = POINTS,
 ) -> dict[str, Line]:
     """For each layer: only its weights go from one model to the other."""
-    found = {}
+    by_layer = {}
     for name, chosen in layers(evaluator.layout).items():
-        there = torch.where(chosen, other, one)
-        found[name] = line(evaluator, one, there, samples, points)
-    return found
+        there = torch.where(chosen, end, start)
+        by_layer[name] = line(evaluator, start, there, samples, points)
+    return by_layer
 
 
 def layers(layout: Layout) -> dict[str, Tensor]:

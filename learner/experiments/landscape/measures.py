@@ -1,4 +1,4 @@
-"""What each client is like: its data, its update, how flat the loss is around its model, and its
+"""Measure each client: its data, its update, how flat the loss is around its model, and its
 contribution. docs/laboratory.md explains each measure.
 
 Sources: Zhao et al. 2018, "Federated learning with non-IID data" (label distance); Yin et al.,
@@ -19,7 +19,7 @@ from learner.experiments.landscape.curvature import top_eigenvalue, trace
 from learner.experiments.landscape.evaluator import HELD_OUT, Evaluator, Samples
 from learner.lab.run import Snapshot
 
-RADIUS = 0.05  # of SAM
+RADIUS = 0.05  # of sharpness-aware minimization (SAM)
 CURVED_SAMPLES = 100  # of a client, for the Hessian
 BARRIER_SAMPLES = 200
 NORMALISING = (
@@ -33,18 +33,18 @@ def measure_clients(evaluator: Evaluator, shot: Snapshot) -> dict[str, list[floa
     seen = evaluator.evaluate(shot.local, held_out)
     own = [evaluator.samples(f"peer:{k}", CURVED_SAMPLES) for k in range(len(shot.local))]
 
-    def each(measure: Callable[[Tensor, Samples], float]) -> list[float]:
+    def per_client(measure: Callable[[Tensor, Samples], float]) -> list[float]:
         return [measure(model, samples) for model, samples in zip(shot.local, own, strict=True)]
 
     return {
         "accuracy": [math.nan if e.accuracy is None else e.accuracy for e in seen],
         **_by_class(evaluator, shot.local, held_out),
-        **_of_data(evaluator),
-        **_of_updates(shot),
+        **_data_measures(evaluator),
+        **_update_measures(shot),
         "path_norm": [path_norm(evaluator, model) for model in shot.local],
-        "hessian_top": each(lambda model, samples: top_eigenvalue(evaluator, model, samples)),
-        "hessian_trace": each(lambda model, samples: trace(evaluator, model, samples).value),
-        "sharpness": each(lambda model, samples: sharpness(evaluator, model, samples)),
+        "hessian_top": per_client(lambda model, samples: top_eigenvalue(evaluator, model, samples)),
+        "hessian_trace": per_client(lambda model, samples: trace(evaluator, model, samples).value),
+        "sharpness": per_client(lambda model, samples: sharpness(evaluator, model, samples)),
         "contribution": contributions(evaluator, shot.local, held_out),
         **_barriers(evaluator, shot),
     }
@@ -55,11 +55,11 @@ def _by_class(evaluator: Evaluator, models: Tensor, samples: Samples) -> dict[st
     x, y = samples
     if not evaluator.dataset.has_classes:
         return {}
-    found = {}
+    accuracies = {}
     for label in sorted(set(y.tolist())):
         seen = evaluator.evaluate(models, (x[y == label], y[y == label]))
-        found[f"accuracy of class {label}"] = [e.accuracy or 0.0 for e in seen]
-    return found
+        accuracies[f"accuracy of class {label}"] = [e.accuracy or 0.0 for e in seen]
+    return accuracies
 
 
 def _barriers(evaluator: Evaluator, shot: Snapshot) -> dict[str, list[float]]:
@@ -69,24 +69,24 @@ def _barriers(evaluator: Evaluator, shot: Snapshot) -> dict[str, list[float]]:
     if count < 2:
         return {}
     samples = evaluator.samples(HELD_OUT, BARRIER_SAMPLES)
-    found = {"barrier": _mean_barriers(evaluator, shot.local, samples)}
+    measures = {"barrier": _mean_barriers(evaluator, shot.local, samples)}
     if len(shot.mixed) == count:
-        found["barrier_mixed"] = _mean_barriers(evaluator, shot.mixed, samples)
+        measures["barrier_mixed"] = _mean_barriers(evaluator, shot.mixed, samples)
     by_layer: dict[str, list[float]] = {}
-    for one, other in _pairs(count):
-        ends = shot.local[one], shot.local[other]
+    for first, second in _pairs(count):
+        ends = shot.local[first], shot.local[second]
         for name, line in lines.layer_lines(evaluator, *ends, samples).items():
             by_layer.setdefault(f"barrier of layer {name}", []).append(line.barrier)
-    return {**found, **{name: [sum(v) / len(v)] for name, v in by_layer.items()}}
+    return {**measures, **{name: [sum(v) / len(v)] for name, v in by_layer.items()}}
 
 
 def _mean_barriers(evaluator: Evaluator, models: Tensor, samples: Samples) -> list[float]:
-    found: list[list[float]] = [[] for _ in models]
-    for one, other in _pairs(len(models)):
-        barrier = lines.line(evaluator, models[one], models[other], samples).barrier
-        found[one].append(barrier)
-        found[other].append(barrier)
-    return [sum(barriers) / len(barriers) for barriers in found]
+    by_client: list[list[float]] = [[] for _ in models]
+    for first, second in _pairs(len(models)):
+        barrier = lines.line(evaluator, models[first], models[second], samples).barrier
+        by_client[first].append(barrier)
+        by_client[second].append(barrier)
+    return [sum(barriers) / len(barriers) for barriers in by_client]
 
 
 def _pairs(count: int) -> list[tuple[int, int]]:
@@ -94,16 +94,16 @@ def _pairs(count: int) -> list[tuple[int, int]]:
     return [(k, (k + 1) % count) for k in range(count if count > 2 else 1)]
 
 
-def _of_data(evaluator: Evaluator) -> dict[str, list[float]]:
-    found = {"samples": [float(len(part)) for part in evaluator.parts]}
+def _data_measures(evaluator: Evaluator) -> dict[str, list[float]]:
+    measures = {"samples": [float(len(part)) for part in evaluator.parts]}
     labels = evaluator.dataset.y_train
     if not evaluator.dataset.has_classes:
-        return found
+        return measures
     classes = evaluator.dataset.classes
     everybody = _shares(labels, classes)
     own = [_shares(labels[part], classes) for part in evaluator.parts]
     return {
-        **found,
+        **measures,
         "hellinger": [float((p.sqrt() - everybody.sqrt()).norm() / math.sqrt(2)) for p in own],
         "label_distance": [float((p - everybody).abs().sum()) for p in own],
     }
@@ -113,7 +113,7 @@ def _shares(labels: Tensor, classes: int) -> Tensor:
     return torch.bincount(labels, minlength=classes).double() / max(1, len(labels))
 
 
-def _of_updates(shot: Snapshot) -> dict[str, list[float]]:
+def _update_measures(shot: Snapshot) -> dict[str, list[float]]:
     updates = (shot.local - shot.start).double()
     norms = updates.norm(dim=1)
     mean = updates.mean(0)

@@ -55,27 +55,27 @@ def random_plane(model: Tensor, layout: Layout, seed: int) -> Plane:
 
 
 def normalised(direction: Tensor, model: Tensor, layout: Layout) -> Tensor:
-    """A direction with the model's filter norms, both float32 [d]."""
-    found = []
+    """Scale each filter of a direction to the norm of the model's filter. Both are float32 [d]."""
+    pieces = []
     for number, (part, weights) in enumerate(
         zip(layout.parts(direction), layout.parts(model), strict=True)
     ):
         if number >= layout.parameters or weights.dim() < 2:
-            found.append(torch.zeros(weights.numel()))
+            pieces.append(torch.zeros(weights.numel()))
             continue
         rows = part.flatten(1)
         wanted = weights.flatten(1).norm(dim=1, keepdim=True)
-        found.append((rows * wanted / rows.norm(dim=1, keepdim=True).clamp_min(1e-12)).flatten())
-    return torch.cat(found)
+        pieces.append((rows * wanted / rows.norm(dim=1, keepdim=True).clamp_min(1e-12)).flatten())
+    return torch.cat(pieces)
 
 
 def plane_through(models: Tensor, names: list[str]) -> Plane:
     """The plane through three models, float32 [3, d], with orthonormal axes: distances in the
     picture are those of the weights. Raises LearnerError if they lie on a line."""
-    origin, one, other = models.double()
-    u = one - origin
+    origin, first, second = models.double()
+    u = first - origin
     length = u.norm()
-    v = (other - origin) - ((other - origin) @ u) / length.square().clamp_min(1e-300) * u
+    v = (second - origin) - ((second - origin) @ u) / length.square().clamp_min(1e-300) * u
     height = v.norm()
     if not length or height <= 1e-6 * length:
         raise LearnerError("job", "three models on a line, or equal ones, have no plane")

@@ -1,4 +1,4 @@
-"""Whether a measure predicts another one, over the clients of many runs.
+"""Test whether one measure of a client predicts another, over the clients of many runs.
 
 Clients of one run are compared with each other only: runs differ in everything else. The interval
 is that of a bootstrap which draws whole runs (Efron and Tibshirani 1993, section 8.3).
@@ -27,7 +27,7 @@ class Association:
 
     @property
     def verdict(self) -> str:
-        """What this says, in words."""
+        """The result in words."""
         if self.low <= 0 <= self.high:
             return "no evidence"
         direction = "higher" if self.correlation > 0 else "lower"
@@ -36,21 +36,23 @@ class Association:
 
 
 def associate(runs: Sequence[Measures], measure: str, target: str) -> Association | None:
-    """None if fewer than two runs have at least three clients with both."""
+    """Correlate two measures. None if fewer than two runs have at least three clients with both."""
     import numpy as np
     from scipy.stats import spearmanr
 
-    found = []
+    correlations = []
     for measures in runs:
-        one = measures.get(measure, [])
-        other = measures.get(target, [])
-        pairs = [(a, b) for a, b in zip(one, other, strict=False) if math.isfinite(a + b)]
-        if len(pairs) >= 3 and len(set(one)) > 1 and len(set(other)) > 1:
-            found.append(float(spearmanr(*zip(*pairs, strict=True)).statistic))
-    if len(found) < 2:
+        predictors = measures.get(measure, [])
+        targets = measures.get(target, [])
+        pairs = [(a, b) for a, b in zip(predictors, targets, strict=False) if math.isfinite(a + b)]
+        if len(pairs) >= 3 and len(set(predictors)) > 1 and len(set(targets)) > 1:
+            correlations.append(float(spearmanr(*zip(*pairs, strict=True)).statistic))
+    if len(correlations) < 2:
         return None
-    values = np.array(found)
+    values = np.array(correlations)
     random = np.random.default_rng(0)
     means = values[random.integers(0, len(values), (DRAWS, len(values)))].mean(1)
     low, high = np.quantile(means, [0.025, 0.975])
-    return Association(measure, target, float(values.mean()), float(low), float(high), len(found))
+    return Association(
+        measure, target, float(values.mean()), float(low), float(high), len(correlations)
+    )

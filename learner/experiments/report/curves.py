@@ -85,7 +85,7 @@ def _columns(runs: list[list[Figures]], values: Any) -> tuple[list[int], list[li
     for run in runs:
         for figures in run:
             by_round.setdefault(figures.round, []).extend(values(figures))
-    rounds = sorted(number for number, found in by_round.items() if found)
+    rounds = sorted(number for number, column in by_round.items() if column)
     return rounds, [by_round[number] for number in rounds]
 
 

@@ -66,8 +66,8 @@ def write(path: Path, results: Results, experiments: Sequence[str], command: str
 def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]:
     from bokeh.models.widgets import Div
 
-    found = [(run, results.outcome(run.key)) for run in runs if run.key]
-    done = [(run.spec, outcome) for run, outcome in found if outcome is not None]
+    outcomes = [(run, results.outcome(run.key)) for run in runs if run.key]
+    done = [(run.spec, outcome) for run, outcome in outcomes if outcome is not None]
     parts = [_heading(name, 1), Div(text=_results_table(done), width=WIDTH)]
     if any(outcome.rounds for _, outcome in done):
         parts.append(_curves(done))
@@ -87,7 +87,7 @@ def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]
 
 
 def _repeat(code: str, command: str, file: str) -> str:
-    """What computed an experiment, and how to do so again."""
+    """HTML that says which versions computed an experiment, and how to repeat it."""
     text = f"<p>Computed by {html.escape(code)}.</p>"
     if not command:
         return text
@@ -193,9 +193,9 @@ def _barriers(measured: list[tuple[StoredRun, dict[str, list[float]]]]) -> list[
         if "barrier" in measures:
             groups.setdefault(run.spec.label or run.spec.kind, []).append(measures)
     rows = [["", "before the exchange, nats", "after it"]]
-    for label, found in groups.items():
+    for label, of_runs in groups.items():
         means = [
-            _mean([value for measures in found for value in measures.get(name, [])])
+            _mean([value for measures in of_runs for value in measures.get(name, [])])
             for name in ("barrier", "barrier_mixed")
         ]
         rows.append([label, *means])
@@ -215,13 +215,13 @@ def _over_rounds(
         return []
     rows = [["", "measure", *(f"round {round}" for round in rounds)]]
     for label in dict.fromkeys(run.spec.label or run.spec.kind for run, _ in measured):
-        some = [found for run, found in measured if (run.spec.label or run.spec.kind) == label]
+        some = [of_run for run, of_run in measured if (run.spec.label or run.spec.kind) == label]
         for name in CHANGING:
             values = [
                 [
                     v
-                    for found in some
-                    for v in found.get(round, {}).get(name, [])
+                    for of_run in some
+                    for v in of_run.get(round, {}).get(name, [])
                     if math.isfinite(v)
                 ]
                 for round in rounds
@@ -243,9 +243,9 @@ def _associations(measured: list[dict[str, list[float]]]) -> list[Any]:
     rows = [["a higher", "goes with", "rank correlation", "95 % interval", "runs", "that is"]]
     for target in TARGETS:
         for name in PREDICTORS:
-            found = associate(measured, name, target)
-            if found is not None:
-                rows.append(_association(found))
+            association = associate(measured, name, target)
+            if association is not None:
+                rows.append(_association(association))
     if len(rows) == 1:
         return []
     return [
@@ -254,31 +254,35 @@ def _associations(measured: list[dict[str, list[float]]]) -> list[Any]:
     ]
 
 
-def _association(found: Association) -> list[str]:
-    interval = f"{found.low:+.2f} to {found.high:+.2f}"
+def _association(association: Association) -> list[str]:
+    interval = f"{association.low:+.2f} to {association.high:+.2f}"
     return [
-        found.measure, f"{found.target}", f"{found.correlation:+.2f}", interval, str(found.runs),
-        found.verdict,
-    ]  # fmt: skip
+        association.measure,
+        f"{association.target}",
+        f"{association.correlation:+.2f}",
+        interval,
+        str(association.runs),
+        association.verdict,
+    ]
 
 
-def _landscape(label: str, found: drawing.Landscape) -> Any:
+def _landscape(label: str, landscape: drawing.Landscape) -> Any:
     """Contours of equal loss that can be zoomed, with the models."""
     import numpy as np
     from bokeh.palettes import Viridis256
     from bokeh.plotting import figure
 
-    losses = np.log10(np.maximum(np.array(found.losses), 1e-6))
-    drawn = figure(width=WIDTH, height=520, title=f"{label}: {found.name}", match_aspect=True,
+    losses = np.log10(np.maximum(np.array(landscape.losses), 1e-6))
+    drawn = figure(width=WIDTH, height=520, title=f"{label}: {landscape.name}", match_aspect=True,
                    tools="pan,wheel_zoom,box_zoom,reset,save")  # fmt: skip
     levels = np.linspace(losses.min(), losses.max() + 1e-9, LEVELS)
     surface = drawn.contour(
-        found.a, found.b, losses, levels, fill_color=Viridis256[::-1], line_color="white",
+        landscape.a, landscape.b, losses, levels, fill_color=Viridis256[::-1], line_color="white",
         line_width=0.3,
     )  # fmt: skip
     bar = surface.construct_color_bar(title="log10 of the loss in nats")
     drawn.add_layout(bar, "left")
-    for place, (name, places) in enumerate(found.marks.items()):
+    for place, (name, places) in enumerate(landscape.marks.items()):
         colour = "black" if name == drawing.AVERAGE else COLOURS[place % len(COLOURS)]
         a, b = map(list, zip(*places, strict=True))
         drawn.line(a, b, color=colour, legend_label=name)

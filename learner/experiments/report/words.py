@@ -21,5 +21,5 @@ def percent(share: float | None) -> str:
 
 
 def number(value: float | None) -> str:
-    """Three digits."""
+    """Format a number with three significant digits."""
     return "–" if value is None or math.isnan(value) else f"{value:.3g}"

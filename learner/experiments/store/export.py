@@ -29,7 +29,7 @@ def write_csv(results: Results) -> list[Path]:
 
 
 def _cell(value: Any) -> Any:
-    """Text that a spreadsheet would compute stays text."""
+    """Escape a text that a spreadsheet would take for a formula."""
     return f"'{value}" if isinstance(value, str) and value.startswith(FORMULAS) else value
 
 

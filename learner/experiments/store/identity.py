@@ -25,7 +25,8 @@ READ_SAMPLES = 256  # of data on disk, spread over all of them
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """The settings of a run as one release writes them. A later one may write more of them."""
+    """The settings of a run as one release writes them. A later release may add keys to their
+    tables."""
 
     kind: str
     job: dict[str, Any]
@@ -59,7 +60,8 @@ class Keys:
         return hashlib.blake2b(text, digest_size=8).hexdigest()
 
     def _data_digest(self, spec: Spec, settings: str) -> str:
-        """The same for all seeds: the seed is in the job."""
+        """A digest of the data. It is the same for all seeds, because the key has the seed in the
+        job."""
         if settings not in self._data:
             loaded = data.load(spec.job.data, "", spec.data_dir, 0)
             digest = hashlib.blake2b(digest_size=16)

@@ -185,23 +185,23 @@ class Results:
         )
         with closing(self._open()) as database:
             rows = database.execute(query, (experiment,)).fetchall()
-        found = []
+        runs = []
         for row in rows:
             with suppress(SchemaError):
-                found.append(_stored(row))
-        return found
+                runs.append(_stored(row))
+        return runs
 
     def find(self, name: str) -> list[StoredRun]:
         """The runs with this number, with a key that begins like this, or of this experiment.
         Raises LearnerError if there is none."""
         runs = self.runs()
-        found = [run for run in runs if name == str(run.run)]
-        found = found or [run for run in runs if run.experiment == name]
-        found = found or [run for run in runs if len(name) >= 4 and run.key.startswith(name)]
-        if not found:
+        matching = [run for run in runs if name == str(run.run)]
+        matching = matching or [run for run in runs if run.experiment == name]
+        matching = matching or [run for run in runs if len(name) >= 4 and run.key.startswith(name)]
+        if not matching:
             message = f"there is no run {name!r} in {self.folder}; see: gossipd lab list"
             raise LearnerError("job", message)
-        return found
+        return matching
 
     def delete(self, runs: Iterable[StoredRun]) -> None:
         """Delete runs and all that belongs to them."""
@@ -223,13 +223,13 @@ class Results:
         """Runs whose settings this version does not know, by number, and why."""
         with closing(self._open()) as database:
             rows = database.execute("SELECT *, NULL AS accuracy FROM runs ORDER BY run").fetchall()
-        found = {}
+        reasons = {}
         for row in rows:
             try:
                 _stored(row)
             except SchemaError as error:
-                found[row["run"]] = f"{row['code'] or 'an earlier version'}: {error}"
-        return found
+                reasons[row["run"]] = f"{row['code'] or 'an earlier version'}: {error}"
+        return reasons
 
     def describe(self, experiment: str, command: str, file: str) -> None:
         """Keep how to repeat an experiment: the command, and the text of its file."""
@@ -238,7 +238,8 @@ class Results:
             database.execute(query, (experiment, command, file))
 
     def description(self, experiment: str) -> tuple[str, str]:
-        """The same; empty if an earlier version computed the experiment."""
+        """Return what `describe` has stored. Both are empty if an earlier version ran the
+        experiment."""
         with closing(self._open()) as database:
             query = "SELECT command, file FROM experiments WHERE experiment = ?"
             row = database.execute(query, (experiment,)).fetchone()
@@ -289,10 +290,11 @@ class Results:
             message = f"run {stored.run} has no stored models: set snapshots in its experiment file"
             raise LearnerError("job", message) from None
 
-    # What is computed from them.
+    # Measures and surfaces (loss landscapes), which are computed from the models.
 
     def add_measures(self, run: int, round: int, measures: Mapping[str, list[float]]) -> None:
-        """A value for each peer, by name; −1 is the peer of values for the whole run."""
+        """Store a round's measures: for each name one value per peer. A single value is for the
+        whole run, and is stored with peer −1."""
         rows = [
             (run, peer if len(values) > 1 else -1, name, value, round)
             for name, values in measures.items()
@@ -303,17 +305,17 @@ class Results:
             database.executemany("INSERT INTO measures VALUES (?, ?, ?, ?, ?)", rows)
 
     def measures(self, run: int) -> dict[int, dict[str, list[float]]]:
-        """The same by round, the last one at the end; empty if the run was not measured."""
-        found: dict[int, dict[str, list[float]]] = {}
+        """Return the stored measures by round, in order. Empty if the run was not measured."""
+        by_round: dict[int, dict[str, list[float]]] = {}
         query = "SELECT round, name, value FROM measures WHERE run = ? ORDER BY round, peer"
         with closing(self._open()) as database:
             for round, name, value in database.execute(query, (run,)):
-                found.setdefault(round, {}).setdefault(name, []).append(value)
-        return found
+                by_round.setdefault(round, {}).setdefault(name, []).append(value)
+        return by_round
 
     def surface(self, run: int, name: str, about: dict[str, Any]) -> int:
-        """The number of a surface; created if it does not exist, emptied if it is about something
-        else now."""
+        """Return the number of a surface. It is created if it does not exist, and emptied if its
+        description `about` has changed."""
         text = json.dumps(about, sort_keys=True)
         with closing(self._open()) as database, database:
             query = "SELECT surface, about FROM surfaces WHERE run = ? AND name = ?"
@@ -333,13 +335,13 @@ class Results:
         return {row["name"]: (row["surface"], json.loads(row["about"])) for row in rows}
 
     def add_points(self, surface: int, points: Mapping[Point, tuple[float, float]]) -> None:
-        """Losses and accuracies at points of a surface."""
+        """Store losses and accuracies at points of a surface."""
         rows = [(surface, *at, *values) for at, values in points.items()]
         with closing(self._open()) as database, database:
             database.executemany("INSERT OR REPLACE INTO points VALUES (?, ?, ?, ?, ?)", rows)
 
     def points(self, surface: int) -> dict[Point, tuple[float, float]]:
-        """The same."""
+        """Return the stored losses and accuracies of a surface, by point."""
         query = "SELECT i, j, loss, accuracy FROM points WHERE surface = ?"
         with closing(self._open()) as database:
             rows = database.execute(query, (surface,)).fetchall()
@@ -368,14 +370,14 @@ def _insert(database: sqlite3.Connection, table: str, values: dict[str, Any]) ->
 
 
 def _figures(database: sqlite3.Connection, run: int) -> list[Figures]:
-    found = []
+    figures = []
     rounds = database.execute("SELECT * FROM rounds WHERE run = ? ORDER BY round", (run,))
     for row in rounds.fetchall():
         query = "SELECT * FROM peers WHERE run = ? AND round = ? ORDER BY peer"
         peers = database.execute(query, (run, row["round"])).fetchall()
         columns = [[peer[name] for peer in peers] for name in ("accuracy", "test_loss")]
         accuracy, test_loss = ([] if None in values else values for values in columns)
-        found.append(
+        figures.append(
             Figures(
                 row["round"],
                 [peer["peer"] for peer in peers],
@@ -385,7 +387,7 @@ def _figures(database: sqlite3.Connection, run: int) -> list[Figures]:
                 row["distance"],
             )
         )
-    return found
+    return figures
 
 
 def _stored(row: sqlite3.Row) -> StoredRun:

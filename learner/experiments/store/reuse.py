@@ -1,4 +1,4 @@
-"""Which runs of an experiment are in the store already, also from an earlier release.
+"""Find the runs of an experiment that are in the store already, also from an earlier release.
 
 Rules kept here:
 - runs are compared by their settings as this release reads them. A setting that came later has its
@@ -38,21 +38,21 @@ def find_stored(
     by_settings: dict[str, list[StoredRun]] = {}
     for run in reversed(results.runs()):  # the newest of equal runs counts
         by_settings.setdefault(_settings(run.spec, run.written.threads), []).append(run)
-    found: list[str | None] = []
+    stored_keys: list[str | None] = []
     unusable: Counter[str] = Counter()
     for spec in todo:
         equal = by_settings.get(_settings(spec, keys.threads), [])
         objections = [_objection(run, spec, keys) for run in equal]
         if "" not in objections:
-            found.append(None)
+            stored_keys.append(None)
             unusable.update(objections[:1])
             continue
         run = equal[objections.index("")]
         key = run.key or keys.of(spec, run.written)
         if not run.key:
             results.give_key(run, key)
-        found.append(key)
-    return found, unusable
+        stored_keys.append(key)
+    return stored_keys, unusable
 
 
 def _settings(spec: Spec, threads: int | None) -> str:
@@ -72,14 +72,14 @@ def _objection(run: StoredRun, spec: Spec, keys: Keys) -> str:
         return OTHER_HEAD
     if not run.key:
         return UNKNOWN_DATA if is_local(spec.job.data.source) else ""
-    has_key = any(keys.of(spec, written) == run.key for written in _in_its_key(run))
+    has_key = any(keys.of(spec, written) == run.key for written in _possible_key_settings(run))
     if has_key:
         return ""
     return OTHER_DATA if spec.script is None else OTHER_SCRIPT
 
 
-def _in_its_key(run: StoredRun) -> Iterator[Written]:
-    """The settings from which a run's key may have been computed."""
+def _possible_key_settings(run: StoredRun) -> Iterator[Written]:
+    """Yield each form of the settings from which a run's key may have been computed."""
     yield (written := run.written)
     if not run.code:  # stored without a key, which release 0396abb added from its own settings
         training = {"start": "continue", **written.job["training"]}

@@ -1,4 +1,4 @@
-"""What the user should know about a run of scripts, whose output they do not see."""
+"""Notes for the user about a run of scripts, because the user does not see the scripts' output."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ NO_EVALUATE = (
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """What a script says before the run (`gossipd.script.laboratory`)."""
+    """What a script reports about itself before the run (`gossipd.script.laboratory`)."""
 
     job: dict[str, Any]
     uncorrected: str
@@ -65,7 +65,7 @@ class Proposal:
     has_gradients: bool
     has_single_steps: bool
     has_asked_for_part: bool
-    steps: int  # that it plans, or 0
+    steps: int  # the number of steps that it plans, or 0
 
     @classmethod
     def read(cls, folder: Path) -> Proposal:

@@ -28,22 +28,22 @@ class _Offer:
 
 
 class GradientPool:
-    """Where the owners' threads meet."""
+    """The place where the owners' threads wait for each other and average their gradients."""
 
     def __init__(self) -> None:
         self.means = 0
-        """How many were computed."""
+        """The number of means that were computed."""
         self._lock = threading.Lock()
         self._in_turn: set[int] = set()
         self._waiting: dict[int, tuple[_Offer, threading.Event]] = {}
 
     def begin_round(self, owners: Iterable[int]) -> None:
-        """Call this before any of them begins its turn."""
+        """Set the owners that take part. Call this before any of them begins its turn."""
         with self._lock:
             self._in_turn = set(owners)
 
     def end_turn(self, owner: int) -> None:
-        """The others wait for this owner no longer."""
+        """Stop waiting for this owner."""
         with self._lock:
             self._in_turn.discard(owner)
             self._release()

@@ -30,7 +30,7 @@ POLL_S = 0.01
 
 @dataclass(frozen=True, slots=True)
 class Common:
-    """What the processes of all owners have: their first imports, folder and variables."""
+    """What the processes of all owners have in common: first imports, folder and environment."""
 
     modules: tuple[str, ...]
     directory: str
@@ -108,7 +108,7 @@ class OwnerProcess:
     """A running script, with all processes that it starts."""
 
     def __init__(self, start: Start, common: Common) -> None:
-        """Raises LearnerError (script)."""
+        """Start the script. Raises LearnerError (script)."""
         self._log = Path(start.log)
         self._exit_code: int | None = None
         self._lock = threading.Lock()

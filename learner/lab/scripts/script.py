@@ -52,7 +52,7 @@ class Script:
 
     @property
     def path(self) -> Path:
-        """Where it is."""
+        """The path of the script or folder."""
         return Path(self.directory, self.file)
 
     @property
