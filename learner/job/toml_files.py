@@ -84,8 +84,10 @@ def parse_toml(text: str, *, source: str) -> dict[str, Any]:
         raise SchemaError([_problem(text, str(error), source)]) from None
     level: list[Any] = [table]
     for _ in range(MAX_LEVELS):  # headers, dotted keys and brackets add up
-        inner = (one.values() if isinstance(one, dict) else one for one in level)
-        level = [one for one in itertools.chain(*inner) if isinstance(one, (dict, list))]
+        inner = (
+            container.values() if isinstance(container, dict) else container for container in level
+        )
+        level = [child for child in itertools.chain(*inner) if isinstance(child, (dict, list))]
     if level:
         raise SchemaError([Problem(source, "", TOO_DEEP, "use fewer brackets and dots in keys")])
     return table
@@ -110,9 +112,9 @@ def _excess(text: str) -> tuple[str, str] | None:
 
 def _problem(text: str, error: str, source: str) -> Problem:
     """What to write instead, if the line shows it."""
-    found = LINE.search(error)
-    lines = text.split("\n", int(found[1])) if found else []
-    number = min(int(found[1]), len(lines)) if found else 0
+    match = LINE.search(error)
+    lines = text.split("\n", int(match[1])) if match else []
+    number = min(int(match[1]), len(lines)) if match else 0
     line = lines[number - 1] if number else ""
     if entry := ENTRY.fullmatch(line):
         sections = filter(None, map(SECTION.match, filter(None, reversed(lines[:number]))))

@@ -28,8 +28,10 @@ def own_schedule(function: OwnGraph, n: int, name: str) -> Schedule:
     if n < 2:
         return from_edges(n, ())
     try:
-        made: Any = function(n)
-        schedule = made if isinstance(made, Schedule) else from_edges(n, _pairs(made, n))
+        returned: Any = function(n)
+        schedule = (
+            returned if isinstance(returned, Schedule) else from_edges(n, _pairs(returned, n))
+        )
         _check(schedule, n)
     except Exception as error:
         raise GraphImpossible(f"{name} gives no graph of {n} peers: {error}") from error
@@ -38,15 +40,15 @@ def own_schedule(function: OwnGraph, n: int, name: str) -> Schedule:
 
 def _pairs(edges: Any, n: int) -> list[tuple[int, int]]:
     try:
-        pairs = [(index(one), index(other)) for one, other in edges]
+        pairs = [(index(first), index(second)) for first, second in edges]
     except (TypeError, ValueError):
         raise ValueError(
             f"it must return a list of pairs of positions, as in [(0, 1), (1, 2)], or a Schedule,"
             f" not {edges!r:.80}"
         ) from None
-    for one, other in pairs:
-        if one == other or not (0 <= one < n and 0 <= other < n):
-            raise ValueError(f"({one}, {other}) is not a pair of different positions 0..{n - 1}")
+    for first, second in pairs:
+        if first == second or not (0 <= first < n and 0 <= second < n):
+            raise ValueError(f"({first}, {second}) is not a pair of different positions 0..{n - 1}")
     return pairs
 
 

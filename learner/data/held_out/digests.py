@@ -1,10 +1,11 @@
-"""Fast 64-bit digests of many records at once. They are not cryptographic.
+"""Fast 64-bit hashes (*digests*) of many records at once. They are not cryptographic.
 
 Rules kept here:
-- version 3 of the preparation splits by these digests, and runs store them: they never change;
-- a number counts as float32, so a record is the same in every file format;
-- a record's digest has two halves, each from every second of its inputs. After one cell is
-  corrected, the other half still tells which record it was.
+- these functions never change, because runs store the digests, and version 3 of the data
+  preparation splits the records by them;
+- a number is hashed as float32, so a record has the same digest in every file format;
+- a record's digest has two 32-bit halves, one from its even inputs and one from its odd inputs.
+  After one cell is corrected, the other half still identifies the record.
 
 Each half is a sum of the numbers' bits times random factors (Lemire and Kaser, "Strongly universal
 string hashing is fast", 2014), mixed as in SplitMix64.
@@ -31,27 +32,27 @@ BLOCK = 1 << 15  # numbers that are worked on at once: they stay in the processo
 
 
 def mixed(values: Any, salt: int = 0) -> Digests:
-    """Evenly spread digests of whole numbers. Different numbers get different ones."""
-    found = numpy.array(values).astype(numpy.uint64, copy=False)
+    """Hash whole numbers with SplitMix64. Different numbers get different digests."""
+    hashes = numpy.array(values).astype(numpy.uint64, copy=False)
     step = numpy.uint64((salt + 1) * 0x9E3779B97F4A7C15 % 2**64)
-    for begin in range(0, len(found), BLOCK):
-        block = found[begin : begin + BLOCK]
+    for begin in range(0, len(hashes), BLOCK):
+        block = hashes[begin : begin + BLOCK]
         block += step
         for shift, factor in ((30, 0xBF58476D1CE4E5B9), (27, 0x94D049BB133111EB)):
             block ^= block >> numpy.uint64(shift)
             block *= numpy.uint64(factor)
         block ^= block >> numpy.uint64(31)
-    return found
+    return hashes
 
 
 def of_bytes(items: Iterable[bytes]) -> Digests:
-    """A digest of each."""
+    """Return a digest of each byte string."""
     joined = b"".join(hashlib.blake2b(item, digest_size=8).digest() for item in items)
     return numpy.frombuffer(joined, "<u8").astype(numpy.uint64)
 
 
 def of_texts(texts: Iterable[str]) -> Digests:
-    """A digest of each."""
+    """Return a digest of each text."""
     return of_bytes(text.encode(errors="replace") for text in texts)
 
 
@@ -67,9 +68,11 @@ def of_ids(texts: Sequence[str]) -> tuple[Digests, Mask]:
     is_number = numpy.array(
         [len(word) <= EXACT_DIGITS and NUMBER.fullmatch(word) is not None for word in words], bool
     )
-    found = of_texts(words)
-    found[is_number] = of_numbers([float(words[place]) for place in numpy.flatnonzero(is_number)])
-    return found, numpy.array([not is_missing(word) and word != NONE for word in words], bool)
+    id_digests = of_texts(words)
+    id_digests[is_number] = of_numbers(
+        [float(words[place]) for place in numpy.flatnonzero(is_number)]
+    )
+    return id_digests, numpy.array([not is_missing(word) and word != NONE for word in words], bool)
 
 
 def of_rows(rows: Any) -> Digests:
@@ -93,46 +96,48 @@ def of_columns(columns: Mapping[str, Any]) -> Digests:
     names = sorted(columns)
     count = len(columns[names[0]])
     factors = of_texts(names) | numpy.uint64(1)
-    found = numpy.empty(count, numpy.uint64)
+    row_digests = numpy.empty(count, numpy.uint64)
     for begin in range(0, count, BLOCK):
         sums = numpy.zeros((2, min(BLOCK, count - begin)), numpy.uint64)
         for place, name in enumerate(names):
             bits = _bits(columns[name][begin : begin + BLOCK])
             bits *= factors[place]
             sums[place % 2] += bits
-        found[begin : begin + BLOCK] = joined(mixed(sums[0]), mixed(sums[1]))
-    return found
+        row_digests[begin : begin + BLOCK] = joined(mixed(sums[0]), mixed(sums[1]))
+    return row_digests
 
 
 def joined(first: Digests, second: Digests) -> Digests:
-    """Digests with one half from each."""
+    """Return digests whose high half is from `first`, and whose low half is from `second`."""
     return (first << HALF) | (second & LOW_HALF)
 
 
 def halves(digests: Digests) -> tuple[Digests, Digests]:
-    """What `joined` has kept."""
+    """Split digests into their high and low halves."""
     return digests >> HALF, digests & LOW_HALF
 
 
 def total(digests: Digests) -> str:
-    """One digest of all, whatever their order."""
+    """Combine digests into one that does not depend on their order."""
     blocks = (digests[begin : begin + BLOCK] for begin in range(0, len(digests), BLOCK))
     return f"{sum(int(mixed(block, 1).sum()) for block in blocks) % 2**64:016x}"
 
 
 def among(digests: Digests, known: Digests) -> Mask:
-    """Which of the digests are `known`. Sorting both is much faster than searching at random."""
-    found = numpy.zeros(len(digests), numpy.bool_)
+    """Return the mask of the digests in `known`. Sorting both first makes the search faster."""
+    is_known = numpy.zeros(len(digests), numpy.bool_)
     if len(known):
         order = numpy.argsort(digests)
         known = numpy.sort(known)
         wanted = digests[order]
-        found[order] = known[numpy.searchsorted(known, wanted).clip(max=len(known) - 1)] == wanted
-    return found
+        is_known[order] = (
+            known[numpy.searchsorted(known, wanted).clip(max=len(known) - 1)] == wanted
+        )
+    return is_known
 
 
 def numbered(digests: Digests) -> Digests:
-    """Digests that tell equal ones apart: the first of them, the second, …"""
+    """Make equal digests different, by hashing each with the number of its occurrence."""
     counts = numpy.zeros(len(digests), numpy.uint64)
     if not are_different(digests):
         order = numpy.argsort(digests, kind="stable")
@@ -144,13 +149,13 @@ def numbered(digests: Digests) -> Digests:
 
 
 def different(digests: Any) -> Any:
-    """Each of them once, sorted. numpy's `unique` takes twenty times as long for millions."""
+    """Return the distinct digests, sorted. For millions, `numpy.unique` is twenty times slower."""
     ordered = numpy.sort(digests)
     return numpy.concatenate([ordered[:1], ordered[1:][ordered[1:] != ordered[:-1]]])
 
 
 def are_different(digests: Digests) -> bool:
-    """Whether none occurs twice."""
+    """Return whether all digests are distinct."""
     ordered = numpy.sort(digests)
     return not (ordered[1:] == ordered[:-1]).any()
 
@@ -159,6 +164,6 @@ def _bits(values: Any) -> Digests:
     with numpy.errstate(over="ignore"):
         numbers = values.astype(numpy.float32)
     numbers += 0.0  # -0.0 becomes 0.0
-    numbers[numpy.isnan(numbers)] = numpy.nan  # which has many forms
+    numbers[numpy.isnan(numbers)] = numpy.nan  # NaN has many bit patterns
     bits: Digests = numbers.view(numpy.uint32).astype(numpy.uint64)
     return bits
