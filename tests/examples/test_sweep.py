@@ -1,7 +1,7 @@
 """examples/sweep, with a founder and an unattended partner."""
 
 import os
-import subprocess
+import runpy
 import sys
 from pathlib import Path
 
@@ -15,24 +15,22 @@ FOLDER = ROOT / "examples" / "sweep"
 
 
 @pytest.mark.long
-def test_optuna_runs_two_trials_and_names_the_better_one(tmp_path):
+def test_optuna_runs_two_trials_and_names_the_better_one(tmp_path, monkeypatch, capsys):
     pytest.importorskip("optuna")
     train = shell.join([sys.executable, str(FOLDER / "train.py"), "1"])
-    variables = {
-        "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
-        "GOSSIPD_DATA_DIR": str(tmp_path / "a"),
-    }
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    monkeypatch.setattr(sys, "argv", ["sweep.py", "2", "0"])
+    monkeypatch.chdir(tmp_path)
     with (
         local_peer("ann", tmp_path / "a") as ann,
         local_peer("bob", tmp_path / "b", ["--join", ann.ticket, "--train", train]),
     ):
-        command = [sys.executable, FOLDER / "sweep.py", "2", "0"]
-        output = subprocess.check_output(
-            command, env=os.environ | variables, cwd=tmp_path, timeout=300
-        )
+        monkeypatch.setenv("GOSSIPD_DATA_DIR", str(ann.data_dir))
+        runpy.run_path(str(FOLDER / "sweep.py"))  # in this process, so that its programs are forks
         runs = [run for run in ann.call("job.runs")["runs"] if run.get("row")]
     assert [run["state"] for run in runs] == ["finished", "finished"]
     assert runs[0]["config"] != runs[1]["config"]
     best = min(runs, key=lambda run: run["metrics"]["validation_loss"])
-    assert f"'lr': {best['config']['lr']}" in output.decode()
-    assert f"{best['metrics']['validation_loss']:.4f}" in output.decode()
+    output = capsys.readouterr().out
+    assert f"'lr': {best['config']['lr']}" in output
+    assert f"{best['metrics']['validation_loss']:.4f}" in output

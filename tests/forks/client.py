@@ -17,6 +17,7 @@ import json
 import os
 import re
 import select
+import shutil
 import socket
 import subprocess
 import sys
@@ -47,7 +48,8 @@ ON_DEMAND = (
     *("learner.data.loading", "learner.data.tables.source", "gossipd_study.learner_commands"),
     *("gossipd_study.drafts.answers", "gossipd_study.drafts.proposals.previews"),
 )
-SCRIPT = ("torch", "torch._dynamo", "sklearn.datasets")
+ARRAYS = ("numpy", "gossipd.attaching", "gossipd.script.config")
+SCRIPT = ("torch", "torch._dynamo", "sklearn.datasets", *ARRAYS)
 TRAINERS = (*SCRIPT, "torchvision", "lightning", "peft", "transformers.trainer")
 # What runs with `-m`, and its server.
 PROGRAMS = {
@@ -71,7 +73,10 @@ BY_PACKAGE = {
     "learner": LEARNER,
     **dict.fromkeys(("lightning", "peft", "transformers", "torchvision"), TRAINERS),
     "torch": SCRIPT,
+    "numpy": ARRAYS,
 }
+# What these commands of the environment run with `-m`.
+COMMANDS = {"gossipd": "cli.gossipd", "gossipctl": "cli.gossipctl"}
 
 _execute_child = subprocess.Popen._execute_child
 _try_wait, _internal_poll = subprocess.Popen._try_wait, subprocess.Popen._internal_poll
@@ -153,6 +158,7 @@ def _request(args, cwd, env):
         del words[0]
         while words and "=" in words[0]:
             env.update([words.pop(0).split("=", 1)])
+    words = _with_interpreter(words, env)
     if words[:1] != [sys.executable] or len(words) < 2 or SETTINGS not in env:
         return None
     if words[1] == "-u":
@@ -175,6 +181,18 @@ def _request(args, cwd, env):
     if argv[:2] == ["-m", "cli.child"]:
         env[CALLER] = str(os.getpid())
     return dict(source=str(source), modules=modules, argv=argv, cwd=cwd, env=env, path=path)
+
+
+def _with_interpreter(words, env):
+    """Spell out `python`, `gossipd` or `gossipctl`, if the PATH leads to those of the tests."""
+    if not words or words[0] not in ("python", *COMMANDS):
+        return words
+    program = shutil.which(words[0], path=env.get("PATH", ""))
+    if program is None or Path(program).parent != Path(sys.executable).parent:
+        return words
+    if words[0] == "python":
+        return [sys.executable, *words[1:]]
+    return [sys.executable, "-P", "-m", COMMANDS[words[0]], *words[1:]]
 
 
 def _modules(argv, cwd, source):
