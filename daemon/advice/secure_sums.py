@@ -1,7 +1,19 @@
-"""What secure aggregation hides from whom, and what it does not, in sentences for the owner.
+"""Explains to the owner what secure aggregation hides in a job, and what it does not.
 
 The approval, the status, `gossipctl privacy`, the report, the dashboard and the doctor all show
 these sentences, and have none of their own.
+
+Terms (`daemon.job.posting.approval_keeper` has the rules):
+- an *update* is the change that a member's training makes to the model in one round. With secure
+  aggregation, members see only the *sum* of the updates of a *group*;
+- a member *counts* if this peer's owner has approved it. A sum needs a minimum number of members
+  that count: the *smallest group*, which is the job's `peers_needed`;
+- the *origin* of an approval says how it came about: the owner approved, or was not asked. In the
+  second case it is *open* until the first sum, and members that arrive still count;
+- the *shown* members are those that an approval would name now;
+- an update *repeats* if each round covers about all records, so that training again gives the same
+  values. Two sums that differ by one member then reveal that member's update;
+- a member has *departed* if it was in the last sum of such a job, and cannot be in the next.
 """
 
 from __future__ import annotations
@@ -18,7 +30,7 @@ from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 from overlay.identity.ids import short
 
-HIDE_WELL = 5  # members; of fewer, a sum shows much of each update (docs/measurements.md)
+HIDE_WELL = 5  # a sum of fewer members shows much of each update (docs/measurements.md)
 OPEN = "open"  # the origin of an approval that is not closed yet
 APPROVE = Remedy(
     "if you know who runs them: gossipctl job approve",
@@ -89,10 +101,12 @@ def promises(
     repeats_among: int | None = 0,
     trains: bool = True,
 ) -> list[str]:
-    """What a job with secure aggregation hides, and what it does not. `records`: those of the
-    members that count, by name, as far as they are known; `me` is this peer's name.
-    `repeats_among`: the number of these members if this peer's update repeats, 0 if it does not,
-    and None before its first round. `trains`: this peer has a learner."""
+    """Return the sentences that say what a job with secure aggregation hides, and what not.
+
+    `records` has the number of records of each member that counts, by name, as far as it is known.
+    `me` is this peer's name, and `trains` says whether it has a learner. `repeats_among` is the
+    number of members that count if this peer's update repeats. It is 0 if the update does not
+    repeat, and None before the first round, when that is not known."""
     smallest = job.peers_needed
     seen = "yours" if trains else "another member's update"
     sentences = [
@@ -105,9 +119,9 @@ def promises(
     if job.algorithm.name == SCAFFOLD:
         sentences.append(GRADIENTS)
     if weighs_records(job):
-        sentences += _heaviest(records, me, smallest)
+        sentences += _warn_of_large_weights(records, me, smallest)
     if repeats_among is None:
-        sentences += _may_repeat(job)
+        sentences += _warn_of_possible_repeats(job)
     elif repeats_among:
         sentences += [REPEATS, f"So {HALTS}"]
         if smallest < repeats_among <= MAX_MEMBERS:
@@ -120,8 +134,8 @@ def promises(
     return sentences
 
 
-def _may_repeat(job: Job) -> list[str]:
-    """What can be said before the owner's records are read."""
+def _warn_of_possible_repeats(job: Job) -> list[str]:
+    """Warn that updates may repeat, judging by the job alone: the records are not read yet."""
     training = job.training
     if job.privacy.active or job.trains_script or training.round_s:
         return []
@@ -131,8 +145,9 @@ def _may_repeat(job: Job) -> list[str]:
     return [MAY_REPEAT.format(records=records), f"Then {HALTS}"]
 
 
-def _heaviest(records: Mapping[str, int], me: str, smallest: int) -> Iterator[str]:
-    """Who would have most of the weight in a sum with the smallest other members."""
+def _warn_of_large_weights(records: Mapping[str, int], me: str, smallest: int) -> Iterator[str]:
+    """Warn if this peer, or the member with the most records, could have over half of the weight in
+    a sum. The worst case is a smallest group whose other members have the fewest records."""
     if me not in records or len(records) < smallest:
         yield WEIGHTS
         return
@@ -140,7 +155,8 @@ def _heaviest(records: Mapping[str, int], me: str, smallest: int) -> Iterator[st
         others = sorted(count for other, count in records.items() if other != name)
         share = records[name] / (records[name] + sum(others[: smallest - 1]))
         if share > 0.5:
-            who, whose = ("You have", "your") if name == me else (f"{name} has", "its")
+            who = "You have" if name == me else f"{name} has"
+            whose = "your" if name == me else "its"
             yield (
                 f"{who} up to {100 * share:.0f} % of the weight in a sum, which then shows mostly"
                 f" {whose} update."
@@ -148,64 +164,83 @@ def _heaviest(records: Mapping[str, int], me: str, smallest: int) -> Iterator[st
 
 
 def described(job: LocalJob) -> SecureSums | None:
-    """`sums` in the answers of the control API; None unless the job has secure aggregation."""
+    """Build the API's field `sums` for the current run; None without secure aggregation."""
     posted = job.posted
     local = job.local
     if posted is None or not posted.job.privacy.secure_aggregation:
         return None
     approvals = local.approvals
-    facts = local.progress.sums
-    shown = job.approval_keeper.shown()
-    waits = bool(job.board.unapproved or posted.refused) or not job.is_trained
-    counting = frozenset() if waits else approvals.current.members
-    sizes = {local.name_of(peer): n for peer, n in local.sizes.claims.items() if peer in counting}
-    repeats_among: int | None = len(counting) if facts is not None and facts.repeats else 0
-    if not repeats_among and (facts is None or not facts.group):
-        repeats_among = None if job.config.learner.enabled else 0
-    me = local.name_of(local.overlay.my_id)
-    trains = job.config.learner.enabled
-    sentences = promises(posted.job, sizes, me, repeats_among=repeats_among, trains=trains)
-    origin = OPEN if approvals.is_open else approvals.origin
-    whom = "" if waits else ORIGINS.get(origin, UNASKED).format(_names(job, counting))
-    if uncounted := job.approval_keeper.uncounted():
-        whom += f" Later members do not count: {_names(job, uncounted)}; {APPROVE.terminal}."
     keeper = job.approval_keeper
-    new = shown - (approvals.named or counting) if not waits else shown
-    if summed := keeper.summed():
-        new |= (shown - summed) & keeper.possible() - approvals.aside
-    is_asked = new or _can_go_on(job, keeper.departed())
+    sums = local.progress.sums
+    shown = keeper.shown()
+    is_inactive = bool(job.board.unapproved or posted.refused) or not job.is_trained
+    counting = frozenset() if is_inactive else approvals.current.members
+    records = {
+        local.name_of(peer): count for peer, count in local.sizes.claims.items() if peer in counting
+    }
+    sentences = promises(
+        posted.job,
+        records,
+        local.name_of(local.overlay.my_id),
+        repeats_among=_repeats_among(job, counting),
+        trains=job.config.learner.enabled,
+    )
+
+    origin = OPEN if approvals.is_open else approvals.origin
+    who_counts = "" if is_inactive else ORIGINS.get(origin, UNASKED).format(_names(job, counting))
+    if uncounted := keeper.uncounted():
+        who_counts += f" Later members do not count: {_names(job, uncounted)}; {APPROVE.terminal}."
+
+    # The members that would count only after another approval.
+    new = shown if is_inactive else shown - (approvals.named or counting)
+    if last_group := keeper.summed():
+        new |= ((shown - last_group) & keeper.possible()) - approvals.aside
+    question = ""
+    if new or _can_go_on(job, keeper.departed()):
+        question = _approval_prompt(job, shown, new, posted.job.peers_needed)
     return {
-        **_of_run(job, posted.job, shown, counting, origin),
+        **_describe_group(job, posted.job, shown, counting, origin),
         "sentences": sentences,
-        "whom": whom,
-        "question": _question(job, shown, new, posted.job.peers_needed) if is_asked else "",
-        "last_group": sorted(map(local.name_of, facts.group)) if facts else [],
-        "counting": facts.counting if facts else 0,
-        "slow": sorted(map(local.name_of, facts.slow)) if facts else [],
-        "discarded": facts.discarded if facts else 0,
-        "last_failure": facts.last_failure if facts else "",
+        "whom": who_counts,
+        "question": question,
+        "last_group": sorted(map(local.name_of, sums.group)) if sums else [],
+        "counting": sums.counting if sums else 0,
+        "slow": sorted(map(local.name_of, sums.slow)) if sums else [],
+        "discarded": sums.discarded if sums else 0,
+        "last_failure": sums.last_failure if sums else "",
     }
 
 
+def _repeats_among(job: LocalJob, counting: frozenset[str]) -> int | None:
+    """Return the argument `repeats_among` of `promises` for the current run."""
+    sums = job.local.progress.sums
+    if sums is not None and sums.repeats and counting:
+        return len(counting)
+    has_summed = sums is not None and bool(sums.group)
+    if job.config.learner.enabled and not has_summed:
+        return None
+    return 0
+
+
 def described_run(job: LocalJob, run: str, settings: Job) -> SecureSums | None:
-    """The same of an earlier run, as far as it is stored."""
+    """Like `described`, for an earlier run, as far as it is stored."""
     if not settings.privacy.secure_aggregation:
         return None
     members, origin = job.local.approvals.stored(run) or (frozenset(), OPEN)
-    whom = ORIGINS.get(origin, UNASKED).format(_names(job, members)) if members else ""
-    group = _of_run(job, settings, members, members, origin)
+    who_counts = ORIGINS.get(origin, UNASKED).format(_names(job, members)) if members else ""
+    group = _describe_group(job, settings, members, members, origin)
     return {
         "smallest": group["smallest"],
         "colluders": group["colluders"],
         "members": group["members"],
         "origin": group["origin"],
         "sentences": promises(settings, {}, ""),
-        "whom": whom,
+        "whom": who_counts,
     }
 
 
 def described_draft(settings: Job) -> SecureSums | None:
-    """The same of a job that is not submitted yet, and so has no group."""
+    """Like `described`, for a job that is not submitted yet, and so has no group."""
     if not settings.privacy.secure_aggregation:
         return None
     return {
@@ -219,7 +254,7 @@ def described_draft(settings: Job) -> SecureSums | None:
     }
 
 
-def _of_run(
+def _describe_group(
     job: LocalJob, settings: Job, shown: frozenset[str], counting: frozenset[str], origin: str
 ) -> SumGroup:
     me = job.local.overlay.my_id
@@ -236,8 +271,11 @@ def _of_run(
     return {"smallest": smallest, "colluders": smallest - 1, "members": members, "origin": origin}
 
 
-def _question(job: LocalJob, shown: frozenset[str], new: frozenset[str], smallest: int) -> str:
-    """Whom an approval would let count. Ids are shown too, because anybody can take any name."""
+def _approval_prompt(
+    job: LocalJob, shown: frozenset[str], new: frozenset[str], smallest: int
+) -> str:
+    """Build the prompt that lists the members to approve. It shows their ids too, because a member
+    can take any name."""
     departed = job.approval_keeper.departed()
     shown = shown - departed
     new = new - departed
@@ -254,11 +292,12 @@ def _question(job: LocalJob, shown: frozenset[str], new: frozenset[str], smalles
 
 def _can_go_on(job: LocalJob, departed: frozenset[str]) -> bool:
     """Whether members have departed, and the others are enough for a sum."""
-    left = job.approval_keeper.shown() - departed - job.local.approvals.aside
-    return bool(departed) and len(left) >= job.local.approvals.current.smallest
+    remaining = job.approval_keeper.shown() - departed - job.local.approvals.aside
+    return bool(departed) and len(remaining) >= job.local.approvals.current.smallest
 
 
 def _names(job: LocalJob, peers: Iterable[str], *, with_ids: bool = False) -> str:
+    """List members in a sentence. This peer comes first, as "you"."""
     local = job.local
     me = job.local.overlay.my_id
     others = sorted((local.name_of(peer), short(peer)) for peer in peers if peer != me)
@@ -269,23 +308,25 @@ def _names(job: LocalJob, peers: Iterable[str], *, with_ids: bool = False) -> st
 
 
 def obstacles(job: LocalJob) -> Iterator[tuple[bool, Message]]:
-    """Members that do not count for a job with secure aggregation: whether training waits for this
-    peer's owner, and the message."""
+    """Yield a message for each reason why members do not count in the job's sums. The flag before
+    it says whether training waits for this peer's owner."""
     posted = job.posted
     local = job.local
     if posted is None or not posted.job.privacy.secure_aggregation:
         return
     if not job.board.unapproved and (departed := job.approval_keeper.departed()):
-        found = f"training waits, because sums without {_names(job, departed)} can reveal an update"
+        problem = (
+            f"training waits, because sums without {_names(job, departed)} can reveal an update"
+        )
         remedies = [ANEW, GO_ON] if _can_go_on(job, departed) else [ANEW]
-        yield True, Message(found, *remedies)
+        yield True, Message(problem, *remedies)
     if needed := job.approval_keeper.needed():
-        found = f"training waits for members that you have not approved: {_names(job, needed)}"
-        yield True, Message(found, APPROVE)
+        problem = f"training waits for members that you have not approved: {_names(job, needed)}"
+        yield True, Message(problem, APPROVE)
     elif uncounted := job.approval_keeper.uncounted():
-        found = f"these members came later, and do not count: {_names(job, uncounted)}"
-        yield False, Message(found, APPROVE)
+        problem = f"these members came later, and do not count: {_names(job, uncounted)}"
+        yield False, Message(problem, APPROVE)
     if (count := len(local.able_to_sum())) > MAX_MEMBERS:
-        found = f"{count} members train the job, and only {MAX_MEMBERS} of them add updates"
+        problem = f"{count} members train the job, and only {MAX_MEMBERS} of them add updates"
         remedy = Remedy("some can leave it: gossipctl job leave NAME", page="some can leave it")
-        yield False, Message(found, remedy)
+        yield False, Message(problem, remedy)
