@@ -142,7 +142,8 @@ class Catalogue:
         )
         self.notices = self.first.notices
         self.versions = MemberVersions(self._local, self.notices, self._touch)
-        self.name_of, self.news = self._local.name_of, self._local.news
+        self.name_of = self._local.name_of
+        self.news = self._local.news
         partners = Partners(overlay, self._local, self.notices)
         self.averages = Averages(partners, start_learner(config), self._average_policy)
         self._participation = Participation(self.notices, overlay.members)

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 
 from learner.job.sections.study import site_name
 from overlay.identity.ids import Mistyped, read_id, short
+from overlay.wire.records import State
 
 MIN_PREFIX = 8  # characters of an id, as tables show it. A shorter word may begin one by chance.
 MAX_LISTED = 8  # candidates in a refusal's text
@@ -124,7 +125,7 @@ class MemberNames:
 
     def _listed(self, members: Sequence[KnownMember]) -> str:
         """Describe members so that a user can choose one: those that are alive first."""
-        ordered = sorted(members, key=lambda member: (member.state != "alive", member.peer))
+        ordered = sorted(members, key=lambda member: (member.state != State.ALIVE, member.peer))
         entries = []
         for member in ordered[:MAX_LISTED]:
             name = repr(member.name[:MAX_QUOTED]) if member.name else ""

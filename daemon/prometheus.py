@@ -21,6 +21,7 @@ from typing import Generic, TypeVar
 from prometheus_client import ProcessCollector, generate_latest
 from prometheus_client.core import Metric
 
+from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from daemon.version import VERSION
@@ -148,7 +149,7 @@ OF_JOB: tuple[Figure[LocalJob], ...] = (
            "1 if rounds should follow each other: there is a job, and the owner lets it run",
            lambda job: int(job.local.progress.state.expects_rounds)),
     Figure("training", "1 while training",
-           lambda job: int(job.local.progress.state == "training")),
+           lambda job: int(job.local.progress.state is State.TRAINING)),
     Figure("round", "Completed rounds of the job", lambda job: job.local.progress.position.round),
     Figure("rounds", "All rounds of the job", lambda job: job.local.progress.position.rounds),
     LAST_ROUND,

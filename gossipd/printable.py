@@ -33,7 +33,8 @@ def printable_lines(text: str) -> str:
 
 def escape_output() -> None:
     """From now on, both standard outputs write `printable` text, line ends and tabs."""
-    sys.stdout, sys.stderr = escaping(sys.stdout), escaping(sys.stderr)
+    sys.stdout = escaping(sys.stdout)
+    sys.stderr = escaping(sys.stderr)
     sys.excepthook = traceback.print_exception  # without the colours of Python 3.13
 
 

@@ -84,5 +84,6 @@ def _ask(terms: bytes, label: str) -> bytes:
             say(printable(said := answer["reason"]))
     if not _position.run and len(answer["sites"]) == 2:
         say("with two sites, totals are not masked: each can work out the other's terms")
-    _position.run, _position.number = answer["run"], _position.number + 1
+    _position.run = answer["run"]
+    _position.number += 1
     return base64.b64decode(answer["total"])

@@ -45,7 +45,8 @@ class GossipCallback(TrainerCallback):
         """`options` are those of `gossipd.attach`."""
         self.peer: Peer | None = None
         self._options = options
-        self._loss, self._begins_at = 0.0, 0  # the sum over a turn's steps, and where it begins
+        self._loss = 0.0  # the sum over a turn's steps
+        self._begins_at = 0  # the step at which that turn begins
         self._logged_at = 0
         self._is_due = False  # whether the weights are exchanged with the next log
         self._is_joint = False  # whether this training is in a network

@@ -72,14 +72,16 @@ def _waits_with_data(job: LocalJob) -> bool:
 def without_outdated(chosen: Chosen, study: Job) -> Chosen:
     """Drop the factors and values that were given for another meaning of a column."""
     names = columns_to_match(chosen.matched_to, study)
-    given = dict(chosen.given)
-    for part in given.keys() & CONVERSIONS:
-        given[part] = {name: entry for name, entry in given[part].items() if name not in names}
-    if "matching" in given:
-        given["matching"] = without(given["matching"], names, CONVERSIONS)
+    settings = dict(chosen.given)
+    for part in settings.keys() & CONVERSIONS:
+        settings[part] = {
+            name: entry for name, entry in settings[part].items() if name not in names
+        }
+    if "matching" in settings:
+        settings["matching"] = without(settings["matching"], names, CONVERSIONS)
     earlier = {name: chosen.matched_to[name] for name in names if name in chosen.matched_to}
     return replace(
-        chosen, given=given, matched_to=meanings_of(study), amended=chosen.amended | earlier
+        chosen, given=settings, matched_to=meanings_of(study), amended=chosen.amended | earlier
     )
 
 

@@ -270,7 +270,9 @@ def _references(before: Job, now: Job) -> Iterator[str]:
     references = (before.statistics.references, now.statistics.references)
     swapped = _used_columns(before).keys() ^ _used_columns(now).keys()
     for name in sorted((references[0] | references[1]).keys() - swapped):
-        earlier, value = (f"“{each[name]}”" if name in each else "its first" for each in references)
+        earlier, value = (
+            f"“{levels[name]}”" if name in levels else "its first" for levels in references
+        )
         if earlier != value:
             yield f"Reference value of “{name}”: {earlier} → {value}."
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-MIN_EPSILON, MAX_EPSILON = 0.1, 100.0  # a smaller ε affords only a few steps
+MIN_EPSILON = 0.1  # a smaller ε affords only a few steps
+MAX_EPSILON = 100.0
 CODES = "codes"  # a category with `exact`
 CHECKBOX = "checkbox"  # a yes/no in which an empty cell is no
 GROUP = "group"  # the id of a patient's rows

@@ -6,6 +6,7 @@ from __future__ import annotations
 import trio
 
 from daemon.advice.finding import Finding
+from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.monitors.time_report import TimeReport, shorter_waits
 from daemon.job.state.time_use import Limit
@@ -33,7 +34,7 @@ def hold_up(job: LocalJob) -> Finding | None:
         return None
     if local.members.stalled:
         text = f"training makes no progress at {local.names_of(local.members.stalled)}"
-        if progress.state == "waiting":
+        if progress.state is State.WAITING:
             effect = f"training waits meanwhile: {progress.reason}"
         elif _is_needed(job):
             effect = "the others are too few to go on, and wait for it"
@@ -44,7 +45,7 @@ def hold_up(job: LocalJob) -> Finding | None:
             effect = "the others wait for it a limited time"
         return Finding("progress", "problem", Message(text, effect, ASK_THERE))
     waits = progress.waits
-    if not waits.awaited or progress.state != "training":
+    if not waits.awaited or progress.state is not State.TRAINING:
         return None
     waited_s = trio.current_time() - waits.since
     if waited_s < max(MIN_LONG_S, LONG_ROUNDS * progress.waits.usual_round_s):
@@ -60,7 +61,7 @@ def _is_needed(job: LocalJob) -> bool:
     if job.posted is None or local.progress.results.merged is not None:
         return False
     still_counted = local.members.stalled - local.members.left_out
-    return local.ready_trainers() - len(still_counted) < job.posted.job.peers_needed
+    return local.trainers.count_ready() - len(still_counted) < job.posted.job.peers_needed
 
 
 def _own_stall(job: LocalJob, since: float) -> Message:
@@ -84,7 +85,7 @@ def slower_peers(job: LocalJob) -> Finding | None:
     """Return for whom this peer waits much of its time, and the setting that helps."""
     progress = job.local.progress
     waits = progress.waits
-    is_training = progress.state == "training" and progress.results.merged is None
+    is_training = progress.state is State.TRAINING and progress.results.merged is None
     if job.posted is None or not is_training or not waits.are_others_slower:
         return None
     if progress.ending.has_script_ended:
@@ -101,7 +102,7 @@ def slower_peers(job: LocalJob) -> Finding | None:
 def slow_transfers(job: LocalJob) -> Finding | None:
     """Return whose line is too slow to be mixed or takes most of the time, and what helps."""
     progress = job.local.progress
-    is_training = progress.state == "training" and progress.results.merged is None
+    is_training = progress.state is State.TRAINING and progress.results.merged is None
     if not is_training or (time := time_to_json(job)) is None:
         return None
     if time["too_slow"]:

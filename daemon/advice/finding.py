@@ -8,7 +8,7 @@ from typing import Literal
 from gossipd.api.node import DoctorFinding, StatusHeadline
 from gossipd.messages import Message, Remedy, Tone
 
-State = Literal["ok", "note", "problem"]
+Severity = Literal["ok", "note", "problem"]
 
 SEE_OPERATIONS = Remedy("see gossipd manual operations", page="see Operations in the manual")
 SEE_UPGRADING = Remedy("see gossipd manual upgrading", page="see Upgrading in the manual")
@@ -19,7 +19,7 @@ class Finding:
     """`subject` names what was looked at."""
 
     subject: str
-    state: State
+    state: Severity
     message: Message
 
     @property

@@ -23,6 +23,7 @@ from daemon.advice.partner_headlines import concern, waiting
 from daemon.advice.result_headlines import after_collapse, finished, other_models, study_headline
 from daemon.advice.roster import awaited_sites, disconnected
 from daemon.advice.withdrawals import own_withdrawal, withdrawn_sites
+from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.state.closed_group import OUTSIDE
 from daemon.job_commands import with_job
@@ -87,9 +88,9 @@ def _most_important(node: Node, job: LocalJob) -> Headline:
     progress = job.local.progress
     message = after_collapse(collapse.message, progress)
     # What else the owner has to know follows, but no second verdict on the model.
-    if progress.state not in ("training", "finished") or _problem(node, job):
+    if progress.state not in (State.TRAINING, State.FINISHED) or _problem(node, job):
         message = message.with_remedies(as_sentence(usual.message))
-    elif progress.state == "finished":
+    elif progress.state is State.FINISHED:
         message = message.with_remedies(other_models(job))
     elif partners := concern(job):
         message = message.with_remedies(as_sentence(partners.message))
@@ -130,7 +131,7 @@ def _problem(node: Node, job: LocalJob) -> Message | None:
     if progress.state.is_active and (lost := lost_relays(node)):
         return lost
     # A member with an old version may stay for the whole run, and must hide nothing else.
-    if serious and not (progress.state == "training" and _of_job(job).tone == "attention"):
+    if serious and not (progress.state is State.TRAINING and _of_job(job).tone == "attention"):
         return serious[0].message.prefixed("versions: ")
     return None
 
@@ -146,39 +147,39 @@ def _of_job(job: LocalJob) -> Headline:
     if withdrawn := _held_up_by_withdrawal(job):
         return Headline("attention", withdrawn)
     if _needs_other_sites(job) and (alone := disconnected(job)):
-        if progress.state == "training" and job.posted and job.posted.job.peers_needed == 1:
+        if progress.state is State.TRAINING and job.posted and job.posted.job.peers_needed == 1:
             alone = alone.with_remedies("Meanwhile this site trains alone.")
         return Headline("attention", alone)
     if lack := unapproved_members(job):
         return Headline("attention", as_sentences(lack.message))
-    if progress.state in ("waiting", "off") and (awaited := awaited_sites(job)):
+    if progress.state in (State.WAITING, State.OFF) and (awaited := awaited_sites(job)):
         return Headline("attention", awaited)
     if answer := study_headline(job):
         return answer
     if progress.status.reason_code == NO_BASE:
         return Headline("attention", as_sentences(training(job).message))
     delay = hold_up(job)
-    if delay is not None and delay.state == "problem" and progress.state != "paused":
+    if delay is not None and delay.state == "problem" and progress.state is not State.PAUSED:
         return Headline("attention", as_sentences(delay.message))
     reason = as_sentence(progress.reason)
     match progress.state:
-        case "training":
+        case State.TRAINING:
             return concern(job) or _while_training(job)
-        case "waiting" if progress.start.awaited:
+        case State.WAITING if progress.start.awaited:
             return Headline("quiet", Message(f"Training waits: {progress.reason}.", AWAITED))
-        case "waiting":
+        case State.WAITING:
             return waiting(job)
-        case "idle" | "starting" | "bootstrapping":
+        case State.IDLE | State.STARTING | State.BOOTSTRAPPING:
             return _before_training(job)
-        case "paused" | "stopped":
+        case State.PAUSED | State.STOPPED:
             return _interrupted(job)
-        case "finished":
+        case State.FINISHED:
             return finished(job)
-        case "finished alone":
+        case State.FINISHED_ALONE:
             return Headline("attention", FINISHED_ALONE.with_remedies(reason, other_models(job)))
-        case "off":
+        case State.OFF:
             return Headline("quiet", NO_LEARNER)
-        case "no script":
+        case State.NO_SCRIPT:
             return Headline("attention", Message("The training script does not run.", reason))
         case _:
             fails = f"{_work(job)} does not work at this"
@@ -196,7 +197,7 @@ def _needs_other_sites(job: LocalJob) -> bool:
     if stage in ("done", "failed"):
         return False
     state = job.local.progress.state
-    return state.is_active or (state.startswith("finished") and stage != "none")
+    return state.is_active or (state.is_finished and stage != "none")
 
 
 def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
@@ -206,14 +207,14 @@ def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
     if withdrawn is None or job.posted is None:
         return None
     if not progress.start.has_begun:
-        return withdrawn if progress.state in ("waiting", "off") else None
+        return withdrawn if progress.state in (State.WAITING, State.OFF) else None
     if not (progress.state.is_active or progress.state.is_finished):
         return None
     if job.extension.stage().state not in ("none", "done"):
         effect = "The study's totals wait, because they need every site."
-    elif progress.state == "waiting":
+    elif progress.state is State.WAITING:
         effect = "Training waits."
-    elif progress.state == "training" and not progress.warnings:
+    elif progress.state is State.TRAINING and not progress.warnings:
         effect = "Training goes on, and the model keeps what it has learnt so far."
     else:
         return None
@@ -222,11 +223,11 @@ def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
 
 def _before_training(job: LocalJob) -> Headline:
     progress = job.local.progress
-    if progress.state == "idle" and job.board.posted is None:
+    if progress.state is State.IDLE and job.board.posted is None:
         if job.local.events.since(0, prefix=UNREADABLE):
             return Headline("attention", UNREADABLE_JOB)
         return Headline("quiet", NO_JOB)
-    if progress.state == "starting":
+    if progress.state is State.STARTING:
         if progress.start.features is not None:
             text = (
                 f"The pretrained model computes the records' features: {progress.start.features}."
@@ -262,9 +263,9 @@ def _interrupted(job: LocalJob) -> Headline:
     """Say who has paused or stopped training, and how it goes on."""
     local = job.local
     progress = local.progress
-    if progress.state == "paused" and local.paused:
+    if progress.state is State.PAUSED and local.paused:
         return Headline("quiet", Message(f"{_work(job)} is paused.", "Resume it when you like."))
-    if progress.state == "stopped" and job.board.unapproved:
+    if progress.state is State.STOPPED and job.board.unapproved:
         approve = Remedy(
             "look at it and approve it: gossipctl job approve", page="look at it and approve it"
         )
@@ -280,7 +281,7 @@ def _interrupted(job: LocalJob) -> Headline:
         return Headline(
             "quiet", Message(f"{_work(job)} is {progress.state} {progress.reason}.", resume)
         )
-    if progress.state == "paused":  # it was resumed, and the learner has yet to notice
+    if progress.state is State.PAUSED:  # it was resumed, and the learner has yet to notice
         return Headline("quiet", Message(f"{_work(job)} is about to go on."))
     if progress.status.reason_code == TURN:
         return Headline("quiet", IN_TURN)

@@ -8,11 +8,12 @@ from dataclasses import replace
 from daemon.advice import secure_sums
 from daemon.advice.budgets import unlimited
 from daemon.advice.delays import hold_up, slow_transfers, slower_peers
-from daemon.advice.finding import Finding, State
+from daemon.advice.finding import Finding, Severity
 from daemon.advice.older_members import perhaps_too_old, too_old
 from daemon.advice.roster import not_awaited
 from daemon.advice.withdrawals import own_withdrawal
 from daemon.job.bases.job_base import progress_of
+from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.member_versions import EARLIER_RELEASES
 from daemon.job.state.metric_drops import DROPS_KEY, collapse_warning, decode_drops, metrics_of
@@ -138,7 +139,11 @@ def training(job: LocalJob) -> Finding:
         return lack
     if progress.state.needs_repair or progress.status.reason_code == NO_BASE:
         return Finding("training", "problem", progress.reason)
-    state: State = "note" if progress.state in ("idle", "stopped", "paused", "waiting") else "ok"
+    state: Severity = (
+        "note"
+        if progress.state in (State.IDLE, State.STOPPED, State.PAUSED, State.WAITING)
+        else "ok"
+    )
     reason = f": {progress.reason}" if progress.reason else ""
     return Finding("training", state, Message(f"{progress.state}{reason}"))
 
@@ -163,7 +168,7 @@ def _sums(job: LocalJob) -> Iterator[Finding]:
     """What secure aggregation hides, and which members do not count."""
     if (sums := secure_sums.described(job)) is None:
         return
-    state: State = "note" if sums["smallest"] < secure_sums.HIDE_WELL else "ok"
+    state: Severity = "note" if sums["smallest"] < secure_sums.HIDE_WELL else "ok"
     yield Finding("secure aggregation", state, Message(" ".join(sums["sentences"])))
     for is_needed, message in secure_sums.obstacles(job):
         if not is_needed:
@@ -178,7 +183,7 @@ def _base(job: LocalJob) -> Iterator[Finding]:
         yield Finding(
             "base", "ok", Message(f"{arrival.base} is here and checked, from {arrival.source}")
         )
-    elif job.local.progress.state not in ("starting", "failed"):
+    elif job.local.progress.state not in (State.STARTING, State.FAILED):
         message = arrival.problem or Message(progress_of(arrival))
         is_awaited = arrival.problem and job.base.is_own  # the others may have no other source
         yield Finding("base", "problem" if is_awaited else "note", message)
@@ -208,7 +213,7 @@ def no_better(job: LocalJob) -> Iterator[Finding]:
     """Whether the model fails to beat the constant answer."""
     progress = job.local.progress
     if progress.shortfall:
-        state: State = "problem" if progress.standing == "behind" else "note"
+        state: Severity = "problem" if progress.standing == "behind" else "note"
         yield Finding("model", state, progress.shortfall)
 
 

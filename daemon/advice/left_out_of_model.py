@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from daemon.advice.roster import not_awaited
+from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.record.statements import Record, unrecorded
 from daemon.results.contributions import is_in_model, not_in_model
@@ -22,7 +23,7 @@ def left_out_of_model(job: LocalJob) -> Message | None:
     if not record.model_sha256:
         return None
     ended = "Training is finished" if has_model else "The others have finished"
-    if progress.state != "off" and is_in_model(job, record) is False:
+    if progress.state is not State.OFF and is_in_model(job, record) is False:
         who = progress.author or "You"
         message = Message(
             f"{ended}, but this site's records are not in the model.",

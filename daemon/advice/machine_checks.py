@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from importlib import metadata
 
 from daemon.advice.clock_watch import SET_CLOCK, look_at_clock
-from daemon.advice.finding import SEE_OPERATIONS, SEE_UPGRADING, Finding, State
+from daemon.advice.finding import SEE_OPERATIONS, SEE_UPGRADING, Finding, Severity
 from daemon.node import Node
 from daemon.storage.kept import kept_copies
 from daemon.storage.permissions import why_open
@@ -81,7 +81,7 @@ def _stored(node: Node) -> Iterator[Finding]:
     data_dir = node.config.data_dir
     if files := damaged_files(data_dir):
         lost = node.store.get(LOST).split()
-        state: State = "problem" if set(lost) - set(METRICS) else "note"
+        state: Severity = "problem" if set(lost) - set(METRICS) else "note"
         remedy = f"then delete the damaged file: {shell.command('delete files', *files)}"
         yield Finding(
             "database", state, Message(f"was damaged; {missing(lost)}", SEE_OPERATIONS, remedy)

@@ -24,7 +24,7 @@ UNITS = ((86400.0, "day"), (3600.0, "hour"), (60.0, "minute"))
 def cut_off(job: LocalJob) -> Headline | None:
     """Tell the owner if this peer has lost its links to all others."""
     lost = job.local.events.since(0, prefix="link.down")
-    if job.local.others() < 2 or job.local.overlay.links or not lost:
+    if job.local.trainers.count_others() < 2 or job.local.overlay.links or not lost:
         return None
     since = time.strftime("%H:%M on %d %B", time.localtime(lost[-1].at))
     is_cut_off = f"has been cut off since {since}, or all others are away."
@@ -67,9 +67,9 @@ def concern(job: LocalJob) -> Headline | None:
 
 def _many_away(job: LocalJob) -> Message | None:
     """Whether this peer is the only one that trains, or at least half of the others are away."""
-    others = job.local.others()
+    others = job.local.trainers.count_others()
     away = absences(job.local)
-    if away and job.local.trainers() == 1:
+    if away and job.local.trainers.count() == 1:
         who = _away(away)
         alone = _without_others(job)
         return Message(f"{who} This peer {alone}.", CALL_THEM, page=f"{who} This site {alone}.")
@@ -159,7 +159,7 @@ def waiting(job: LocalJob) -> Headline:
     """Say how many peers training waits for, and who is missing."""
     posted = job.board.posted
     assert posted is not None
-    missing = posted.job.peers_needed - job.local.ready_trainers()
+    missing = posted.job.peers_needed - job.local.trainers.count_ready()
     is_named = bool(job.local.progress.waits.awaited)
     if missing <= 0 or is_named:  # the reason says what else it needs
         waits = as_sentences(job.local.progress.reason.prefixed("Training waits: "))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from daemon.advice.finding import Headline, as_sentence, as_sentences
+from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.state.progress import Progress
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
@@ -21,11 +22,11 @@ def study_headline(job: LocalJob) -> Headline | None:
 
     All sites' records say more than the few that this site has held out."""
     progress = job.local.progress
-    if job.posted is None or progress.state not in ("finished", "waiting"):
+    if job.posted is None or progress.state not in (State.FINISHED, State.WAITING):
         return None
     stage = job.extension.stage()
     trains = job.posted.job.trains
-    if trains and (progress.state == "waiting" or stage.state == "none"):
+    if trains and (progress.state is State.WAITING or stage.state == "none"):
         return None
     verdict = job.extension.verdict()
     if verdict is None or job.posted.job.statistics.script:
@@ -72,7 +73,7 @@ def finished(job: LocalJob) -> Headline:
 
 def after_collapse(collapse: Message, progress: Progress) -> Message:
     """Word a collapse as a headline, and point to the best model if one is kept."""
-    if progress.state == "finished":
+    if progress.state is State.FINISHED:
         collapse = collapse.prefixed("Training is finished, but ")
     message = as_sentences(collapse)
     if progress.results.best is None or progress.results.not_chosen:

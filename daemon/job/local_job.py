@@ -188,7 +188,7 @@ class LocalJob:
             local, self.spreader, self.notices, self.orders, self._supervisor
         )
         self._has_learner = config.learner.enabled
-        local.limit_sharing(
+        local.sharing.limit(
             shares_metrics=config.share.metrics, min_records=config.share.least_records
         )
         self._supervises_script = bool(config.learner.script)
@@ -407,7 +407,7 @@ class LocalJob:
         self.board.limits.only_masked = config.privacy.secure_aggregation
         self.board.limits.max_base_gb = config.bases.max_gb
         self.base.reconfigure(config)
-        self.local.limit_sharing(
+        self.local.sharing.limit(
             shares_metrics=config.share.metrics, min_records=config.share.least_records
         )
         self.local.touch()
@@ -423,7 +423,7 @@ class LocalJob:
                 raise NotTraining(
                     Message("this job has no model", Remedy("see: gossipctl results", page=""))
                 )
-            if progress.state == "starting":
+            if progress.state is State.STARTING:
                 no_reason = "the learner is loading its data and its model; try again in a minute"
             reason = progress.reason or Message(no_reason)
             raise NotTraining(reason.prefixed(f"{progress.state}: "))

@@ -32,7 +32,8 @@ NAME = "gossipd"
 # from routers that do not know these, 501.
 PERMANENT = "OnlyPermanentLeasesSupported"
 CONFLICTS = ("ConflictInMappingEntry", "ConflictWithOtherMechanisms", "Action Failed")
-FREE_PORTS, OTHER_PORTS = range(49152, 65536), 4  # RFC 6335, section 6; how many to try
+FREE_PORTS = range(49152, 65536)  # RFC 6335, section 6
+OTHER_PORTS = 4  # how many of them to try
 
 Protocol = Literal["PCP", "NAT-PMP", "UPnP"]
 

@@ -23,6 +23,7 @@ import trio
 
 from daemon.application import Application
 from daemon.events import Event
+from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.state.contribution import events_key
 from daemon.job.state.run_table import outcome_of
@@ -119,12 +120,12 @@ def _note_myself(record: RunHistory, job: LocalJob) -> None:
     record.setdefault("began_at", time.time())
     if progress.is_ready:
         record["model"] = progress.model.layout_text
-        if progress.state == "training" and progress.position.round < progress.position.rounds:
+        if progress.state is State.TRAINING and progress.position.round < progress.position.rounds:
             record["records"] = progress.data.samples
         record.setdefault("records", progress.data.samples)
         record["part"] = None if progress.part is None else progress.part + 1
         # While rounds go on, the last model changes too often to be written down.
-        last = None if progress.state == "training" else progress.results.last
+        last = None if progress.state is State.TRAINING else progress.results.last
         record |= {"best": progress.results.best, "last": last}
         record |= {
             "not_chosen": progress.results.not_chosen,

@@ -32,7 +32,8 @@ HUB_NAME = re.compile(r"(\w[\w.-]{0,95}/)?\w[\w.-]{0,95}", re.ASCII)
 # In Hugging Face's cache, the folder of one revision of a model.
 SNAPSHOT = re.compile(r".*/models--([^/]+)/snapshots/([0-9a-f]{40})")
 MAX_FILES = 48  # so that a pin fits into the job's message
-MAX_WEIGHT_BYTES, MAX_OTHER_BYTES = 1 << 36, 1 << 27  # of one file; tokenizers have up to 35 MB
+MAX_WEIGHT_BYTES = 1 << 36  # of one file with weights
+MAX_OTHER_BYTES = 1 << 27  # of any other file; tokenizers have up to 35 MB
 MAX_WIDTH = 1 << 16
 MAX_TEXT = 200
 PROCESSOR = "processor_config.json"  # transformers 5 saves the image processor of CLIP in it

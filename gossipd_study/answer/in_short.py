@@ -97,9 +97,9 @@ def question(job: Json) -> str:
     return f"What do the records of all sites show about {outcome}?"
 
 
-def standing(found: StudyEvaluation) -> str:
+def standing(evaluation: StudyEvaluation) -> str:
     """Of the joint model against the constant answer; '' if they were not compared."""
-    side = _side(found, CONSTANT)
+    side = _side(evaluation, CONSTANT)
     return "" if side is None else STANDINGS[side]
 
 
@@ -158,28 +158,28 @@ def of_study(answer: Json, *, on_page: bool = False) -> InShort:
     )
 
 
-def _of_evaluation(found: StudyEvaluation, sites: int) -> InShort:
-    main = found.main
-    figure = found.figures.get(main)
+def _of_evaluation(evaluation: StudyEvaluation, sites: int) -> InShort:
+    main = evaluation.main
+    figure = evaluation.figures.get(main)
     if figure is None:
         return InShort(["The study has no figure for its model; its report says why."])
-    records = "held-out records" if found.method == HELD_OUT else "records"
+    records = "held-out records" if evaluation.method == HELD_OUT else "records"
     title = title_of(main)
-    basis = f"{found.records:,} {records} of {sites} sites"
-    figures = [_key_figure(title, main, figure, found.unit)]
-    if main in KNOWING_SITE and (within := found.within_sites.get(JOINT, {}).get(main)):
-        figures.append(_key_figure(f"{title} within sites", main, within, found.unit))
+    basis = f"{evaluation.records:,} {records} of {sites} sites"
+    figures = [_key_figure(title, main, figure, evaluation.unit)]
+    if main in KNOWING_SITE and (within := evaluation.within_sites.get(JOINT, {}).get(main)):
+        figures.append(_key_figure(f"{title} within sites", main, within, evaluation.unit))
         basis += f", and {figures[-1].value} within sites"
-    sentences = [_first(main, figure, found.unit, basis)]
-    if stands := standing(found):
-        sentences.append(_judged(AGAINST_CONSTANT[stands], found, CONSTANT))
-    if (side := _side(found, ALONE)) is not None:
-        sentences.append(_judged(AGAINST_ALONE[side], found, ALONE))
-    if new := found.within_sites.get(NEW_SITE, {}).get(main):
-        figures.append(_key_figure(f"{title} at a new site", main, new, found.unit))
-    if gain := found.joint_minus.get(ALONE, {}).get(main):
-        figures.append(_key_figure("Joint minus own model", main, gain, found.unit))
-    figures.append(KeyFigure(records.capitalize(), f"{found.records:,}", f"at {sites} sites"))
+    sentences = [_first(main, figure, evaluation.unit, basis)]
+    if stands := standing(evaluation):
+        sentences.append(_judged(AGAINST_CONSTANT[stands], evaluation, CONSTANT))
+    if (side := _side(evaluation, ALONE)) is not None:
+        sentences.append(_judged(AGAINST_ALONE[side], evaluation, ALONE))
+    if new := evaluation.within_sites.get(NEW_SITE, {}).get(main):
+        figures.append(_key_figure(f"{title} at a new site", main, new, evaluation.unit))
+    if gain := evaluation.joint_minus.get(ALONE, {}).get(main):
+        figures.append(_key_figure("Joint minus own model", main, gain, evaluation.unit))
+    figures.append(KeyFigure(records.capitalize(), f"{evaluation.records:,}", f"at {sites} sites"))
     return InShort(sentences, figures, TONES.get(stands, "quiet"))
 
 
@@ -283,16 +283,16 @@ def _doubt(answer: Json) -> Message:
     return follow_up_doubt(fit, answer["regression"]) if fit else NO_MESSAGE
 
 
-def _side(found: StudyEvaluation, other: str) -> int | None:
-    if not (gains := found.joint_minus.get(other)):
+def _side(evaluation: StudyEvaluation, other: str) -> int | None:
+    if not (gains := evaluation.joint_minus.get(other)):
         return None
-    name = found.main if found.main in gains else "loss"
+    name = evaluation.main if evaluation.main in gains else "loss"
     return gains[name].side(name)
 
 
-def _judged(sentence: str, found: StudyEvaluation, other: str) -> str:
+def _judged(sentence: str, evaluation: StudyEvaluation, other: str) -> str:
     """End a sentence, and say so if the comparison is not by the main metric."""
-    if found.main in found.joint_minus[other]:
+    if evaluation.main in evaluation.joint_minus[other]:
         return f"{sentence}."
     return f"{sentence}, by the loss."
 

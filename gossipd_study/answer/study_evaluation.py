@@ -88,12 +88,14 @@ class StudyEvaluation:
         return {**evaluation.pop("figures"), **evaluation}
 
     @classmethod
-    def from_json(cls, given: Mapping[str, Any]) -> StudyEvaluation:
+    def from_json(cls, stored: Mapping[str, Any]) -> StudyEvaluation:
         """The inverse of `to_json`. Raises msgspec.ValidationError."""
         figures = {
-            name: one for name, one in given.items() if name in (*METRICS, "accuracy", "loss")
+            name: figure
+            for name, figure in stored.items()
+            if name in (*METRICS, "accuracy", "loss")
         }
-        return msgspec.convert({**given, "figures": figures}, cls)
+        return msgspec.convert({**stored, "figures": figures}, cls)
 
 
 def sentences(evaluation: StudyEvaluation) -> list[str]:
@@ -118,9 +120,9 @@ def sentences(evaluation: StudyEvaluation) -> list[str]:
         lines.append("It compares records only with others of their site.")
     name = main if main in within else "loss"
     lines += [
-        _compared(evaluation, one, name)
-        for one in (CONSTANT, ALONE)
-        if one in evaluation.joint_minus
+        _compared(evaluation, baseline, name)
+        for baseline in (CONSTANT, ALONE)
+        if baseline in evaluation.joint_minus
     ]
     if NEW_SITE in evaluation.joint_minus:
         lines.append(_at_new_site(evaluation, name))
@@ -145,13 +147,15 @@ def _compared(evaluation: StudyEvaluation, other: str, name: str) -> str:
     gain = gains[name]
     side = gains[name].side(name)
     verdict = {1: "better", 0: "not shown to be better or worse", -1: "worse"}[side]
-    mine, theirs = (shown(name, evaluation.within_sites[one][name].value) for one in (JOINT, other))
+    joint_text, other_text = (
+        shown(name, evaluation.within_sites[model][name].value) for model in (JOINT, other)
+    )
     whom = TITLES[other]
     if other == ALONE:
         whom += ", on average"
     text = (
-        f"Within sites, the joint model is {verdict} than {whom}: {title_of(name)} {mine}"
-        f" against {theirs}, a difference of {gain.text(name)}."
+        f"Within sites, the joint model is {verdict} than {whom}: {title_of(name)} {joint_text}"
+        f" against {other_text}, a difference of {gain.text(name)}."
     )
     if (by_loss := gains["loss"].side("loss")) not in (0, side):
         text += f" Its loss is clearly {'better' if by_loss > 0 else 'worse'}."

@@ -10,6 +10,7 @@ import trio
 from daemon.advice.result_headlines import beyond_totals
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError, refused
+from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import LearnerFailed
@@ -90,12 +91,12 @@ async def results(job: LocalJob, /, run: RunName = "") -> StudyResults:
 async def _in_short(
     job: LocalJob, posted: PostedJob, run: str, answer: dict[str, Any]
 ) -> ShortAnswer:
-    found = of_study(answer)
+    summary = of_study(answer)
     progress = job.local.progress
-    is_finished = run == progress.run and progress.state == "finished" and posted.job.trains
-    if is_finished and not found.sentences and job.extension.stage().state == "none":
-        found = of_one_site(progress.results.last or {}, progress.standing)
-        found = found if found.sentences else InShort([NO_FIGURE])
+    is_finished = run == progress.run and progress.state is State.FINISHED and posted.job.trains
+    if is_finished and not summary.sentences and job.extension.stage().state == "none":
+        summary = of_one_site(progress.results.last or {}, progress.standing)
+        summary = summary if summary.sentences else InShort([NO_FIGURE])
     try:
         asked = question(
             as_table(posted.job if run == posted.run else await StoredRuns(job).job(run))
@@ -104,12 +105,12 @@ async def _in_short(
         asked = ""
     return {
         "question": asked,
-        "sentences": found.sentences,
+        "sentences": summary.sentences,
         "figures": [
             {"title": figure.title, "value": figure.value, "note": figure.note}
-            for figure in found.figures
+            for figure in summary.figures
         ],
-        "tone": found.tone,
+        "tone": summary.tone,
     }
 
 
@@ -145,11 +146,11 @@ async def total(
                 await record_change(
                     job.local, job.board, job.config, posted, study.records.decision
                 )
-            found = await study.total_for_script(number, data, label)
+            summed = await study.total_for_script(number, data, label)
         except (LearnerFailed, TotalFailed) as error:
             raise refused(str(error)) from None
         sites = list(study.group.sites)
-        return {"total": base64.b64encode(found).decode(), "run": study.run, "sites": sites}
+        return {"total": base64.b64encode(summed).decode(), "run": study.run, "sites": sites}
     return {"total": None, "reason": job.obstacle or str(_of_script(job).stage().reason)}
 
 

@@ -54,10 +54,16 @@ async def show(job: LocalJob, /, run: RunName = "") -> RunRecord:
             "taken": [steps.to_json() for steps in taken if steps.run == run],
             "declared": declared(store).get(run, 0.0),
             "uncounted": sorted(
-                {cause for one in (run, *earlier) for cause in uncounted(store, one)}
+                {
+                    cause
+                    for counted_run in (run, *earlier)
+                    for cause in uncounted(store, counted_run)
+                }
             ),
             "taken_before": [steps.to_json() for steps in taken if steps.run in earlier],
-            "declared_before": sum(declared(store).get(one, 0.0) for one in earlier),
+            "declared_before": sum(
+                declared(store).get(earlier_run, 0.0) for earlier_run in earlier
+            ),
             "contributions": contributed,
             "peer": me.peer_id,
             "name": me.name,

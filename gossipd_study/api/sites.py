@@ -86,7 +86,7 @@ async def sites(job: LocalJob, /) -> WordedSiteTable:
         "run": job.run,
         "sites": table(job),
         "total": all_together(job),
-        "trainers": job.local.others() + job.is_trained,
+        "trainers": job.local.trainers.count_others() + job.is_trained,
         "withheld": comparisons.why_not_shown(job) if is_compared else "",
     }
     worded = in_words(answer)

@@ -44,13 +44,13 @@ def unnamed_file(path: Path) -> IO[bytes]:
         raise OSError(f"{folder}: {error.strerror}; choose another folder") from None
 
 
-def write_csv(found: dict[str, Any], path: Path, lines: Iterable[bytes] = ()) -> None:
+def write_csv(reply: dict[str, Any], path: Path, lines: Iterable[bytes] = ()) -> None:
     """One line a record, with all probabilities or numbers. If `found` has only the first rows,
     `lines` have all (`Answered.line`). Raises OSError, ValueError."""
-    rows = found["rows"]
-    portions = map(Answered.of_line, lines) if "count" in found else [Answered.of_rows(rows)]
-    is_class = task_named(found["target"]).has_classes
-    truth = next((row["right"] for row in rows if row["right"]), found.get("first_right"))
+    rows = reply["rows"]
+    portions = map(Answered.of_line, lines) if "count" in reply else [Answered.of_rows(rows)]
+    is_class = task_named(reply["target"]).has_classes
+    truth = next((row["right"] for row in rows if row["right"]), reply.get("first_right"))
     is_ascii = True
     count = 0
     with unnamed_file(path) as whole:
@@ -63,8 +63,8 @@ def write_csv(found: dict[str, Any], path: Path, lines: Iterable[bytes] = ()) ->
             whole.write(encoded := text.getvalue().encode())
             is_ascii = is_ascii and encoded.isascii()
             count = count + len(portion.record)
-        if count != found.get("count", count):
-            raise ValueError(f"{count} of {found['count']} have arrived; try again")
+        if count != reply.get("count", count):
+            raise ValueError(f"{count} of {reply['count']} have arrived; try again")
         whole.seek(0)
         with written(path) as file:
             # Without a mark, Excel takes the letters of UTF-8 for others.
@@ -82,12 +82,12 @@ def _columns(some: Answered, truth: Any, *, is_class: bool) -> list[tuple[str, I
         rounded = map(round, values, repeat(DIGITS))
         columns.append((f"probability of {name}", rounded) if is_class else (name, values))
     if isinstance(some.answer[0], list):
-        columns.append(("labels", _as_texts([", ".join(one or ()) for one in some.answer])))
+        columns.append(("labels", _as_texts([", ".join(labels or ()) for labels in some.answer])))
     if isinstance(truth, dict):
-        known = [one if isinstance(one, dict) else {} for one in some.right]
-        columns += [(f"right {name}", [one.get(name) for one in known]) for name in truth]
+        known = [answer if isinstance(answer, dict) else {} for answer in some.right]
+        columns += [(f"right {name}", [answer.get(name) for answer in known]) for name in truth]
     elif truth:
-        columns.append(("right answer", _as_texts([str(one or "") for one in some.right])))
+        columns.append(("right answer", _as_texts([str(answer or "") for answer in some.right])))
     return columns
 
 
@@ -100,5 +100,5 @@ def _as_texts(cells: Sequence[str]) -> Iterable[Any]:
 
 def as_text(cell: str) -> str:
     """Text that a spreadsheet would compute, or a terminal obey, stays text."""
-    plain = CONTROLS.sub(lambda found: printable(found[0]), cell)
+    plain = CONTROLS.sub(lambda match: printable(match[0]), cell)
     return f"'{plain}" if cell.startswith(FORMULAS) and not NUMBER.fullmatch(cell) else plain

@@ -134,11 +134,11 @@ def _script(target: Target, script: list[str]) -> ModelComparison:
             }
             (folder / "about.json").write_text(json.dumps(about), encoding="utf-8")
             return studied(folder, is_script=True) | {"seconds": time.monotonic() - began}
-        found = json.loads(file.read_text(encoding="utf-8"))
+        scores = json.loads(file.read_text(encoding="utf-8"))
         has_outputs = (folder / "alone.json").exists()
     for figure in ("accuracy", "loss"):
-        if figure in found and together[figure] is not None:
-            values = {"alone": found[figure], "together": together[figure]}
+        if figure in scores and together[figure] is not None:
+            values = {"alone": scores[figure], "together": together[figure]}
             return {
                 "figure": figure,
                 "records": 0,

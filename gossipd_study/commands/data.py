@@ -140,9 +140,9 @@ def add_notation(parser: argparse.ArgumentParser) -> None:
 
 def _codes(text: str) -> tuple[str, list[str]]:
     name, _, codes = text.rpartition("=")
-    if not all(found := [code.strip() for code in codes.split(",")]):
+    if not all(stripped := [code.strip() for code in codes.split(",")]):
         raise argparse.ArgumentTypeError(f"{text!r} lacks a code; write it as in chol=0,999")
-    return name or "*", found
+    return name or "*", stripped
 
 
 def _recoding(text: str) -> tuple[str, str, str]:

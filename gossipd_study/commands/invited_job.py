@@ -26,11 +26,11 @@ WITHOUT = (
 JOINED = "If you have joined with it, your daemon has checked your data: gossipctl status"
 
 
-def invited_job(given: str, name: str) -> tuple[Job, tuple[str, ...]]:
+def invited_job(argument: str, name: str) -> tuple[Job, tuple[str, ...]]:
     """The job with this name ('' for the one that a new member trains), and the names of the other
     jobs. `given` is a ticket, or - for standard input. Raises ControlError."""
     try:
-        preview = trio.run(ask_for_job, Tcp(), _ticket(given), name)
+        preview = trio.run(ask_for_job, Tcp(), _ticket(argument), name)
     except IssuerAway as error:
         advice = "ask the ticket's maker to start gossipd, and try the same ticket again"
         raise ControlError(UNREACHABLE, f"{error}; {advice}") from None
@@ -47,13 +47,15 @@ def invited_job(given: str, name: str) -> tuple[Job, tuple[str, ...]]:
     return job, preview.others
 
 
-def _ticket(given: str) -> Ticket:
-    if given == "-":  # a whole mail, or one line of a terminal
-        given = sys.stdin.readline() if sys.stdin.isatty() else standard_input("paste the ticket")
-    if not is_ticket(given):
+def _ticket(argument: str) -> Ticket:
+    if argument == "-":  # a whole mail, or one line of a terminal
+        argument = (
+            sys.stdin.readline() if sys.stdin.isatty() else standard_input("paste the ticket")
+        )
+    if not is_ticket(argument):
         raise ControlError(USAGE, "--join needs the ticket of your invitation: gossipd-ticket-…")
     try:
-        return read_ticket(given)
+        return read_ticket(argument)
     except ValueError as error:
         raise ControlError(USAGE, str(error)) from None
 

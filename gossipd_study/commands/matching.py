@@ -36,35 +36,37 @@ def corrected(
     stored: Matching, columns: Mapping[str, Any], matches: Sequence[str], factors: Sequence[str]
 ) -> Matching:
     """The stored matching with the flags --match and --factor. Raises SchemaError."""
-    given: Matching = {part: {} for part in PARTS}
-    lists = {one["listed_in"] for one in columns.values() if one.get("listed_in")}
+    corrections: Matching = {part: {} for part in PARTS}
+    lists = {column["listed_in"] for column in columns.values() if column.get("listed_in")}
     columns = {**{name: {} for name in lists}, **columns}
     for text in matches:
         name, rest = _column_in(text, columns, "--match")
         # The job's value may have an equals sign itself, as >=65 has.
-        listed = [one for one in columns[name].get("values", ()) if rest.startswith(f":{one}=")]
+        listed = [code for code in columns[name].get("values", ()) if rest.startswith(f":{code}=")]
         value = max(listed, key=len, default=rest.partition("=")[0][1:])
         if rest.startswith("="):
-            given["names"][name] = rest[1:]
+            corrections["names"][name] = rest[1:]
         elif value and (word := rest[len(value) + 2 :]):
-            by_label = {label: one for one, label in columns[name].get("labels", {}).items()}
+            by_label = {label: code for code, label in columns[name].get("labels", {}).items()}
             value = value if listed else by_label.get(value, value)
-            pairs = word_pairs(given["values"].get(name, {}))
-            given["values"][name] = words_from([*pairs, (value, word)])
+            pairs = word_pairs(corrections["values"].get(name, {}))
+            corrections["values"][name] = words_from([*pairs, (value, word)])
         else:
             raise _wrong("--match", f"{text!r} lacks a value", f"write {FORMS}")
     for text in factors:
         name, rest = _column_in(text, columns, "--factor")
         try:
-            factor = given["factors"][name] = float(rest[1:])
+            factor = corrections["factors"][name] = float(rest[1:])
         except ValueError:
             factor = 0.0
         if not factor or not math.isfinite(factor):
             raise _wrong("--factor", f"{text!r} needs a number other than 0", "as in weight=0.001")
     # What was accepted for one of the owner's columns does not hold for another.
-    moved = {n for n, here in given["names"].items() if here != stored.get("names", {}).get(n, n)}
-    kept = without(without(stored, moved), changed_columns(given), SEEN)
-    return merged(kept, given, parts=ALL_PARTS)
+    moved = {
+        n for n, here in corrections["names"].items() if here != stored.get("names", {}).get(n, n)
+    }
+    kept = without(without(stored, moved), changed_columns(corrections), SEEN)
+    return merged(kept, corrections, parts=ALL_PARTS)
 
 
 def _column_in(text: str, columns: Mapping[str, Any], flag: str) -> tuple[str, str]:
@@ -126,8 +128,10 @@ def confirmation(matching: Matching, name: str) -> str:
 
 def side_by_side(proposal: Proposal) -> Iterator[str]:
     """Each of the job's columns above the owner's. The lines are not escaped."""
-    shown = [one for at, one in enumerate(proposal.matches) if at < SHOWN_COLUMNS or _changes(one)]
-    width = min(30, max(len(text) for one in shown for text in (one.column, one.heading)))
+    shown = [
+        match for at, match in enumerate(proposal.matches) if at < SHOWN_COLUMNS or _changes(match)
+    ]
+    width = min(30, max(len(text) for match in shown for text in (match.column, match.heading)))
     for one in shown:
         yield f"job    {one.column:{width}}  {one.meaning}"
         yield f" yours {one.heading or '?':{width}}  {one.own_meaning}".rstrip()
@@ -135,7 +139,7 @@ def side_by_side(proposal: Proposal) -> Iterator[str]:
             yield f"       proposed: {', '.join(changes)}"
     if more := len(proposal.matches) - len(shown):
         yield f"and {more} more columns"
-    if proposal.spare and not all(one.heading for one in proposal.matches):
+    if proposal.spare and not all(match.heading for match in proposal.matches):
         spare = list(proposal.spare[:SHOWN_COLUMNS])
         if len(proposal.spare) > SHOWN_COLUMNS:
             spare.append("…")

@@ -182,10 +182,10 @@ def used_model(arguments: Arguments) -> UsedModel:
 
 def check_output(arguments: Arguments) -> None:
     """Raise ControlError if --output names the model or the records."""
-    for given in (arguments.file, arguments.records, arguments.records.rpartition("#")[0]):
+    for source in (arguments.file, arguments.records, arguments.records.rpartition("#")[0]):
         with contextlib.suppress(OSError):  # one of them does not exist
-            if arguments.output and given and arguments.output.samefile(given):
-                raise ControlError(USAGE, f"--output would replace {given}; name another file")
+            if arguments.output and source and arguments.output.samefile(source):
+                raise ControlError(USAGE, f"--output would replace {source}; name another file")
 
 
 def own_table_for(arguments: Arguments) -> dict[str, Any]:
@@ -272,9 +272,9 @@ def _answers(
         return ask(question, reach=network.reach)
     try:
         with unnamed_file(arguments.output) as lines:
-            found = ask(replace(question, descriptor=lines.fileno()), reach=network.reach)
+            reply = ask(replace(question, descriptor=lines.fileno()), reach=network.reach)
             lines.seek(0)
-            write_csv(found, arguments.output, lines)
+            write_csv(reply, arguments.output, lines)
     except (OSError, ValueError) as error:
         raise ControlError(USAGE, f"the answers were not written: {error}") from None
-    return found | {"written": str(arguments.output)}
+    return reply | {"written": str(arguments.output)}

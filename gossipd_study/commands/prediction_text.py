@@ -19,22 +19,22 @@ def _has_labels(row: dict[str, Any]) -> bool:
     return isinstance(row["answer"], list)
 
 
-def answers(found: dict[str, Any]) -> str:
+def answers(reply: dict[str, Any]) -> str:
     """`gossipctl predict`."""
-    if "facts" in found:
-        return about(found["facts"])
-    rows = found["rows"]
-    task = task_named(found["target"])
+    if "facts" in reply:
+        return about(reply["facts"])
+    rows = reply["rows"]
+    task = task_named(reply["target"])
     first = rows[0]
-    count = found.get("count", len(rows))
-    has_right = bool(found.get("first_right")) or any(row["right"] for row in rows)
+    count = reply.get("count", len(rows))
+    has_right = bool(reply.get("first_right")) or any(row["right"] for row in rows)
     head = ["RECORD", *(name.upper() for name in first["kept"])]
-    event = found.get("event", "")
-    labels = found.get("labels", {})
+    event = reply.get("event", "")
+    labels = reply.get("labels", {})
     if task.has_classes:
         head += ["ANSWER", f"RISK OF {with_label(event, labels)}" if event else "PROBABILITY"]
     else:
-        units = found["units"]
+        units = reply["units"]
         head += [f"{name} ({units[name]})" if units.get(name) else name for name in first["values"]]
     if _has_labels(first):
         head.append("LABELS")
@@ -44,11 +44,11 @@ def answers(found: dict[str, Any]) -> str:
     text = table(head, lines)
     if count > SHOWN:
         text += f"\n… and {count - SHOWN} more"
-        text += "" if "written" in found else "; --output FILE writes them all"
-    below = remarks(found, found["notes"])
-    if "written" in found:
-        below.append(f"written to {found['written']}: {count} answers")
-    return "\n\n".join(filter(None, [text, _metrics(found), "\n".join(below)]))
+        text += "" if "written" in reply else "; --output FILE writes them all"
+    below = remarks(reply, reply["notes"])
+    if "written" in reply:
+        below.append(f"written to {reply['written']}: {count} answers")
+    return "\n\n".join(filter(None, [text, _metrics(reply), "\n".join(below)]))
 
 
 def remarks(answer: dict[str, Any], notes: list[str]) -> list[str]:
@@ -60,28 +60,28 @@ def remarks(answer: dict[str, Any], notes: list[str]) -> list[str]:
     return [*meaning, *notes, *_cut_off(answer), *quality]
 
 
-def _event(found: dict[str, Any]) -> str:
-    return with_label(found["event"], found.get("labels", {}))
+def _event(reply: dict[str, Any]) -> str:
+    return with_label(reply["event"], reply.get("labels", {}))
 
 
-def _cut_off(found: dict[str, Any]) -> list[str]:
+def _cut_off(reply: dict[str, Any]) -> list[str]:
     """What a threshold has done."""
-    if (threshold := found.get("threshold")) is None:
+    if (threshold := reply.get("threshold")) is None:
         return []
-    what = f"the answer is {_event(found)}" if found["event"] else "a label applies"
+    what = f"the answer is {_event(reply)}" if reply["event"] else "a label applies"
     return [f"{what} if its probability is above {100 * threshold:g} %"]
 
 
-def _metrics(found: dict[str, Any]) -> str:
+def _metrics(reply: dict[str, Any]) -> str:
     """The task's metrics beside those of the best constant answer for these records."""
-    units = {found["units"].get(name, "") for name in found["rows"][0]["values"]}
+    units = {reply["units"].get(name, "") for name in reply["rows"][0]["values"]}
     unit = units.pop() if len(units) == 1 else ""
     rows = [
         (
-            title_of(name, _event(found)),
+            title_of(name, _event(reply)),
             *(shown(name, both[of], unit) for of in ("model", "constant")),
         )
-        for name, both in found.get("metrics", {}).items()
+        for name, both in reply.get("metrics", {}).items()
     ]
     return table(("FIGURE", "MODEL", "CONSTANT ANSWER"), rows) if rows else ""
 
@@ -150,7 +150,7 @@ def about(facts: dict[str, Any]) -> str:
         ("predicts", ", ".join([*predicted, *facts.get("predicts", ())])),
         (
             "classes",
-            ", ".join(with_label(one, class_labels(columns)) for one in facts.get("classes", ())),
+            ", ".join(with_label(code, class_labels(columns)) for code in facts.get("classes", ())),
         ),
         ("from columns", ", ".join(read)),
         ("input", " × ".join(map(str, facts.get("shape", ())))),

@@ -77,35 +77,35 @@ def _compared(target: Target, facts: Facts) -> Facts:
         return facts
     if not has_key(facts.record, "comparison"):
         return replace(facts, not_compared=f"{OLDER}; {RESTART}.")
-    found = facts.record["comparison"] or {}
-    if not _is_current(found, facts):
+    comparison = facts.record["comparison"] or {}
+    if not _is_current(comparison, facts):
         if not has_key(facts.status, "state"):  # an earlier run
             return replace(
                 facts, not_compared="gossipctl compare was not run at the end of the run."
             )
         try:
-            found = printable_answer(joint_figures(target))
+            comparison = printable_answer(joint_figures(target))
         except ControlError as error:  # also for a client that may only read
             return replace(facts, not_compared=printable(str(error)))
-    tuned = [name for name, model in found["models"].items() if model.get("picked")]
+    tuned = [name for name, model in comparison["models"].items() if model.get("picked")]
     return replace(
         facts,
-        comparison=found,
-        verdict=verdict(found) if "alone" in found["models"] else "",
-        picked={name: picked(name, found, records="the training records") for name in tuned},
+        comparison=comparison,
+        verdict=verdict(comparison) if "alone" in comparison["models"] else "",
+        picked={name: picked(name, comparison, records="the training records") for name in tuned},
     )
 
 
-def _is_current(found: ModelComparison, facts: Facts) -> bool:
+def _is_current(comparison: ModelComparison, facts: Facts) -> bool:
     """Whether a comparison has the run's last model. The average at the end, or an import, changes
     the model without a further round; its loss shows that."""
     rounds = facts.status.get("round", 0) + facts.status.get("earlier_rounds", 0)
-    last = found.get("models", {}).get("last")
-    if last is None or found["round"] < (rounds or facts.last_round):
+    last = comparison.get("models", {}).get("last")
+    if last is None or comparison["round"] < (rounds or facts.last_round):
         return False
     then = last["figures"].get("loss")
     now = facts.evaluation.get("test_loss")
-    if then is None or now is None or found.get("chosen_on") or facts.is_script:
+    if then is None or now is None or comparison.get("chosen_on") or facts.is_script:
         return True
     return math.isclose(then["value"], now, rel_tol=1e-3)
 

@@ -64,7 +64,7 @@ def comparison(answer: ModelComparison) -> str:
         parts.append(table(("CLASS", "RECORDS", *known), by_class))
     flags = " | ".join(flag for name, flag in EXPORTS.items() if name in models)
     has_intervals = any(
-        one["low"] is not None for m in same.values() for one in m["figures"].values()
+        interval["low"] is not None for m in same.values() for interval in m["figures"].values()
     )
     brackets = "in brackets: 95 % intervals; " if has_intervals else ""
     records = _records(models["constant"]["counts"], answer)
@@ -224,6 +224,8 @@ def _of_numbers(answer: ModelComparison) -> str:
     write = percent if answer["figure"] == "accuracy" else number
     meanings = {"alone": MODELS["alone"], "together": MODELS["last"]}
     rows = [(write(answer["all"][name]["mean"]), text) for name, text in meanings.items()]
-    said = (answer.get("notes") or [verdict(answer)])[0] if answer.get("partners", True) else NOBODY
+    conclusion = (
+        (answer.get("notes") or [verdict(answer)])[0] if answer.get("partners", True) else NOBODY
+    )
     figures = table((answer["figure"].upper(), "MODEL"), rows)
-    return f"{figures}\n\n{said}\n\n{duration(answer['seconds'])}"
+    return f"{figures}\n\n{conclusion}\n\n{duration(answer['seconds'])}"

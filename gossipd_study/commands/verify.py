@@ -48,22 +48,29 @@ def checked(path: Path) -> dict[str, Any]:
     try:
         if text := _json_in(path):
             return verify_answer(text) | {"file": str(path)}
-        found = verify(path)
-        if found.exporter is None:
+        verified = verify(path)
+        if verified.exporter is None:
             raise NotVerified(UNSIGNED)
     except NotVerified as error:
         raise ControlError(REFUSED, f"{path} is not verified: {error}") from None
     except OSError as error:
         raise ControlError(REFUSED, f"cannot read {path}: {error.strerror or error}") from None
-    record = found.record
-    same = [one.part for one in record.signed if one.read().model_sha256 == found.model_sha256]
-    known = {one.peer: one.part.name for one in record.signed}
-    exporter = found.exporter.peer_id
+    record = verified.record
+    same = [
+        signed.part
+        for signed in record.signed
+        if signed.read().model_sha256 == verified.model_sha256
+    ]
+    known = {signed.peer: signed.part.name for signed in record.signed}
+    exporter = verified.exporter.peer_id
     return record.to_json() | {
         "file": str(path),
-        "network": found.network,
-        "exported_by": {"peer": exporter, "name": found.exporter.site or known.get(exporter, "")},
-        "model_sha256": found.model_sha256,
+        "network": verified.network,
+        "exported_by": {
+            "peer": exporter,
+            "name": verified.exporter.site or known.get(exporter, ""),
+        },
+        "model_sha256": verified.model_sha256,
         "signed_by": sorted(part.name for part in same),
     }
 
@@ -106,7 +113,9 @@ def shown(answer: dict[str, Any]) -> str:
     inherited = f"INHERITED, UP TO {', '.join(answer['continues'])}"
     for title, parts in (("SITE", answer["sites"]), (inherited, answer["inherited"])):
         if parts:
-            rows = [(one["name"], records_of(one), rounds_of(one), _note(one)) for one in parts]
+            rows = [
+                (part["name"], records_of(part), rounds_of(part), _note(part)) for part in parts
+            ]
             blocks.append(table((title, "TRAINING RECORDS", "ROUNDS", ""), rows))
     notes = [f"The provenance may omit sites or data, because {gap}." for gap in answer["gaps"]]
     if answer["sites"] and not answer["signed_by"]:

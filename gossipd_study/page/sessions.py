@@ -79,11 +79,11 @@ class Sessions:
         `user`: whose browser it is, None if not known."""
         now = trio.current_time()
         self._links = [link for link in self._links if link.ends_at > now]
-        found = [link for link in self._links if _equal(link.code, code)]
-        if not found or not _may_open(found[0], user):
+        links = [link for link in self._links if _equal(link.code, code)]
+        if not links or not _may_open(links[0], user):
             return None
-        self._links.remove(found[0])
-        link = found[0]
+        self._links.remove(links[0])
+        link = links[0]
         token = self._issue(link.caller)
         if link.opening is None:
             return Session(token, link.caller.right)
@@ -105,18 +105,20 @@ class Sessions:
 
     def caller(self, token: str) -> Caller | None:
         """The holder of a token, None if it is not valid."""
-        found = [caller for known, caller in self._tokens.items() if _equal(known, token)]
-        return found[0] if found else None
+        callers = [caller for known, caller in self._tokens.items() if _equal(known, token)]
+        return callers[0] if callers else None
 
     def end(self, who: str) -> None:
         """End the links and pages that one caller has asked for."""
         self._links = [link for link in self._links if link.caller.who != PAGE + who]
-        self._tokens = {token: one for token, one in self._tokens.items() if one.who != PAGE + who}
+        self._tokens = {
+            token: caller for token, caller in self._tokens.items() if caller.who != PAGE + who
+        }
 
 
 def _may_open(link: _Link, user: int | None) -> bool:
     return link.user is None or user in (None, ROOT, link.user)
 
 
-def _equal(one: str, other: str) -> bool:
-    return hmac.compare_digest(one.encode(), other.encode())
+def _equal(first: str, second: str) -> bool:
+    return hmac.compare_digest(first.encode(), second.encode())

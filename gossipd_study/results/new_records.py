@@ -88,27 +88,27 @@ def _pictures(model: Model, path: Path, own: OwnTable, notes: list[Message]) -> 
 
 
 def _pictures_in(folder: Path, model: Model, notes: list[Message]) -> list[Path]:
-    found = listed(
+    listing = listed(
         folder,
         [folder],
         preparation=max(model.preparation, AS_SEEN),
         white=model.facts["images"].get("white", 0.0),
         advice="for this older model, save them as PNG in the folder itself",
     )
-    left_out = found.left_out.with_names(folder)
-    if not found.pictures[0]:
+    left_out = listing.left_out.with_names(folder)
+    if not listing.pictures[0]:
         message = chained([Message(f"{folder}: there is no picture in this folder"), *left_out])
         raise LearnerError("data", message)
     notes += left_out
-    return found.pictures[0]
+    return listing.pictures[0]
 
 
 def _class_of(name: str, classes: Sequence[str], renamed: Mapping[str, str]) -> str | None:
     """The class whose folder a picture is in."""
     folders = {unicodedata.normalize("NFC", part) for part in Path(name).parts[:-1]}
     folders = {unicodedata.normalize("NFC", renamed.get(folder, folder)) for folder in folders}
-    found = [known for known in classes if unicodedata.normalize("NFC", known) in folders]
-    return found[0] if len(found) == 1 else None
+    matching = [known for known in classes if unicodedata.normalize("NFC", known) in folders]
+    return matching[0] if len(matching) == 1 else None
 
 
 def _arrays(model: Model, path: Path) -> Generator[Portion]:

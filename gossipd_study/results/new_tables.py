@@ -105,10 +105,10 @@ class _TableReader:
         """Guess units and codes from the sample, because the parts of a sorted table are far from
         typical. Raises LearnerError."""
         if self.columns and len(sample) >= MIN_COMPARED_ROWS:
-            found = fit(sample, self.columns, self._own, is_split=False)
-            self._refuse(_sorted_out(found, len(sample))[0])
-            self._guesses = [problem for problem in found.problems if problem.is_guess]
-            self._sampled = {n for n, some in found.values.items() if not numpy.isnan(some).all()}
+            fitted = fit(sample, self.columns, self._own, is_split=False)
+            self._refuse(_sorted_out(fitted, len(sample))[0])
+            self._guesses = [problem for problem in fitted.problems if problem.is_guess]
+            self._sampled = {n for n, some in fitted.values.items() if not numpy.isnan(some).all()}
         sample.columns.clear()
 
     def portions(self, table: Table) -> Iterator[Portion]:
@@ -119,8 +119,8 @@ class _TableReader:
             return
         kept = {name: table.columns[name].written for name in self._keep if name in table.columns}
         if self.columns:
-            found, usable, right = self._by_columns(table)
-            x = self._by_base(found, usable)
+            fitted, usable, right = self._by_columns(table)
+            x = self._by_base(fitted, usable)
         else:
             x, usable, right = _by_names(self._model, table, self._source)
         self.notes.unread.add(lines[~usable])
@@ -128,7 +128,7 @@ class _TableReader:
         step = min(MAX_ROWS, max(MIN_ROWS, INPUTS_AT_ONCE // self._model.facts["shape"][0]))
         for start in range(0, len(places), step):
             chosen = places[start : start + step]
-            some = _inputs(found, chosen) if x is None else x[start : start + step]
+            some = _inputs(fitted, chosen) if x is None else x[start : start + step]
             yield Portion(
                 [f"line {line}" for line in lines[chosen].tolist()],
                 torch.from_numpy(numpy.ascontiguousarray(some)).float(),
@@ -148,46 +148,46 @@ class _TableReader:
         renamed = self._own.for_table(table.columns).names
         here = matched([name for name in columns if name not in renamed], table.columns)
         cells = {name: table.columns.get(renamed.get(name, here.get(name, ""))) for name in columns}
-        found = fit(table, columns, self._own, is_split=self._identify)
+        fitted = fit(table, columns, self._own, is_split=self._identify)
         if self._identify:
-            self._refuse(found.problems)
-            self._records = records_of(found)
+            self._refuse(fitted.problems)
+            self._records = records_of(fitted)
         is_part = self._guesses is not None
         if self._guesses is not None:
-            own = [p for p in found.problems if not p.is_guess or p.column not in self._sampled]
-            found.problems = own + self._guesses
-        fatal, odd = _sorted_out(found, count)
+            own = [p for p in fitted.problems if not p.is_guess or p.column not in self._sampled]
+            fitted.problems = own + self._guesses
+        fatal, odd = _sorted_out(fitted, count)
         self._refuse(fatal)
-        notes.of_table += map(_for_new_records, [*found.notes, *odd])
-        right = _right(found, count)
+        notes.of_table += map(_for_new_records, [*fitted.notes, *odd])
+        right = _right(fitted, count)
         names = read_columns({name: as_rule(column) for name, column in columns.items()})
         usable = numpy.zeros(count, numpy.bool_)
         for name in names:
-            usable |= ~numpy.isnan(found.values[name])
-            notes.far[name].add(notes.lines[unusual(columns[name], found.values[name])])
+            usable |= ~numpy.isnan(fitted.values[name])
+            notes.far[name].add(notes.lines[unusual(columns[name], fitted.values[name])])
         # Other cells without a value, and columns without any, are named above. A column that is
         # empty in one part may have values in another.
         empty = {
-            name: usable & numpy.isnan(found.values[name]) & missing(some)
+            name: usable & numpy.isnan(fitted.values[name]) & missing(some)
             for name in names
-            if found.missing.get(name) and (some := cells[name]) is not None
-            if found.missing[name] < count or is_part
+            if fitted.missing.get(name) and (some := cells[name]) is not None
+            if fitted.missing[name] < count or is_part
         }
         notes.add_empty(empty)
-        return found, usable, right
+        return fitted, usable, right
 
-    def _by_base(self, found: Fit, usable: Mask) -> Any:
+    def _by_base(self, fitted: Fit, usable: Mask) -> Any:
         """The inputs of all usable rows, so that equal cells are encoded once; None without a base.
         It takes rows with a damaged picture out of `usable`."""
         if not isinstance(model := self._model, ModelWithBase):
             return None
         if picture_columns(model.facts["columns"]):
-            encoding, is_damaged = _table_pictures(model, found, self.notes.of_base)
+            encoding, is_damaged = _table_pictures(model, fitted, self.notes.of_base)
             usable &= ~is_damaged
-            return inputs(found, usable, encoding)
-        cuts = {name: model.cut(texts) for name, texts in found.texts.items()}
+            return inputs(fitted, usable, encoding)
+        cuts = {name: model.cut(texts) for name, texts in fitted.texts.items()}
         self.notes.of_base += [Message(f"{name}: {cut}") for name, cut in cuts.items() if cut.texts]
-        return inputs(found, usable, _Texts(model))
+        return inputs(fitted, usable, _Texts(model))
 
     def _refuse(self, problems: Sequence[Problem]) -> None:
         """Raises LearnerError if there are any."""
@@ -219,18 +219,18 @@ def _for_new_records(note: Note) -> Note:
     return replace(note, message=Message(message.text, *remedies, page=message.page))
 
 
-def _inputs(found: Fit, rows: Places) -> Any:
+def _inputs(fitted: Fit, rows: Places) -> Any:
     """Those of some rows, float32 [n, inputs]."""
-    values = {name: column[rows] for name, column in found.values.items()}
-    texts = {name: of_texts([*cells.only(rows)]) for name, cells in found.texts.items()}
-    return inputs(replace(found, values=values, texts=texts), numpy.ones(len(rows), numpy.bool_))
+    values = {name: column[rows] for name, column in fitted.values.items()}
+    texts = {name: of_texts([*cells.only(rows)]) for name, cells in fitted.texts.items()}
+    return inputs(replace(fitted, values=values, texts=texts), numpy.ones(len(rows), numpy.bool_))
 
 
 def _table_pictures(
-    model: ModelWithBase, found: Fit, notes: list[Message]
+    model: ModelWithBase, fitted: Fit, notes: list[Message]
 ) -> tuple[CellEncoding, Mask]:
     """The features of a table's pictures, and the rows with one that cannot be read."""
-    columns = [found.texts[name] for name in picture_inputs.columns_of(found)]
+    columns = [fitted.texts[name] for name in picture_inputs.columns_of(fitted)]
     paths = sorted({path for cells in columns for path in cells.counts if path})
     x, damaged = model.picture_inputs(paths)
     notes += [
@@ -255,14 +255,14 @@ class _Texts:
             yield from self._model.encoded(texts[start : start + TEXTS_AT_ONCE]).numpy()
 
 
-def _sorted_out(found: Fit, count: int) -> tuple[list[Problem], list[Note]]:
+def _sorted_out(fitted: Fit, count: int) -> tuple[list[Problem], list[Note]]:
     """The problems for which no record can be answered, and what to say of the others."""
     fatal = []
     odd = []
     are_cells = (reasons.EMPTY, reasons.VALUES)
-    for problem in found.problems:
-        if found.columns[problem.column].predict:
-            found.values.pop(problem.column, None)
+    for problem in fitted.problems:
+        if fitted.columns[problem.column].predict:
+            fitted.values.pop(problem.column, None)
             if problem.code not in (reasons.NO_COLUMN, reasons.EMPTY):
                 message = problem.with_column().prefixed("the right answers are not compared: ")
                 odd.append(Note("", message, names_lines=problem.names_lines))
@@ -276,15 +276,15 @@ def _sorted_out(found: Fit, count: int) -> tuple[list[Problem], list[Note]]:
     return fatal, odd
 
 
-def _right(found: Fit, count: int) -> list[Any]:
+def _right(fitted: Fit, count: int) -> list[Any]:
     """For each row the right answer, None if it is not there."""
-    targets = {name: column for name, column in found.columns.items() if column.predict}
-    if not targets.keys() <= found.values.keys():
+    targets = {name: column for name, column in fitted.columns.items() if column.predict}
+    if not targets.keys() <= fitted.values.keys():
         return [None] * count
     if pair := time_and_event(targets):
         targets = {name: targets[name] for name in pair}
-        found.values[pair[1]] = happened(targets[pair[1]], found.values[pair[1]])
-    values = {name: found.values.pop(name).tolist() for name in targets}
+        fitted.values[pair[1]] = happened(targets[pair[1]], fitted.values[pair[1]])
+    values = {name: fitted.values.pop(name).tolist() for name in targets}
     first, column = next(iter(targets.items()))
     if len(targets) == 1 and column.kind != "number":
         classes = column.classes

@@ -65,11 +65,11 @@ def _for_row(model: Model, row: Mapping[str, str]) -> tuple[dict[str, float], li
     with warnings.catch_warnings(action="ignore"):  # they are the doubts below
         values = model.predict(row)
 
-    given = matched(columns, row)
+    headings = matched(columns, row)
     inputs = read_columns(columns)
     empty = []
     for name in inputs:
-        cell = row.get(given.get(name, ""), "").strip()
+        cell = row.get(headings.get(name, ""), "").strip()
         if is_missing(cell) and cell not in columns[name].get("values", ()):
             empty.append(name)
     if len(empty) == len(inputs):

@@ -49,6 +49,6 @@ def brightness_notes(model: Model, files: Sequence[Path]) -> list[Message]:
     if model.preparation < WHOLE:
         return []
     look = model.facts["images"]
-    found = brightness.survey(files, look.get("white", 0.0), look.get("window", ()))
-    why = brightness.difference(found, model.facts.get("brightness", ()))
+    measured = brightness.survey(files, look.get("white", 0.0), look.get("window", ()))
+    why = brightness.difference(measured, model.facts.get("brightness", ()))
     return [Message.of(why).prefixed("the answers may be wrong: ")] if why else []

@@ -148,7 +148,7 @@ def runner(
     @torch.no_grad()
     def run(x: Tensor) -> Tensor:
         batches = torch.split(x, SMALL_BATCH if is_small else PORTION)
-        outputs = torch.cat([network(one.to(device)).float() for one in batches])
+        outputs = torch.cat([network(batch.to(device)).float() for batch in batches])
         if len(outputs) != len(x):
             raise ValueError(f"the network gives {len(outputs)} answers for {len(x)} records")
         return outputs.cpu()

@@ -38,7 +38,7 @@ class RightAnswers:
     def add(self, outputs: Tensor, answers: Answers, right: Sequence[Any]) -> None:
         """Take a portion, with None for a `right` answer that is not known."""
         if None in right:
-            if not (known := [place for place, one in enumerate(right) if one is not None]):
+            if not (known := [place for place, answer in enumerate(right) if answer is not None]):
                 return
             outputs = outputs[known]
             right = [right[place] for place in known]
@@ -52,12 +52,14 @@ class RightAnswers:
             return
         if not self._room:
             most = max(MIN_LIMIT, MAX_OUTPUTS // max(2, outputs.shape[1]))
-            self._room = [one.new_empty(most, *one.shape[1:]) for one in compared]
+            self._room = [tensor.new_empty(most, *tensor.shape[1:]) for tensor in compared]
         is_full = self._kept_count + len(right) > len(self._room[0])
         if is_full and self._is_exact:
             self._room = [torch.cat([room, torch.empty_like(room)]) for room in self._room]
         elif is_full:
-            kept, self._kept_count, self._share = self._kept(), 0, self._share / 2
+            kept = self._kept()
+            self._kept_count = 0
+            self._share /= 2
             self._keep(kept, 1 / 2)
         self._keep(compared, self._share)
 

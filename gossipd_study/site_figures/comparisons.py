@@ -31,7 +31,9 @@ from gossipd_study.site_figures.shown_figures import Main, Result
 from gossipd_study.site_figures.site_mean import Estimate
 from learner.metadata.fingerprints import one_way
 
-COMPARED, SHOWN_BEFORE = "compared", "shown_before"  # in the store
+# Keys in the store.
+COMPARED = "compared"
+SHOWN_BEFORE = "shown_before"
 MAX_REMEMBERED = 100  # states of the data; overflow rule: the oldest is forgotten
 
 NOTHING_YET = "there are no figures of this job to show: gossipctl compare finds them"
@@ -98,10 +100,10 @@ class Kept(msgspec.Struct, frozen=True):
 async def keep(job: LocalJob, figures: dict[str, Any], whole: ModelComparison) -> None:
     """Store a comparison, and show it if the last one was shown. Raises ValueError, StoreFailed."""
     result = msgspec.convert(figures, Result)
-    found = msgspec.convert(whole, Whole)
-    result = msgspec.structs.replace(result, main=_main(job, found))
-    fingerprint = found.fingerprint or job.local.progress.data.fingerprint
-    kept = Kept(job.run, result, found.counts, fingerprint)
+    comparison = msgspec.convert(whole, Whole)
+    result = msgspec.structs.replace(result, main=_main(job, comparison))
+    fingerprint = comparison.fingerprint or job.local.progress.data.fingerprint
+    kept = Kept(job.run, result, comparison.counts, fingerprint)
     values = {COMPARED: _text(kept), _key(job.run): json.dumps(whole)}
     await job.local.store.in_thread(job.local.store.put, values)
     if is_shown(job):
@@ -111,20 +113,20 @@ async def keep(job: LocalJob, figures: dict[str, Any], whole: ModelComparison) -
 def _main(job: LocalJob, whole: Whole) -> Main | None:
     if not whole.main or whole.counts is None or job.posted is None:
         return None
-    found = {
+    estimates = {
         name.replace(" ", "_"): _estimate(whole.models[name].figures.get(whole.main))
         for name in ("constant", "alone", "last", "at home")
         if name in whole.models
     }
     if whole.has_gain:
-        found["gain"] = _estimate(whole.models["last"].over_alone.get(whole.main))
+        estimates["gain"] = _estimate(whole.models["last"].over_alone.get(whole.main))
     has_own_data = job.local.progress.part is None and job.board.private_data(job.posted.job)
     is_common = not (has_own_data or job.posted.job.trains_script)
-    return Main(whole.main, whole.counts.groups, is_common, **found)
+    return Main(whole.main, whole.counts.groups, is_common, **estimates)
 
 
-def _estimate(found: dict[str, float | None] | None) -> Estimate | None:
-    return None if found is None else msgspec.convert(found, Estimate)
+def _estimate(figure: dict[str, float | None] | None) -> Estimate | None:
+    return None if figure is None else msgspec.convert(figure, Estimate)
 
 
 def _key(run: str) -> str:
@@ -162,7 +164,7 @@ def why_not_shown(job: LocalJob) -> str:
     if kept is None or kept.is_outdated:
         return NOTHING_YET if kept is None else OUTDATED
     metric = kept.result.main.metric if kept.result.main else kept.result.figure
-    of_classes = [one.groups for one in kept.counts.classes] if kept.counts else []
+    of_classes = [class_count.groups for class_count in kept.counts.classes] if kept.counts else []
     # Of two classes, also a mean over all records tells how rare one of them is.
     if why := why_withheld("" if len(of_classes) == 2 else metric, least, kept.groups, of_classes):
         return f"your {title_of(metric)} is withheld, and the other figures with it: {why}"
@@ -180,8 +182,8 @@ def why_not_shown(job: LocalJob) -> str:
 
 def _shown_before(job: LocalJob) -> list[list[Any]]:
     """For each state of the data that figures were shown of: `_split`, fingerprint and groups."""
-    found: list[list[Any]] = json.loads(job.local.store.get(SHOWN_BEFORE, "[]"))
-    return found
+    states: list[list[Any]] = json.loads(job.local.store.get(SHOWN_BEFORE, "[]"))
+    return states
 
 
 def _split(job: LocalJob) -> str:

@@ -28,9 +28,9 @@ def table(job: LocalJob) -> list[SiteFigures]:
     local = job.local
     me = job.local.overlay.my_id
     shown = _shown(job)
-    found = dict(shown)
+    results = dict(shown)
     if (own := comparisons.newest(job)) is not None and not own.is_outdated:
-        found[me] = own.result
+        results[me] = own.result
     sites: list[SiteFigures] = [
         {
             "peer": peer,
@@ -40,7 +40,7 @@ def table(job: LocalJob) -> list[SiteFigures]:
             "too_good": result.is_too_good,
             **cast("SiteResult", msgspec.to_builtins(result)),
         }
-        for peer, result in found.items()
+        for peer, result in results.items()
     ]
     return sorted(sites, key=lambda site: (site["name"], site["peer"]))
 
@@ -60,19 +60,19 @@ def all_together(job: LocalJob) -> SitesTotal | None:
     sites = list(counted.values())
 
     def of_all(name: str) -> Interval | None:
-        parts = [Part(getattr(main, name), one.records, main.is_common) for one, main in sites]
+        parts = [Part(getattr(main, name), site.records, main.is_common) for site, main in sites]
         if not all(_has_interval(part.estimate) for part in parts):
             return None
         mean = total(parts)
         return {"value": mean.value, "low": mean.low, "high": mean.high}
 
-    common = [one.records for one, main in sites if main.is_common]
+    common = [site.records for site, main in sites if main.is_common]
     return {
         "metric": metric,
         "peers": list(counted),
-        "records": sum(one.records for one, _ in sites) - sum(common) + max(common, default=0),
+        "records": sum(site.records for site, _ in sites) - sum(common) + max(common, default=0),
         "is_common": len(common) > 1,
-        "rounds": sorted({one.round for one, _ in sites}),
+        "rounds": sorted({site.round for site, _ in sites}),
         "constant": of_all("constant"),
         "alone": of_all("alone"),
         "last": of_all("last"),

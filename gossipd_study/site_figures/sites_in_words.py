@@ -81,22 +81,22 @@ def _hints(answer: SiteTable) -> list[str]:
     return ["Only you see your figures. To show them to all: gossipctl sites --show"]
 
 
-def estimate(metric: str, found: Interval | None, unit: str = "") -> Cell:
+def estimate(metric: str, interval: Interval | None, unit: str = "") -> Cell:
     """A figure with its interval, if it has one: '0.874 (0.790 to 0.930)'."""
-    if found is None:
+    if interval is None:
         return None
-    value = shown(metric, found["value"], unit)
-    low = found.get("low")
-    high = found.get("high")
+    value = shown(metric, interval["value"], unit)
+    low = interval.get("low")
+    high = interval.get("high")
     if low is None or high is None or low == high:
         return value
     ends = [shown(metric, end).removesuffix(" %") for end in (low, high)]
     return f"{value} ({' to '.join(ends)})"
 
 
-def difference(metric: str, found: Interval | None, unit: str = "") -> Cell:
+def difference(metric: str, interval: Interval | None, unit: str = "") -> Cell:
     """The same for a difference, which has a sign. That of two percentages is in points."""
-    if found is None or (text := estimate(metric, found, unit)) is None:
+    if interval is None or (text := estimate(metric, interval, unit)) is None:
         return None
     text = text.replace(" %", " points") if form_of(metric) == "percent" else text
     return text if text.startswith("-") else f"+{text}"
@@ -124,19 +124,19 @@ def _cells(main: ModelIntervals, *, is_narrow: bool) -> list[Cell]:
     metric = main["metric"]
     cells = []
     for model in ("constant", "alone", "last", "at_home"):
-        found = main[model]
-        if found is not None and is_narrow and model != "last":
-            found = {"value": found["value"], "low": None, "high": None}
-        cells.append(estimate(metric, found))
+        interval = main[model]
+        if interval is not None and is_narrow and model != "last":
+            interval = {"value": interval["value"], "low": None, "high": None}
+        cells.append(estimate(metric, interval))
     return [title_of(metric), *cells, difference(metric, main["gain"])]
 
 
-def _mean(figure: str, found: MeanFigure | None) -> Cell:
+def _mean(figure: str, site_mean: MeanFigure | None) -> Cell:
     """A mean with half of its interval, as earlier releases and scripts give it."""
-    if found is None:
+    if site_mean is None:
         return None
-    mean = found["mean"]
-    error = found.get("error")
+    mean = site_mean["mean"]
+    error = site_mean.get("error")
     if figure == "accuracy":
         return f"{100 * mean:.1f}" + ("" if error is None else f" ± {100 * error:.1f}") + " %"
     return f"{mean:.4g}" + ("" if error is None else f" ± {error:.2g}")
@@ -152,12 +152,12 @@ def _gain(total: SitesTotal) -> str:
         or gain["high"] is None
         or gain["low"] <= 0 <= gain["high"]
     ):
-        found = "shows no clear difference between the last joint model and training alone"
+        verdict = "shows no clear difference between the last joint model and training alone"
     elif (gain["low"] > 0) == is_larger_better(metric):
-        found = "is better for the last joint model than for training alone"
+        verdict = "is better for the last joint model than for training alone"
     else:
-        found = "is worse for the last joint model than for training alone"
-    return f"The total {found}: {title_of(metric)} {difference(metric, gain)}."
+        verdict = "is worse for the last joint model than for training alone"
+    return f"The total {verdict}: {title_of(metric)} {difference(metric, gain)}."
 
 
 def _meaning(total: SitesTotal, answer: SiteTable) -> str:

@@ -38,7 +38,9 @@ from overlay.wire.messages import Offer, Want
 
 log = logging.getLogger("gossipd.train")
 
-SHARE, SLICE = "terms", "total"  # the streams
+# The names of the streams.
+SHARE = "terms"
+SLICE = "total"
 WAYS = AllowedMessages(streams=(SHARE, SLICE), topics=(TOTALS.name,))
 RETRY_S = 0.5  # after a failed request
 CHANGED = Message(
@@ -88,7 +90,8 @@ class Totals:
             slices = await self._exchange(number, name[:32], shares)
         total = integers.total_in(slices, sites, len(terms))
         await in_thread(journal.keep_first, f"{number}.total", slices)
-        self._open, self.count = {}, max(self.count, number + 1)
+        self._open = {}
+        self.count = max(self.count, number + 1)
         self._wake()
         return total
 

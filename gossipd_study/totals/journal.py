@@ -43,8 +43,8 @@ class Journal:
 
     def keep_first(self, name: str, value: bytes) -> bytes:
         """The value that has this name. If there is none yet, `value` is stored and returned."""
-        if found := self.read(name):
-            return found
+        if stored := self.read(name):
+            return stored
         make_private_folder(self._folder)
         write_whole(self._folder / name, value)
         return value

@@ -70,7 +70,9 @@ class RecordStates:
     def add(self, digest: str, of_rows: bytes, of_cells: bytes) -> None:
         """Store each file of a state atomically, unless this job has it already."""
         make_private_folder(self._folder)
-        paths = [each.path for each in self.newest_first() if each.is_own and each.digest == digest]
+        paths = [
+            state.path for state in self.newest_first() if state.is_own and state.digest == digest
+        ]
         if paths and paths[0].with_suffix(CELLS).exists():
             return
         at_ns = time.time_ns()

@@ -20,6 +20,7 @@ import msgspec
 import trio
 
 from daemon.job.exchange.mixing_graph import topology_of
+from daemon.job.life import State
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.posted_job import PostedJob
 from daemon.job.processes.learner_process import Learner, LearnerFailed
@@ -186,7 +187,9 @@ class StudyRun:
             overlay.set_topology(topology_of(self.job.gossip))
 
     def _unfinished(self) -> tuple[str, ...]:
-        return tuple(site for site, one in self.group.states().items() if one.ended_after is None)
+        return tuple(
+            site for site, state in self.group.states().items() if state.ended_after is None
+        )
 
     # Terms from the learner.
 
@@ -251,8 +254,10 @@ class StudyRun:
         progress = self._local.progress
         if not self.job.trains:
             return progress.start.has_begun or self.job.statistics.script
-        is_alone_for_good = progress.state == "finished alone" and not progress.ending.may_resume
-        return progress.state == "finished" or is_alone_for_good
+        is_alone_for_good = (
+            progress.state is State.FINISHED_ALONE and not progress.ending.may_resume
+        )
+        return progress.state is State.FINISHED or is_alone_for_good
 
     @property
     def _is_outside(self) -> bool:
@@ -261,7 +266,7 @@ class StudyRun:
         own = self.group.own
         if self._has_lost_answer:
             return True
-        if not own or states[own].key or not any(one.ended_after for one in states.values()):
+        if not own or states[own].key or not any(state.ended_after for state in states.values()):
             return not own
         return not self.answer and not self._journal.has("keys")
 
@@ -308,12 +313,12 @@ class StudyRun:
             self._local.touch()
         while self._given is None or self._asked != asked:
             await self._local.news()
-        given = self._given
+        outcome = self._given
         self._asked = None
         self._given = None
-        if isinstance(given, TotalFailed):
-            raise given
-        return given
+        if isinstance(outcome, TotalFailed):
+            raise outcome
+        return outcome
 
     async def _serve_script(self) -> None:
         while True:
@@ -327,14 +332,14 @@ class StudyRun:
 
     async def _add_for_script(self, asked: tuple[int, bytes, str]) -> None:
         self._fail(NO_MESSAGE)
-        given: bytes | TotalFailed
+        outcome: bytes | TotalFailed
         try:
-            given = await self.totals.add(*asked)
+            outcome = await self.totals.add(*asked)
         except (TotalFailed, OSError) as error:
-            given = TotalFailed(Message.of(error))
+            outcome = TotalFailed(Message.of(error))
             self._fail(Message.of(error))
         if self._asked is asked:
-            self._given = given
+            self._given = outcome
             self._local.touch()
 
     # For the owner.

@@ -401,7 +401,7 @@ async def test_a_member_without_a_link_counts_only_if_it_is_known_to_be_ready(
         await a.until(lambda: b.id in a.local.members.ready)
         far = record(id_of_key(b"far"))
         a.overlay.table.merge(far, trio.current_time())
-        assert (a.local.trainers(), a.local.ready_trainers()) == (3, 2)
+        assert (a.local.trainers.count(), a.local.trainers.count_ready()) == (3, 2)
 
         async def counted():
             a.local.touch()

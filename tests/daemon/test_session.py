@@ -836,7 +836,7 @@ async def test_neighbours_without_a_ready_learner_do_not_count(peers):
         await linked(one, two)
         for state, count in [("training", 2), ("waiting", 2), ("failed", 1), ("paused", 1)]:
             one.local.view.on_state(two.id, TrainState("1-x", state, 0, "", "", 0))
-            assert one.local.trainers() == count
+            assert one.local.trainers.count() == count
 
 
 async def test_a_command_at_the_end_of_a_run_is_answered(peers, small_job):

@@ -49,7 +49,7 @@ async def test_a_scripts_own_accuracy_is_shared_or_the_owner_reads_why_not(
         a.local.send = lambda peer, note: sent.append(note)
         seen = Evaluated(1, 0.7, None, 0, counted=counted)
         add_round(a.progress, RoundResult(1, accuracy_after=0.7, evaluation=seen))
-        a.local.share_metrics(0, 0)
+        a.local.sharing.share(0, 0)
         assert [note.accuracy for note in sent] == [0.7 if is_shared else None]
         for shown in status(await a.call("node.status")), findings(await a.call("node.doctor")):
             why = "do not get your accuracy: the number of its records is not known"
@@ -62,6 +62,6 @@ async def test_a_script_without_samples_is_told_how_to_share_its_loss(peers):
     async with peers() as start:
         a = await start("a", share={"metrics": True})
         add_round(a.progress, RoundResult(1, loss=0.3))
-        a.local.share_metrics(0, 0)
+        a.local.sharing.share(0, 0)
         (reason,) = (await a.call("train.status"))["not_shared"]
         assert "give `attach` your script's `samples`" in reason

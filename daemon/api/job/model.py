@@ -16,6 +16,7 @@ import trio
 
 from daemon.control.declaring import Audit, WithoutDaemon, method
 from daemon.control.errors import Code, RpcError
+from daemon.job.life import State
 from daemon.job.local_job import LocalJob, NotTraining
 from daemon.job.monitors.best_model import FILE as BEST_FILE
 from daemon.job.posting.posted_job import is_run_name
@@ -184,7 +185,7 @@ async def _without_learner(job: LocalJob, run: str) -> SavedRun | None:
     try:
         await _run(job)
     except NotTraining:
-        if job.local.progress.state != "starting":
+        if job.local.progress.state is not State.STARTING:
             saved = await StoredRuns(job).find(job.run)
             return saved if saved is not None and saved.newest is not None else None
     return None
@@ -246,7 +247,8 @@ async def _gather(
         await _write(folder / f"own.{number:03}", model)
         with trio.move_on_after(NEXT_ROUND_S if number + 1 < moments else 0):
             while (
-                local.progress.position.round <= taken.round and local.progress.state == "training"
+                local.progress.position.round <= taken.round
+                and local.progress.state is State.TRAINING
             ):
                 await local.changed()
     found = await run.fetch_models() if neighbours else {}
@@ -336,7 +338,9 @@ async def _run(job: LocalJob, patience_s: float = LEARNER_START_S) -> Run:
     with trio.move_on_after(patience_s):
         # A job that has just arrived is idle until the supervisor has read its checkpoints.
         will_start = job.posted and not job.local.is_outside
-        while will_start and progress.state in ("idle", "starting") and not progress.is_ready:
+        while (
+            will_start and progress.state in (State.IDLE, State.STARTING) and not progress.is_ready
+        ):
             await job.local.changed()
     return job.running()
 

@@ -21,6 +21,7 @@ from daemon.control.auditing import note_run
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, job_invalid, refused
 from daemon.job.bases.job_base import described
+from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobRejected
@@ -392,7 +393,7 @@ async def _own_approval(job: LocalJob, *, waits: bool) -> str:
         return job.extension.may_find_change and not job.obstacle
 
     with trio.move_on_after(COMPARISON_S):
-        while is_comparing() and job.local.progress.state != "failed":
+        while is_comparing() and job.local.progress.state is not State.FAILED:
             await job.local.news()
     if is_comparing():
         return NOT_COMPARED.format(job.local.min_records)

@@ -162,7 +162,7 @@ class JobBase:
     @property
     def is_training(self) -> bool:
         """Whether the job's rounds need the connection."""
-        return self._local.progress.state == "training"
+        return self._local.progress.state is State.TRAINING
 
     def pins(self, sha256: str) -> bool:
         """Whether the base has a file with this hash."""

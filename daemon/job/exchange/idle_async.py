@@ -29,6 +29,7 @@ from daemon.job.exchange.idle_peers import (
 )
 from daemon.job.exchange.inbox import Gathered
 from daemon.job.exchange.interface import Trained
+from daemon.job.life import State
 from daemon.job.state.local_peer import LocalPeer
 from learner.job.settings import Job
 from learner.protocol.shared_memory import Payload
@@ -83,7 +84,7 @@ class AsyncLags:
                 local.view.work_s(peer)
                 for peer, state in local.view.states().items()
                 if peer in self._lags
-                and state.state == "training"
+                and state.life is State.TRAINING
                 and newest_lag(local, peer) < self.own
             ]
             left_s = began + min(filter(None, rounds_s), default=0.0) - trio.current_time()

@@ -92,7 +92,7 @@ def mixing_row(
     rule: str,
     own_degree: int,
     degrees: Mapping[str, int],
-    given: Mapping[str, float | None],
+    stated_weights: Mapping[str, float | None],
 ) -> tuple[float, dict[str, float]]:
     """This peer's own weight, and the weights of the peers whose messages arrived.
 
@@ -104,6 +104,6 @@ def mixing_row(
     if rule == "push":
         return 1.0 / (1 + own_degree), row
     for peer in row:
-        if (weight := given.get(peer)) is not None:
+        if (weight := stated_weights.get(peer)) is not None:
             row[peer] = weight
     return 1.0 - sum(row.values()), row

@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import trio
 
 from daemon.job.exchange.interface import Exchange, Setup
+from daemon.job.life import State
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.state.waiting import merge_patience_s
 from learner.job.merging import why_models_differ
@@ -147,7 +148,7 @@ class OneModel:
         states = [local.view.state(peer) for peer in outvoted]
         own_state = local.train_state()
         return any(
-            state and state.state == "training" and own_state.fits(state) for state in states
+            state and state.life is State.TRAINING and own_state.fits(state) for state in states
         )
 
     async def _until_news(self, deadline: float) -> None:

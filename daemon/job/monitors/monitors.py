@@ -50,7 +50,10 @@ class Monitors:
         self._warnings: dict[str, Message] = {}  # by kind
         self.stop = False  # whether a monitor has ended the training
         self._pace = Pace(
-            job, configured.message_bytes, local.progress.author, has_partners=local.others() > 0
+            job,
+            configured.message_bytes,
+            local.progress.author,
+            has_partners=local.trainers.count_others() > 0,
         )
         can_evaluate = job.trains_script or configured.test_samples > 0
         self._constant = ConstantAnswer(job, has_held_out=configured.test_samples > 0)

@@ -18,6 +18,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
+from daemon.job.life import State
 from daemon.job.posting.notices import Notices
 from daemon.job.record.statements import Statement
 from daemon.job.state.local_peer import LocalPeer
@@ -106,7 +107,7 @@ class FinalModels:
         local = self._local
         ends = self._notices.read(FINAL, local.progress.run)
         peers = {peer for peer, end in ends.items() if end == MERGING}
-        return (peers & local.other_learners()) - local.members.left_out
+        return (peers & local.trainers.live_others()) - local.members.left_out
 
     def training(self) -> set[str]:
         """Return the other members that are known to have rounds left, and to train them."""
@@ -118,9 +119,9 @@ class FinalModels:
         for peer, state in local.view.states().items():  # a neighbour's state is more recent
             if state.run == run and state.life.takes_part:
                 peers.add(peer)
-            elif state.state != "starting":
+            elif state.life is not State.STARTING:
                 peers.discard(peer)
-        return (peers & local.other_learners()) - local.members.left_out - self.done()
+        return (peers & local.trainers.live_others()) - local.members.left_out - self.done()
 
     def done(self) -> set[str]:
         """Return the members that have said that their rounds are done."""
@@ -158,7 +159,7 @@ class FinalModels:
         if own_model is None:
             return None
         older = self._of_older_members()
-        live = local.other_learners()
+        live = local.trainers.live_others()
         members = {
             *models,
             *self._statements(),
@@ -214,7 +215,7 @@ class FinalModels:
         local = self._local
         rounds = local.progress.position.round
         statements = self._statements()
-        counts = dict.fromkeys(local.other_learners(), 0)
+        counts = dict.fromkeys(local.trainers.live_others(), 0)
         counts |= {peer: statement.rounds for peer, statement in statements.items()}
         counts |= {peer: model.rounds for peer, model in self.posted().items()}
         for peer, earlier in self._continued_rounds(statements.values()).items():

@@ -80,7 +80,7 @@ class LeftOut:
         """Return the code of the reason why this peer does not train; '' if it does."""
         progress = self._local.progress
         posted = self._board.posted
-        if progress.state == "paused" and self._local.paused:
+        if progress.state is State.PAUSED and self._local.paused:
             return reasons.PAUSED
         if (stall := progress.health.stall) is not None:
             return reasons.SKIPPED if stall.is_skipped else reasons.STALLED
@@ -89,7 +89,7 @@ class LeftOut:
         if progress.ending.has_script_ended and progress.state not in DEFAULT_REASONS:
             return reasons.ENDED
         # `features` is set while a pretrained model (the "base") computes the records' features.
-        is_starting = progress.state == "starting" or progress.start.features is not None
+        is_starting = progress.state is State.STARTING or progress.start.features is not None
         if is_starting and posted is not None and posted.job.model.base:
             return reasons.PREPARING  # a pretrained model takes long to fetch and apply
         return DEFAULT_REASONS.get(progress.state, "")

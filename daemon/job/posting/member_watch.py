@@ -79,7 +79,10 @@ class MemberWatch:
             ended_before=self._ended_before(run) if remembers_ended else frozenset(),
         )
         network = Network(
-            local.overlay.members.is_live, local.other_learners(), self._older(), self._silent(job)
+            local.overlay.members.is_live,
+            local.trainers.live_others(),
+            self._older(),
+            self._silent(job),
         )
         members = members_of(reports, network, before=local.members, now=trio.current_time())
         if remembers_ended:
@@ -108,8 +111,8 @@ class MemberWatch:
         them."""
         if run != self._stored_run or not self._stored_ended:
             return frozenset()
-        heard = {notice.peer for notice in self._notices.of_all(REASON.name, run)}
-        return frozenset(self._stored_ended) - heard - self._local.view.states().keys()
+        authors = {notice.peer for notice in self._notices.of_all(REASON.name, run)}
+        return frozenset(self._stored_ended) - authors - self._local.view.states().keys()
 
     def _store_ended(self, run: str, ended: frozenset[str]) -> None:
         before = self._stored_ended if run == self._stored_run else []

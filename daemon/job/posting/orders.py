@@ -84,6 +84,8 @@ class Orders:
 
     def _newest_valid(self, topic: Topic[str] = ORDER) -> Notice | None:
         """Return the current run's newest notice on a topic from a member that may give orders."""
-        given = self._notices.about(topic.name, self._local.progress.run)
-        allowed = [notice for notice in given if not self._authors.objection_to(notice.proof.chain)]
+        orders = self._notices.about(topic.name, self._local.progress.run)
+        allowed = [
+            notice for notice in orders if not self._authors.objection_to(notice.proof.chain)
+        ]
         return max(allowed, key=lambda notice: (notice.proof.at, notice.peer), default=None)

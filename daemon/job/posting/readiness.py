@@ -266,7 +266,11 @@ class Readiness:
         if member_flags.is_ready:
             # A round that begins before its links are up goes on without these partners.
             needs_link = overlay.members.me.learner and peer in overlay.graph.wanted
-            if needs_link and self._begun_run != posted.run and not local.reports_ready(peer):
+            if (
+                needs_link
+                and self._begun_run != posted.run
+                and not local.trainers.reports_ready(peer)
+            ):
                 return Standing.NOT_LINKED, Message(
                     "it is ready, but has no link to this peer yet",
                     page="it is ready, but not connected to your site yet",

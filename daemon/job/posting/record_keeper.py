@@ -34,6 +34,7 @@ from contextlib import suppress
 import msgspec
 import trio
 
+from daemon.job.life import State
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.posted_job import PostedJob
@@ -102,7 +103,7 @@ class RecordKeeper:
         try:
             while True:
                 self.update()
-                if self._local.progress.state == "training":
+                if self._local.progress.state is State.TRAINING:
                     # Rounds do not wake this task, so poll. A crash loses the last WRITE_S.
                     with trio.move_on_after(WRITE_S):
                         await self._until_not_training()
@@ -112,7 +113,7 @@ class RecordKeeper:
             self.update()
 
     async def _until_not_training(self) -> None:
-        while self._local.progress.state == "training":
+        while self._local.progress.state is State.TRAINING:
             await self._local.news()
 
     def update(self, *, at_once: bool = False) -> None:
@@ -126,7 +127,10 @@ class RecordKeeper:
         if posted is None or tally is None:
             return
         # The record is full, and there are more training peers (the others and this one) than fit.
-        if len(self._record.signed) >= MAX_SIGNED_SITES and local.others() >= MAX_SIGNED_SITES:
+        if (
+            len(self._record.signed) >= MAX_SIGNED_SITES
+            and local.trainers.count_others() >= MAX_SIGNED_SITES
+        ):
             local.contribution.add_gaps(MANY)
 
         versions = (self._notices.version(STATEMENT.name), local.overlay.members.version)
@@ -134,7 +138,7 @@ class RecordKeeper:
         if inputs != self._last_inputs:
             self._last_inputs = inputs
             self._collect_statements(tally)
-        is_training = local.progress.state == "training"
+        is_training = local.progress.state is State.TRAINING
         self._renew_own_statement(tally, posted, at_once=at_once or not is_training)
         self._store_changed({tally_key(posted.run): tally, kept_key(posted.run): self._record})
 

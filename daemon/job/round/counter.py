@@ -83,7 +83,7 @@ class RoundCounter:
             return True
         # A peer that hears a stalled neighbour is not cut off from it.
         skips_partner = any(
-            (state.run, state.state) == (own_state.run, STALLED) and own_state.fits(state)
+            state.run == own_state.run and state.state == STALLED and own_state.fits(state)
             for state in view.states().values()
         )
         return (
@@ -126,7 +126,7 @@ class RoundCounter:
         """Update the mean size of this peer's group, and record that it has trained with others."""
         local = self._local
         position = self._position
-        position.group_size = size_after(position.group_size, local.trainers(), round_s)
+        position.group_size = size_after(position.group_size, local.trainers.count(), round_s)
         if partners and not position.was_joint:
             position.was_joint = True
             runs = [*local.store.get(TOGETHER).split(), local.progress.run][-KEPT_RUNS:]

@@ -336,7 +336,7 @@ class Rounds:
             early_s=gathered.early_s,
             exchange_s=gathered.exchange_s,
             slow_peers=gathered.slow,
-            has_others=local.others() > 0,
+            has_others=local.trainers.count_others() > 0,
             evaluation=after,
         ).with_halves(job.training.best_by)
 

@@ -26,6 +26,7 @@ from typing import TypeVar
 
 import trio
 
+from daemon.job.life import State
 from daemon.job.processes.learner_process import Between, Learner, LearnerDied
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.progress import Stall
@@ -128,7 +129,7 @@ class WatchedLearner:
             self._judge()
             if trio.current_time() >= report_at:
                 report_at = trio.current_time() + REPORT_S
-                if local.progress.state in ("training", "bootstrapping"):
+                if local.progress.state in (State.TRAINING, State.BOOTSTRAPPING):
                     local.send_state()
 
     def _limit_s(self, gaps_s: Sequence[float]) -> float:
@@ -173,12 +174,14 @@ class WatchedLearner:
         job = self._job
         progress = local.progress
         now = trio.current_time()
-        if not local.other_learners() - local.members.left_out - local.members.stalled:
+        if not local.trainers.live_others() - local.members.left_out - local.members.stalled:
             self._all_stalled_at = now
         if self._all_stalled_at is not None:
             return now - self._all_stalled_at >= end_patience_s(job, progress)
         # If the other scripts have ended, their peers wait by themselves (`training.ending`).
-        is_needed = local.ready_trainers() <= job.peers_needed and not local.members.others_ended
+        is_needed = (
+            local.trainers.count_ready() <= job.peers_needed and not local.members.others_ended
+        )
         is_at_end = (
             progress.position.round + 1 >= job.training.rounds
             or progress.results.merged is not None

@@ -72,7 +72,7 @@ class ExpectedScript:
         local = self._local
         run = local.progress.run
         texts = self._notices.read(SCRIPT)
-        others = local.other_learners() - local.members.left_out
+        others = local.trainers.live_others() - local.members.left_out
         if any(texts.get(peer) == ATTACHED + run for peer in others):
             return True
         states = local.view.states().values()  # a large network has no such notices
@@ -82,7 +82,7 @@ class ExpectedScript:
         """Whether another live member has submitted the job, and is STARTING a script."""
         posted = self._board.posted
         leader = None if posted is None else posted.brief()["author"]
-        if leader not in self._local.other_learners():
+        if leader not in self._local.trainers.live_others():
             return False
         return self._notices.read(SCRIPT).get(leader or "") == STARTING
 

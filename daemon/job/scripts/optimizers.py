@@ -91,7 +91,11 @@ class OptimizerCheck:
         if self._is_private and me != author:
             shared = dict.fromkeys(shared, WITHHELD)
         self._notices.publish(OPTIMIZER, dict(shared) or None, run=self._run, at_once=True)
-        named = {self._name_of(peer): each for peer, each in differing.items() if each}
+        named = {
+            self._name_of(peer): differences
+            for peer, differences in differing.items()
+            if differences
+        }
         return in_words(named, self._name_of(author), reference) if named else ""
 
     def _author(self) -> str:

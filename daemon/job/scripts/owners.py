@@ -154,7 +154,7 @@ class RunOwners:
         """Whether a member has its final model, and has yet to `post`. Only releases that post
         UNMIXED do that."""
         local = self._local
-        ending = self._notices.read(UNMIXED, self._run).keys() & local.other_learners()
+        ending = self._notices.read(UNMIXED, self._run).keys() & local.trainers.live_others()
         posted = self._notices.read(STEPS_SHARE, self._run).keys()
         return bool(ending - posted - local.members.left_out)
 

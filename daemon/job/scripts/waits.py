@@ -106,9 +106,9 @@ class ScriptWaits:
             for member in local.overlay.members.members()
             if member.record.learner and member.state is not MemberState.REVOKED
         } - {me}
-        lacks_peers = local.ready_trainers() < peers_needed
+        lacks_peers = local.trainers.count_ready() < peers_needed
         if not lacks_peers:
-            members &= {*local.other_learners(), self._leader()}
+            members &= {*local.trainers.live_others(), self._leader()}
         sentences = self._on_members(members - local.members.ended)
         if lacks_peers and len(members) + 1 < peers_needed:
             sentences.append(f"The network has too few members; {INVITE}")

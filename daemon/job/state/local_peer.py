@@ -3,13 +3,16 @@ neighbours have reported, and the owner's decisions. Throughout `daemon.job`, it
 
 Tasks do not call each other when this state changes. The writer calls `touch`, and each reader
 waits in a loop on `changed` or `news`, and then reads the state again.
+
+`LocalPeer` itself wakes these tasks, reports events, and sends messages to neighbours. Its parts
+have their own modules: `trainers` counts the members that train, `shared_metrics` decides which
+metrics neighbours get, and `outgoing` builds the state message.
 """
 
 from __future__ import annotations
 
 import logging
-import math
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 import msgspec
@@ -25,42 +28,36 @@ from daemon.job.state.gate import Gate
 from daemon.job.state.group import Group
 from daemon.job.state.messages import (
     NOTES,
-    STALLED,
-    STATEMENTS_SINCE,
     JobOffer,
     JobState,
-    MergeStep,
     Note,
     Notice,
     Shared,
     TrainState,
 )
 from daemon.job.state.neighbours import View
+from daemon.job.state.outgoing import has_own_metrics, revealed_by, train_state_of
 from daemon.job.state.progress import Progress
 from daemon.job.state.run_table import RunTable
+from daemon.job.state.shared_metrics import MetricSharing
 from daemon.job.state.site_sizes import SiteSizes
 from daemon.job.state.sites import Sites
 from daemon.job.state.status_keeper import Scope, StatusKeeper
 from daemon.job.state.timeline import NOT_WATCHED, Timeline
-from daemon.job.state.topics import topic_named
+from daemon.job.state.trainers import Trainers
 from daemon.job.state.trust import Trust
 from daemon.job_commands import text_with_job, with_job
 from daemon.storage.job_store import JobStore
 from daemon.storage.rounds import RoundLog
 from daemon.storage.sent import SentLog
 from daemon.storage.store import PrivateSteps, StoreFailed
-from gossipd.messages import NO_MESSAGE
-from gossipd.tasks.withholding import MIN_RECORDS, TRAINING_LOSS, why_withheld
 from learner.job.settings import Job
-from learner.job.sizes import about
 from learner.protocol.messages import Judged
 from overlay.transfer.data_link import Blob
-from overlay.wire.records import State as MemberState
 
 log = logging.getLogger("gossipd.train")
 
 MAX_NAMED = 3  # members in a sentence
-SHARE_S = 2.0  # between two messages with metrics
 # A task in the background reads all members, or their notices, when it wakes. In a larger network
 # than the largest secure sum, it lets news gather first, so that its share of the CPU stays level.
 MAX_PROMPT_MEMBERS = 16
@@ -105,7 +102,14 @@ class LocalPeer:
         )
         self.doing = self.status.doing
         self.gate = Gate(self.is_recipient)
-        self.contribution = Contribution(store, self._sees_older_trainer)
+        self.trainers = Trainers(
+            self.overlay,
+            view=self.view,
+            trust=self.trust,
+            progress=self.progress,
+            members=lambda: self.members,
+        )
+        self.contribution = Contribution(store, self.trainers.has_older_neighbour)
         self.run_table = RunTable(store)
         self.approvals = MemberApprovals(store, self.able_to_sum)
         self.rounds = RoundLog(store, self.report)
@@ -133,9 +137,9 @@ class LocalPeer:
         self.bytes_sent = 0
         self.bytes_received = 0
         self.influence: dict[str, Judged] = {}  # what each neighbour's model does to this peer's
-        self.shares_metrics = False  # with neighbours
-        self.min_records = MIN_RECORDS  # a shared metric must rest on so many records
-        self._shared_at = -SHARE_S
+        self.sharing = MetricSharing(
+            self.progress, send_to_neighbours=self._send_to_neighbours, report=self.report
+        )
         self._changed = trio.lowlevel.ParkingLot()
         self._news = trio.lowlevel.ParkingLot()
 
@@ -153,6 +157,11 @@ class LocalPeer:
     def network_size(self) -> int:
         """The number of live members, or of those with notices if they are more."""
         return max(self.overlay.members.live_count, self.notice_authors)
+
+    @property
+    def min_records(self) -> int:
+        """The owner's threshold: a shared figure must rest on so many records."""
+        return self.sharing.min_records
 
     def is_recipient(self, peer: str) -> bool:
         """Whether a neighbour may get what is about the current run."""
@@ -209,11 +218,6 @@ class LocalPeer:
         text = ", ".join(names[:MAX_NAMED])
         return f"{text} and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else text
 
-    def other_learners(self) -> set[str]:
-        """Return the other live members with a learner for this job, unless they are blocked."""
-        learners = {record.peer_id for record in self.overlay.members.live() if record.learner}
-        return {peer for peer in learners - {self.overlay.my_id} if not self.trust.blocks(peer)}
-
     def ends_with_merge(self, job: Job) -> bool:
         """Whether the job or an order of its author asks for the merge."""
         if job.training.mode == "async":  # releases that gave no order have ignored the setting
@@ -221,95 +225,9 @@ class LocalPeer:
         is_ordered = self.merges_for_all and not job.training.merge
         return job.merges or (job.can_merge and is_ordered)
 
-    def trainers(self) -> int:
-        """An estimate of the live members that train or will train soon, including this peer.
-
-        A neighbour counts if its learner is ready. Other members and blocked neighbours count if
-        their member record says that they have a learner, and their protocol version is supported,
-        but not while they prepare their records for a pretrained base.
-        """
-        links = self.overlay.links
-        return self._count(lambda peer: peer not in links or self.view.is_ready(peer))
-
-    def ready_trainers(self) -> int:
-        """Count the `trainers` that are known to be ready for this run, and have its model. They
-        count for `min_peers`."""
-        unlinked = self.members.ready - self.overlay.links.keys() - self.members.interrupted.keys()
-        linked = {
-            peer
-            for peer, state in self.view.states().items()
-            if state.run == self.progress.run and state.life.can_mix
-        }
-        return self._count(lambda peer: peer in linked or peer in unlinked)
-
-    def fetching(self) -> dict[str, int]:
-        """Return the neighbours that fetch this run's model, with the bytes that they have."""
-        return {
-            peer: state.fetched_bytes
-            for peer, state in self.view.states().items()
-            if state.run == self.progress.run
-            and state.life is State.BOOTSTRAPPING
-            and peer in self.overlay.links
-        }
-
-    def reports_ready(self, peer: str) -> bool:
-        """Whether a neighbour has said that it is ready for this run."""
-        state = self.view.state(peer)
-        return state is not None and state.run == self.progress.run and self.view.is_ready(peer)
-
-    def _count(self, is_ready: Callable[[str], bool]) -> int:
-        """Count this peer, the other learners that are ready or blocked, and the members that have
-        left after their scripts ended."""
-        overlay = self.overlay
-        learners = {record.peer_id for record in overlay.members.live() if record.learner}
-        learners -= {overlay.my_id, *(conflict.peer for conflict in overlay.version_conflicts())}
-        learners -= self.members.preparing
-        others = sum(is_ready(peer) or self.trust.blocks(peer) for peer in learners)
-        return 1 + self.members.ended_and_left + others
-
-    def _sees_older_trainer(self) -> bool:
-        overlay = self.overlay
-        run = self.progress.run
-        return any(
-            peer in overlay.links
-            and overlay.version_of(peer) < STATEMENTS_SINCE
-            and (state.run == run and state.life.gives_model)
-            for peer, state in self.view.states().items()
-        )
-
     def able_to_sum(self) -> frozenset[str]:
         """Return the members that could be in a secure sum of this job now."""
         return able_to_sum(self.overlay)
-
-    def version_conflict(self) -> str:
-        """Which training member cannot link because of its protocol version, and which peer to
-        upgrade; '' if there is none."""
-        learners = {record.peer_id for record in self.overlay.members.live() if record.learner}
-        for conflict in self.overlay.version_conflicts():
-            if conflict.peer in learners:
-                return f"{conflict.found}: {conflict.remedy}"
-        return ""
-
-    def others(self) -> int:
-        """How many other peers of the network train, or would if they were not away."""
-        return sum(
-            member.record.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
-            for member in self.overlay.members.members()
-            if member.record.peer_id != self.overlay.my_id
-        )
-
-    def have_too_few_updates(self, needed: int) -> bool:
-        """Whether so many members are spent or have finished that no round can have `needed`
-        updates any more, even if all return that are away."""
-        run = self.progress.run
-        is_live = self.overlay.members.is_live
-        spent = sum(
-            state.run == run and (state.is_spent or state.state == "finished") and is_live(peer)
-            for peer, state in self.view.states().items()
-        )
-        if self.progress.position.is_spent:
-            spent += 1
-        return bool(spent or self.members.ended_and_left) and 1 + self.others() - spent < needed
 
     # Events, and messages to neighbours.
 
@@ -331,7 +249,8 @@ class LocalPeer:
                 kind = note.topic if isinstance(note, Notice) else type(note).__name__
                 log.warning("a message of the kind %s is not sent: the current job has none", kind)
             return
-        if self.overlay.my_id in self.progress.withdrawals and self._has_own_metrics(note):
+        me = self.overlay.my_id
+        if me in self.progress.withdrawals and has_own_metrics(note, me):
             return
         if isinstance(note, Shared) and peer not in self.greeted_by:
             return
@@ -341,15 +260,8 @@ class LocalPeer:
             if note.first_sha256 and self.ignores(peer):  # it cannot fetch these weights either
                 note = msgspec.structs.replace(note, first_sha256="")
         body = NOTES.encode(note, version)
-        self._record(peer, note, len(body))
+        self._record_note(peer, note, len(body))
         self.overlay.send_note(peer, body)
-
-    def _has_own_metrics(self, note: Note) -> bool:
-        """Whether a message has metrics of this peer's model or records."""
-        if isinstance(note, Notice):
-            is_own = note.peer == self.overlay.my_id
-            return is_own and bool(note.text) and topic_named(note.topic).reveals_metrics
-        return isinstance(note, (Shared, MergeStep))
 
     def record_blob(self, peer: str, run: str, stream: str, blob: Blob) -> None:
         """Enter what a member has fetched into the record of what was sent. A model is the weights
@@ -361,23 +273,13 @@ class LocalPeer:
         self.bytes_sent += size
         self.sent.add(peer, run, what, round=blob.version, size=size, until=until)
 
-    def _record(self, peer: str, note: Note, size: int) -> None:
+    def _record_note(self, peer: str, note: Note, size: int) -> None:
         """Enter a message into the record of what was sent, if it reveals something about the
         model or the data."""
         progress = self.progress
-        match note:
-            case Shared():
-                what = "metrics"
-            case MergeStep():
-                what = "sketch"
-            case Notice(text=text, topic=what) if text and topic_named(what).reveals_metrics:
-                if note.peer != self.overlay.my_id:
-                    return
-            case JobOffer() if not progress.author:  # its columns may have figures of own data
-                what = "job"
-            case _:
-                return
-        self.sent.add(peer, progress.run, what, round=progress.position.round, size=size)
+        what = revealed_by(note, self.overlay.my_id, is_author=not progress.author)
+        if what is not None:
+            self.sent.add(peer, progress.run, what, round=progress.position.round, size=size)
 
     def _on_status(self, before: Status, status: Status) -> None:
         """Tell the owner and the neighbours of a new state, and the tasks of a new reason code."""
@@ -394,89 +296,13 @@ class LocalPeer:
         for peer in self.overlay.links:
             self.send(peer, self.train_state())
 
-    def limit_sharing(self, *, shares_metrics: bool, min_records: int) -> None:
-        """Take the owner's settings. The next round decides again which metrics are withheld."""
-        self.shares_metrics = shares_metrics
-        self.min_records = min_records
-        self.progress.results.not_shared.clear()
-
-    def share_metrics(self, held_out: int, trained_on: int) -> None:
-        """Tell the neighbours this peer's accuracy on `held_out` groups, and its loss on the
-        `trained_on` records of the last round (0: not known), as far as its owner allows it."""
-        progress = self.progress
-        now = trio.current_time()
-        if not self.shares_metrics or now - self._shared_at < SHARE_S:
-            return
-        self._shared_at = now
-        # A script's count is a lower bound: below the limit, it says nothing.
-        if not held_out and progress.results.counted >= self.min_records:
-            held_out = progress.results.counted
-        # The groups of the training records are not counted: few held-out ones stand for them.
-        values = [
-            self._unless_too_few(
-                "accuracy", progress.results.metrics.get("accuracy_after"), held_out
-            ),
-            self._unless_too_few(
-                TRAINING_LOSS,
-                progress.results.metrics.get("loss"),
-                min(trained_on, held_out or trained_on),
-            ),
-        ]
-        accuracy, loss = (
-            value if value is not None and math.isfinite(value) else None for value in values
-        )
+    def _send_to_neighbours(self, note: Note) -> None:
         for peer in self.overlay.links:
-            self.send(peer, Shared(progress.run, accuracy, loss))
-
-    def _unless_too_few(self, name: str, value: float | None, groups: int) -> float | None:
-        """Return a metric if it rests on enough `groups` of records to be shared; otherwise None.
-        The owner is told once why it is withheld."""
-        why = NO_MESSAGE if value is None else why_withheld(name, self.min_records, groups)
-        not_shared = self.progress.results.not_shared
-        if not why:
-            not_shared.pop(name, None)
-            return value
-        reason = why.prefixed(f"neighbours do not get your {name}: ")
-        if reason != not_shared.get(name):
-            not_shared[name] = reason
-            self.report("share.withheld", {"what": "metrics", "reason": str(reason)})
-        return None
+            self.send(peer, note)
 
     def train_state(self) -> TrainState:
-        """This peer's state of training. Until the learner is ready, the round is 0."""
-        progress = self.progress
-        if not progress.is_ready:
-            run = progress.run
-            state = progress.state.value
-            freezing = progress.model.freezing
-            return TrainState(
-                run, state, 0, "", "", 0, progress.position.earlier, freezing=freezing
-            )
-        stall = progress.health.stall
-        group_size = progress.position.group_size
-        if progress.position.has_dropped_out:  # or the others would return to its round
-            group_size = min(group_size, 1.0)
-        trained = progress.position.round + progress.position.earlier
-        return TrainState(
-            progress.run,
-            STALLED if stall is not None and stall.is_skipped else str(progress.status.state),
-            progress.position.round,
-            progress.model.layout,
-            progress.model.layout_text,
-            0 if progress.is_private else about(progress.data.samples),
-            trained,
-            group_size,
-            progress.data.inputs_digest,
-            progress.data.preparation,
-            progress.data.depends_on_preparation,
-            progress.model.frozen,
-            progress.model.freezing,
-            progress.data.changes_in_version_3,
-            progress.data.meaning,
-            progress.position.is_spent,
-            progress.start.fetched_bytes if progress.state is State.BOOTSTRAPPING else 0,
-            "" if trained else progress.start.first_sha256,
-        )
+        """Return this peer's state of training, as its neighbours get it."""
+        return train_state_of(self.progress)
 
     # The store.
 

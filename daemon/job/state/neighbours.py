@@ -16,6 +16,7 @@ import math
 from collections.abc import Callable, Collection, Container, Iterable
 from dataclasses import dataclass, field
 
+from daemon.job.life import State
 from daemon.job.state.messages import (
     MIX,
     NOTHING,
@@ -112,7 +113,7 @@ class View:
             self._reports[peer] = neighbour
         neighbour.valid_until = math.inf
         another_run = neighbour.state is None or neighbour.state.run != state.run
-        has_restarted = another_run or state.state == "starting"
+        has_restarted = another_run or state.life is State.STARTING
         if has_restarted:
             neighbour = Neighbour(announced_at=now)
             self._reports[peer] = neighbour
@@ -305,7 +306,7 @@ class View:
     def is_loading(self, run: str) -> bool:
         """Whether a neighbour of this run is loading a trained model."""
         return any(
-            state.run == run and state.state == "starting" and state.trained
+            state.run == run and state.life is State.STARTING and state.trained
             for state in self.states().values()
         )
 
@@ -390,7 +391,7 @@ class View:
                 continue
             if neighbour.valid_until < math.inf or not round + neighbour.earlier:
                 continue  # its link was lost, or it has no model
-            if not state.company and state.state == "finished alone":
+            if not state.company and state.life is State.FINISHED_ALONE:
                 continue  # version 12 runs ahead alone
             # A neighbour that does not wait for this peer will complete its announced round. Count
             # that round too, or an equally fast peer would never catch up with it.

@@ -74,13 +74,13 @@ class Trust:
             data = {"neighbours": neighbours, "liars": max_byzantine, "reason": problem}
             self._report("robust.too_small", data)
 
-    def add_round(self, given: Mapping[str, float], used: Mapping[str, float]) -> None:
+    def add_round(self, planned: Mapping[str, float], used: Mapping[str, float]) -> None:
         """Count the neighbours that the robust rule rejected in a round. `given` are the weights
         without the rule, `used` those after it. If the rule rejected all neighbours, it had too few
         models, and the round does not count."""
-        if not any(used.get(peer, 0.0) > 0 for peer in given):
+        if not any(used.get(peer, 0.0) > 0 for peer in planned):
             return
-        for peer, weight in given.items():
+        for peer, weight in planned.items():
             if used.get(peer, 0.0) > 0 or weight == 0:
                 self._dropped.pop(peer, None)
                 continue

@@ -329,15 +329,15 @@ class Agreement:
             return  # no sum is left
         approved = self._approved
         now = self._now
-        heard = [
+        reachable = [
             peer
             for peer, member in self._members.items()
             if (member.is_heard(now) or self._has_completed(member))
             and not (now < member.avoided_until and member.later_model(self.joint))
         ]
-        if len(heard) >= MAX_HEARD:
-            heard.sort(key=lambda peer: (peer not in approved.members, peer))
-        hears = tuple(sorted([self._me, *heard[: MAX_HEARD - 1]]))
+        if len(reachable) >= MAX_HEARD:
+            reachable.sort(key=lambda peer: (peer not in approved.members, peer))
+        hears = tuple(sorted([self._me, *reachable[: MAX_HEARD - 1]]))
         counted = tuple(peer for peer in hears if peer in approved.members)
         out = self._sitting_out.after(
             self.joint.round, self._failed.culprits if self._failed else ()

@@ -206,5 +206,5 @@ class Conclusion:
         return {
             peer
             for peer, state in states
-            if (state.run, state.state) == (self._run, "finished alone")
+            if state.run == self._run and state.life is State.FINISHED_ALONE
         }

@@ -18,6 +18,7 @@ import math
 import trio
 
 from daemon.job.exchange.interface import Exchange, Setup
+from daemon.job.life import State
 from daemon.job.monitors.monitors import Monitors
 from daemon.job.posting.final_models import FinalModels
 from daemon.job.round.counter import RoundCounter
@@ -66,7 +67,7 @@ class Ending:
         if not self._exchange.lockstep or self._exchange.is_joint:
             return set()
         own_state = local.train_state()
-        not_ended = local.other_learners() - local.members.ended - local.members.left_out
+        not_ended = local.trainers.live_others() - local.members.ended - local.members.left_out
         linked = not_ended & local.overlay.links.keys()
         training = local.view.partners(own_state, linked, lead=math.inf)
         if any(
@@ -144,7 +145,7 @@ class Ending:
         local = self._local
         job = self._job
         finished = {
-            peer for peer, state in local.view.states().items() if state.state == "finished"
+            peer for peer, state in local.view.states().items() if state.life is State.FINISHED
         }
         if not finished or job.training.on_converged == "stop" or self._exchange.is_joint:
             return False
@@ -161,7 +162,9 @@ class Ending:
     def _lacks_updates(self) -> bool:
         """Whether too few members can still add an update for a secure sum."""
         local = self._local
-        if not self._exchange.is_joint or not local.have_too_few_updates(self._job.peers_needed):
+        if not self._exchange.is_joint or not local.trainers.have_too_few_updates(
+            self._job.peers_needed
+        ):
             return False
         # Right after a start, the member table may lack members that have trained this run.
         return all(local.overlay.members.get(peer) is not None for peer in self._may_return())

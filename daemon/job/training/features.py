@@ -124,7 +124,7 @@ class FirstRound:
         # No round waits for a member that is still left out, so it could miss a short run.
         awaited = set()
         for peer in members.expected:
-            is_ready = local.reports_ready(peer) or peer in members.ready
+            is_ready = local.trainers.reports_ready(peer) or peer in members.ready
             if is_ready and peer not in members.left_out:
                 local.waited_in_vain.pop(peer, None)
             elif local.waited_in_vain.get(peer) != self._experiment:
@@ -145,7 +145,7 @@ class FirstRound:
         now = trio.current_time()
         if local.progress.position.round or not self._trains_script or self._have_others_begun():
             return ""
-        fetching = local.fetching()
+        fetching = local.trainers.fetching()
         self._fetching_since = {peer: self._fetching_since.get(peer, now) for peer in fetching}
         deadlines = {}
         for peer, fetched_bytes in fetching.items():
@@ -199,6 +199,7 @@ class FirstRound:
         begun = [
             state
             for state in states
-            if state.run == self._run and (state.round > self._after or state.state == "training")
+            if state.run == self._run
+            and (state.round > self._after or state.life is State.TRAINING)
         ]
         return len(begun) > self._max_byzantine

@@ -163,7 +163,7 @@ class FirstWeights:
             if state.run == self._run
         }
         ready = {peer for peer, state in states.items() if state.layout and own_state.fits(state)}
-        if any(states[peer].state == "bootstrapping" for peer in ready):
+        if any(states[peer].life is State.BOOTSTRAPPING for peer in ready):
             return ""  # it has found a neighbour that has begun
         if self._founder == self._me:
             return None
@@ -205,7 +205,7 @@ class FirstWeights:
         if state is not None and state.layout and founder not in ready:
             return ""  # its model is another one
         reason = f"waiting for the first weights from the script of {local.name_of(founder)}"
-        if founder in ready and states[founder].state == "starting":
+        if founder in ready and states[founder].life is State.STARTING:
             return reason
         live = set(filter(overlay.members.is_live, trains)) - {self._me}
         present = 1 + sum(peer in ready or peer not in overlay.links for peer in live)
@@ -213,5 +213,5 @@ class FirstWeights:
             return f"{reason}; {present} of at least {needed} peers are here"
         if local.pause:
             return f"{reason}; training is paused {local.pause}"
-        may_come = founder in live and (state is None or state.state in EXPECTED)
+        may_come = founder in live and (state is None or state.life in EXPECTED)
         return f"{reason}, at most {FOUNDER_S:g} s" if may_come and waited_s < FOUNDER_S else ""

@@ -255,7 +255,7 @@ class Loop:
             # These come first, because changes meanwhile would be missed.
             await self._compare_optimizers()
             unsure = await self._ledger.unsure()
-            ready = local.ready_trainers() if wanted > 1 else 1
+            ready = local.trainers.count_ready() if wanted > 1 else 1
             if not is_evaluated and (local.pause or self._first_round.sites() or ready < wanted):
                 await evaluate_last(local, self._learner)
                 is_evaluated = True
@@ -279,10 +279,10 @@ class Loop:
         """Return why the next round waits for other members, if it does. `ready` peers count for
         `min_peers`."""
         local = self._local
-        present = local.trainers()
+        present = local.trainers.count()
         if sites := self._first_round.sites():
             return _Wait(sites)
-        if present == 1 and (conflict := local.version_conflict()):
+        if present == 1 and (conflict := local.trainers.version_conflict()):
             # A model that it trained alone would replace theirs after the upgrade.
             return _Wait(conflict)
         if awaited := self._first_round.waits():
@@ -293,7 +293,7 @@ class Loop:
             return _Wait(why)
         if ready < self._job.peers_needed:
             reason = f"{ready} of at least {self._job.peers_needed} peers are here"
-            if fetching := local.fetching():
+            if fetching := local.trainers.fetching():
                 reason += f"; the model is on its way to {local.names_of(fetching)}"
             return _Wait(reason)
         if self._expects_links(present):
@@ -410,7 +410,7 @@ class Loop:
         if not self._job.privacy.active and not self._job.data.task.has_events:
             last = local.progress.results.last or {}  # only its evaluations tell a script's records
             held_out = local.progress.data.held_out or last.get("groups", 0)
-            local.share_metrics(held_out, self._records_of_round(result))
+            local.sharing.share(held_out, self._records_of_round(result))
         local.events.add("train.round", {"round": result.round, **row})
         local.rounds.add(self._run, result.round, row)
 

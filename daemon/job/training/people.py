@@ -105,7 +105,7 @@ class PeopleWait:
             return _giving_way(Message(f"the study waits for {in_words(sites)}"))
         has_rounds_left = local.progress.position.round < job.training.rounds
         if job.trains and has_rounds_left and self._finished_run != local.progress.run:
-            able = 1 + len(local.other_learners() - held_up)
+            able = 1 + len(local.trainers.live_others() - held_up)
             if able < job.peers_needed:
                 return _giving_way(Message(f"{able} of at least {job.peers_needed} peers are here"))
         return None

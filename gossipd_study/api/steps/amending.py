@@ -109,12 +109,12 @@ def _reopened_data(node: Node, job: LocalJob) -> Chosen:
     else:
         sheet = Path(path).name  # a table in a folder
     matching = data.matchings.get(job.name, {})
-    given = data.own | {"matching": without(matching, unconfirmed(matching))}
+    own_settings = data.own | {"matching": without(matching, unconfirmed(matching))}
     dismissed = state.dismissed if state.dismissed_in == state.in_use else []
     return Chosen(
         state.in_use,
         sheet,
-        given,
+        own_settings,
         dismissed=dismissed,
         matched_to=matched_meanings(steps_of(node).state, job),
     )

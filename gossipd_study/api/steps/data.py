@@ -160,18 +160,18 @@ async def choose(
         path = steps_of(node).uploads.path(upload)
         study = await study_to_fit(node)
         data = data_in_use(node)
-        given = {}
+        own_settings = {}
         sheet = ""
         if study is not None:
             stored = data.matchings.get(study.name, {})
-            given = merged(data.own) | {"matching": without(stored, unconfirmed(stored))}
+            own_settings = merged(data.own) | {"matching": without(stored, unconfirmed(stored))}
             if study.data.columns and len(tables := _tables_in(path)) == 1:
                 (sheet,) = tables
-        given |= {"missing": data.missing, "date_numbers": data.date_numbers}
+        own_settings |= {"missing": data.missing, "date_numbers": data.date_numbers}
         chosen = Chosen(
             upload,
             sheet,
-            given,
+            own_settings,
             amends=steps_of(node).state.is_amending,
             matched_to=matched_meanings(steps_of(node).state, job),
         )
@@ -278,21 +278,21 @@ async def correct(
         sheet = how.pop("sheet", chosen.sheet)
         if how.pop("brightness"):
             how["factors"] = chosen.given.get("factors", {}) | {"brightness": 1}
-        given = chosen.given | how
+        own_settings = chosen.given | how
         for name, correction in (columns or {}).items():
-            given = _corrected(given, chosen, name, correction)
-        chosen = replace(chosen, sheet=sheet, given=given)
+            own_settings = _corrected(own_settings, chosen, name, correction)
+        chosen = replace(chosen, sheet=sheet, given=own_settings)
         steps_of(node).change(chosen=await read_chosen(node, chosen, await study_to_fit(node)))
     return await state_of(node)
 
 
-def _corrected(given: View, chosen: Chosen, name: str, correction: object) -> View:
+def _corrected(own_settings: View, chosen: Chosen, name: str, correction: object) -> View:
     """The owner's settings with a correction. Raises RpcError."""
     field = f"columns.{name}"
-    shown = {one["name"]: one["heading"] for one in (chosen.match or {}).get("columns", ())}
+    shown = {entry["name"]: entry["heading"] for entry in (chosen.match or {}).get("columns", ())}
     if name not in shown or not isinstance(correction, dict):
         raise wrong(field, f"{name!r:.80} must be a column of the study, with its corrections.")
-    before = Correction(shown[name], *(given.get(part, {}).get(name) for part in PARTS[1:]))
+    before = Correction(shown[name], *(own_settings.get(part, {}).get(name) for part in PARTS[1:]))
     # What was said of one of the owner's columns does not hold for another.
     is_same = correction.get("heading", shown[name]) == shown[name]
     now = changed(before if is_same else Correction(), correction, field)
@@ -304,12 +304,12 @@ def _corrected(given: View, chosen: Chosen, name: str, correction: object) -> Vi
     words = all_words(values or {})
     if len(set(words)) < len(words):
         raise wrong(field, "One of your values is chosen twice. Give each one meaning.")
-    unmeasured = [other for other in given.get("unmeasured", ()) if other != name]
+    unmeasured = [other for other in own_settings.get("unmeasured", ()) if other != name]
     if now.unmeasured:
         unmeasured.append(name)
-    settings: View = given | {"unmeasured": unmeasured}
+    settings: View = own_settings | {"unmeasured": unmeasured}
     for part, value in zip(PARTS, (now.heading or None, values, now.factor), strict=True):
-        settings[part] = dict(given.get(part, {}))
+        settings[part] = dict(own_settings.get(part, {}))
         settings[part].pop(name, None)
         if value is not None and not now.unmeasured:
             settings[part][name] = value
@@ -346,21 +346,21 @@ async def use(node: Node, /) -> StepState:
                 node.config = before
                 raise
         node = await use_data(node, data)
-        empty = [one["name"] for one in chosen.match["columns"] if one.get("is_empty")]
+        empty = [entry["name"] for entry in chosen.match["columns"] if entry.get("is_empty")]
         await settle(node, chosen=None, invited=None, empty=empty, matched_to=chosen.matched_to)
     return await state_of(node)
 
 
 def check_answered(state: State) -> None:
     """Raises RpcError if a doubt about the chosen data is open."""
-    if found := doubts.unanswered(state):
-        raise wrong("doubts", f"First answer the question about “{found[0]['heading']}”.")
+    if unanswered := doubts.unanswered(state):
+        raise wrong("doubts", f"First answer the question about “{unanswered[0]['heading']}”.")
 
 
 async def join_as_partner(node: Node, ticket: str) -> None:
     """A partner opens no port, unless its owner has given it an address."""
     settings = node.config.overlay
-    hosts = [split_address(one)[0] for one in read_ticket(ticket).addresses]
+    hosts = [split_address(address)[0] for address in read_ticket(ticket).addresses]
     host = {} if all(map(is_loopback, hosts)) else {"host": "*"}  # as `gossipd start --join` does
     if settings.listen or settings.advertise:
         await node.store.in_thread(node.store.put, host)
@@ -449,7 +449,9 @@ def settings_of(node: Node, chosen: Chosen, job: str) -> DataSettings:
     general = {key: value for key, value in chosen.given.items() if key not in PARTS}
     general["unmeasured"] = tuple(general.get("unmeasured", ()))
     matchings = {
-        name: one for name, one in (before.matchings | {job: chosen.matching}).items() if one
+        name: matching
+        for name, matching in (before.matchings | {job: chosen.matching}).items()
+        if matching
     }
     return DataSettings(
         source_for(node, chosen), before.dir, before.part, matchings=matchings, **general

@@ -67,7 +67,8 @@ from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 from learner.job.settings import Job
 from learner.programs import ProgramFailed
 
-NAME_WORDS, LONGEST_NAME = 4, 48  # of a job's name, which also names its downloads
+NAME_WORDS = 4  # of a job's name, which also names its downloads
+LONGEST_NAME = 48
 UNCHANGED = "Nothing in the plan. The study would be run again."
 CODEBOOK = (
     "Every invited site reads the names of your columns or classes, their frequent values, and"
@@ -131,7 +132,7 @@ def _question(node: Node, form: Form) -> DraftJob:
         own=chosen.given,
         least=node.config.share.least_records,
         time=form.time,
-        events=[joined.get(one, one) for one in form.events] if form.time else [],
+        events=[joined.get(event, event) for event in form.events] if form.time else [],
         classes=[*filter(None, map(one_line, form.classes))],
         choices=asdict(Choices(form.kinds, *times)),
         closed=True,

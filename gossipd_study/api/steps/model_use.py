@@ -125,10 +125,12 @@ async def match(
     run: RunName = "",
 ) -> MatchedRecords:
     """Propose how records with outcomes match a model's columns or classes."""
-    given = _checked("settings", settings, RecordSettings)
+    record_settings = _checked("settings", settings, RecordSettings)
     async with _model_file(node, job, model, run) as file:
-        source = source_for(node, Chosen(upload, given.get("sheet", "")))
-        shown = await look(MatchRecords(str(file), source.partition(":")[2], _own_table(given)))
+        source = source_for(node, Chosen(upload, record_settings.get("sheet", "")))
+        shown = await look(
+            MatchRecords(str(file), source.partition(":")[2], _own_table(record_settings))
+        )
     preview = shown.file | {"name": Path(path_of(source)).name}
     return cast(
         "MatchedRecords", {"file": preview, "match": without_upload_paths(shown.match or {})}
@@ -147,9 +149,9 @@ async def validate(
     site: Site = "",
 ) -> PageValidation:
     """Judge a model on all records with an outcome: intervals, ROC and calibration."""
-    given = _checked("settings", settings, RecordSettings)
+    record_settings = _checked("settings", settings, RecordSettings)
     async with _model_file(node, job, model, run) as file:
-        source = source_for(node, Chosen(upload, given.get("sheet", "")))
+        source = source_for(node, Chosen(upload, record_settings.get("sheet", "")))
         inputs = await look(DescribeModel(str(file)))
         provenance = await trio.to_thread.run_sync(provenance_of, file)
         data_dirs = [node.config.data_dir]
@@ -159,9 +161,9 @@ async def validate(
         question = Validate(
             _used(node, file, site),
             source.partition(":")[2],
-            _own_table(given),
+            _own_table(record_settings),
             folders,
-            dismissed=given.get("dismissed", []),
+            dismissed=record_settings.get("dismissed", []),
             on_page=True,
             device=node.config.learner.device,
         )
@@ -207,13 +209,13 @@ def _used(node: Node, file: Path, site: str) -> UsedModel:
     return UsedModel(str(file), site, data_dir=str(node.config.data_dir))
 
 
-def _checked(name: str, given: Mapping[str, Any] | None, kind: Any) -> dict[str, Any]:
+def _checked(name: str, argument: Mapping[str, Any] | None, kind: Any) -> dict[str, Any]:
     """Check a parameter's keys and values against its type. Raises RpcError."""
     try:
-        checked: dict[str, Any] = msgspec.convert(given or {}, kind)
+        checked: dict[str, Any] = msgspec.convert(argument or {}, kind)
     except msgspec.ValidationError as error:
         raise wrong(name, f"{name}: {error}") from None
-    if unknown := sorted((given or {}).keys() - checked.keys()):
+    if unknown := sorted((argument or {}).keys() - checked.keys()):
         raise wrong(name, f"{name} has no key {unknown[0]!r:.60}")
     return checked
 

@@ -60,7 +60,9 @@ def as_next_version(node: Node, job: LocalJob, drafted: Job) -> Job:
     if drops_masks and not steps_of(node).state.requires_masks:
         raise wrong("secure_aggregation", MASKS_REQUIRED)
     sites = job.local.sites
-    is_known_to_others = job.id or sites.invited or job.local.others() or len(sites.held()) > 1
+    is_known_to_others = (
+        job.id or sites.invited or job.local.trainers.count_others() or len(sites.held()) > 1
+    )
     return replace(
         drafted,
         name=job.name if is_known_to_others else drafted.name,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing
 from daemon.node import Node
@@ -22,7 +23,7 @@ def takes_data(job: LocalJob) -> bool:
 
 def is_summing(job: LocalJob) -> bool:
     """Whether the study's totals have begun and go on, so that other data would make them fail."""
-    if (study := study_run(job)) is None or job.local.progress.state == "failed":
+    if (study := study_run(job)) is None or job.local.progress.state is State.FAILED:
         return False
     return bool(study.totals.count) and study.stage().state in ("computing", "waiting")
 

@@ -70,11 +70,11 @@ async def invite(
             raise wrong("site", "Only the founder of a study can invite its sites.")
         steps = first_steps(node)
         settings = job.posted.job
-        made = await unused_invitations(node)
+        unused = await unused_invitations(node)
         address = steps.state.address if address is None else address.strip()
-        wanted = [site] if site else [name for name in _uninvited(job) if name not in made]
+        wanted = [site] if site else [name for name in _uninvited(job) if name not in unused]
         if address != steps.state.address:
-            wanted += made
+            wanted += unused
         is_new_site = bool(site) and _lacks_site(job, site_name(site))
         amended = study.with_site(job, site_name(site)) if is_new_site else None
         if address or not relay_addresses(node.overlay.table):  # else a ticket names these
@@ -88,13 +88,13 @@ async def invite(
 
 async def write_invitations(node: Node, settings: Job, sites: list[str]) -> None:
     """Make and store an invitation for each site, in place of its last one. Raises RpcError."""
-    made = await unused_invitations(node)
+    unused = await unused_invitations(node)
     table = as_table(settings)
     for site in sites:
         answer, warnings = await tickets.make_ticket(node, site=site)
         invitation = _invitation(answer, warnings, table)
-        made[invitation["site"]] = invitation
-        first_steps(node).change(invitations=dict(made))
+        unused[invitation["site"]] = invitation
+        first_steps(node).change(invitations=dict(unused))
 
 
 def _lacks_site(job: LocalJob, site: str) -> bool:

@@ -21,6 +21,7 @@ from daemon.api.job.repeating import excluded_sites, may_post_again
 from daemon.config.settings import DEFAULT_PORT
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, refused
+from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing, in_words, missing
 from daemon.job.state.run_table import is_in_table
@@ -199,7 +200,9 @@ def _step(node: Node, job: LocalJob) -> str:
     stage = job.extension.stage().state
     if stage == "done" or (stage == "none" and progress.state.is_finished):
         return "answer"
-    has_begun = progress.start.has_begun or progress.position.round or progress.state == "training"
+    has_begun = (
+        progress.start.has_begun or progress.position.round or progress.state is State.TRAINING
+    )
     return "train" if has_begun else "wait"
 
 
@@ -215,7 +218,11 @@ def _headline(node: Node, job: LocalJob, step: str) -> Headline:
     own = [
         site.state for site in job.local.progress.start.roster if site.peer == node.overlay.my_id
     ]
-    if state == "stopped" and own == [Standing.NOT_APPROVED] and job.board.approval.run == job.run:
+    if (
+        state is State.STOPPED
+        and own == [Standing.NOT_APPROVED]
+        and job.board.approval.run == job.run
+    ):
         # The supervisor has yet to notice.
         return Headline("quiet", Message("You have approved the study."))
     if step != "answer" and (lost := lost_relays(node)):
@@ -225,9 +232,9 @@ def _headline(node: Node, job: LocalJob, step: str) -> Headline:
         return Headline(
             "quiet", Message("This site waits for the study to arrive from the others.")
         )
-    if step == "answer" and usual.tone == "quiet" and not state.startswith("finished"):
+    if step == "answer" and usual.tone == "quiet" and not state.is_finished:
         return Headline("good", Message("The study is finished."))  # its learner is loading again
-    is_idle = usual.tone == "quiet" and state not in ("paused", "stopped")
+    is_idle = usual.tone == "quiet" and state not in (State.PAUSED, State.STOPPED)
     awaited = roster.awaited_sites(job)
     if step == "wait" and awaited and (is_idle or usual.message.for_page() == awaited.for_page()):
         return Headline("quiet", _awaited(node, job))
@@ -282,19 +289,25 @@ def study_of(job: Job) -> StudyOutline:
     """Who asks what, and why."""
     study = job.study
     data = job.data
-    used = {name: one for name, one in data.columns.items() if one.get("kind") != "left out"}
-    has_pictures = data.classes or any(one.get("kind") == "picture" for one in used.values())
+    used = {
+        name: column for name, column in data.columns.items() if column.get("kind") != "left out"
+    }
+    has_pictures = data.classes or any(column.get("kind") == "picture" for column in used.values())
     return {
         "title": study.title or job.name,
         "purpose": study.purpose,
         "contact": study.contact,
         "asker": study.sites[0] if study.sites else "",
         "sites": [*study.sites],
-        "outcome": [name for name, one in used.items() if one.get("predict")],
+        "outcome": [name for name, column in used.items() if column.get("predict")],
         "needs": "pictures" if has_pictures else "table" if used or data.attached else "other",
         "columns": [
-            {"name": name, "description": one.get("description", ""), "unit": one.get("unit", "")}
-            for name, one in [*used.items()][:MAX_COLUMNS]
+            {
+                "name": name,
+                "description": column.get("description", ""),
+                "unit": column.get("unit", ""),
+            }
+            for name, column in [*used.items()][:MAX_COLUMNS]
         ],
         "classes": [*data.classes],
         "is_closed": study.closed,
@@ -336,9 +349,15 @@ async def unused_invitations(node: Node) -> dict[str, PageInvitation]:
     """Those of the page that can still be used, by their sites."""
     if (registrar := node.registrar) is None:
         return {}
-    valid = {(registrar.site_of(one), one.expires_at) for one, _ in await registrar.tickets()}
-    made = cast("dict[str, PageInvitation]", first_steps(node).state.invitations)
-    return {site: one for site, one in made.items() if (site, one["expires_at"]) in valid}
+    valid = {
+        (registrar.site_of(ticket), ticket.expires_at) for ticket, _ in await registrar.tickets()
+    }
+    written = cast("dict[str, PageInvitation]", first_steps(node).state.invitations)
+    return {
+        site: invitation
+        for site, invitation in written.items()
+        if (site, invitation["expires_at"]) in valid
+    }
 
 
 @method("steps.approval", read_only=True, errors=[Code.NETWORK_REFUSED])

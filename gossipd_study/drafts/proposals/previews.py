@@ -65,9 +65,9 @@ def show_data(question: ShowData) -> Shown:
     match = None
     if job is not None:
         match = _folder_match(question.source, file, job, OwnTable(**question.own))
-    given = dict(question.own)
-    given |= merged(given, given.pop("matching", {}))
-    return Shown(file, match, given, matching=merged(given))
+    own_settings = dict(question.own)
+    own_settings |= merged(own_settings, own_settings.pop("matching", {}))
+    return Shown(file, match, own_settings, matching=merged(own_settings))
 
 
 def _folder_match(source: str, file: View, job: Job, own: OwnTable) -> View:

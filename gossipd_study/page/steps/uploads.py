@@ -41,10 +41,10 @@ class Uploads:
 
     def path(self, upload: str) -> Path:
         """The uploaded file, or the uploaded folder. Raises NoUpload."""
-        found = list(self._folder_of(upload).glob("*"))
-        if len(found) != 1:
+        files = list(self._folder_of(upload).glob("*"))
+        if len(files) != 1:
             raise NoUpload("The file has not arrived, or is gone. Choose it again.")
-        return found[0]
+        return files[0]
 
     def place(self, upload: str, name: str) -> Path:
         """Where the file with this relative path belongs. Raises NoUpload, OSError."""

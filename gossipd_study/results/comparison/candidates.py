@@ -84,7 +84,8 @@ def for_alone(job: Job, data: Dataset, trained: int) -> list[Candidate]:
 def for_home(job: Job, data: Dataset, trained: int) -> list[Candidate]:
     """Fine-tuning of a joint model that has `trained` rounds. A penalty for this site's few records
     would make it forget those of the others; the length keeps it from overfitting instead."""
-    job, rate = _of_one_site(job, data), HOME_RATE * job.optimizer.lr
+    rate = HOME_RATE * job.optimizer.lr
+    job = _of_one_site(job, data)
     optimizer = replace(job.optimizer, lr=rate, schedule="constant", warmup_steps=0, penalty=0.0)
     rounds = math.ceil(HOME_ROUNDS * trained)
     return [Candidate(_local(job, optimizer, rounds, _steps(job, data)), has_other_rates=False)]

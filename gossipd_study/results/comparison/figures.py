@@ -53,15 +53,19 @@ class Measured:
 
         def measure(outputs: Tensor, y: Tensor) -> dict[str, float]:
             some = Predictions(outputs, y)
-            found = {name: scoring.figure(name, some) for name in names}
-            return {name: value for name, value in found.items() if math.isfinite(value)}
+            figures = {name: scoring.figure(name, some) for name in names}
+            return {name: value for name, value in figures.items() if math.isfinite(value)}
 
         blocks = Blocks(records.y, records.groups, task.strata(records.y))
         self._spreads: dict[str, dict[str, Spread]] = {
-            model: blocks.spreads(measure, one.outputs) for model, one in seen.items()
+            model: blocks.spreads(measure, predictions.outputs)
+            for model, predictions in seen.items()
         }
         # Some losses, such as those of densities, can be negative.
-        lowest = min(float(task.losses(one.outputs, one.y).min()) for one in seen.values())
+        lowest = min(
+            float(task.losses(predictions.outputs, predictions.y).min())
+            for predictions in seen.values()
+        )
         self._loss_bounds = POSITIVE if lowest >= 0 else ANY
 
     def figures(self, model: str) -> dict[str, Estimate]:
@@ -73,11 +77,11 @@ class Measured:
 
     def over(self, model: str, other: str) -> dict[str, Estimate]:
         """A model's figures minus those of another."""
-        theirs = self._spreads.get(other, {})
+        other_spreads = self._spreads.get(other, {})
         return {
-            name: _unless_biased(name, difference(spread, theirs[name], self._bounds(name)))
+            name: _unless_biased(name, difference(spread, other_spreads[name], self._bounds(name)))
             for name, spread in self._spreads[model].items()
-            if name in theirs
+            if name in other_spreads
         }
 
     def _bounds(self, name: str) -> Bounds:
@@ -87,7 +91,7 @@ class Measured:
         """All that the result says of one model."""
         seen = self.seen[model]
         risks = self._scoring.risks(seen)
-        found: dict[str, Any] = {
+        description: dict[str, Any] = {
             "counts": counts(self._scoring, seen.y, seen.groups, classes),
             "figures": _as_json(self.figures(model)),
             "roc": None,
@@ -97,13 +101,16 @@ class Measured:
         }
         if risks is not None:
             keys = "predicted", "observed", "records"
-            bins = [dict(zip(keys, one, strict=True)) for one in risks.calibration_bins()]
-            found |= {"roc": _thinned(risks.roc_curve()) or None, "calibration": bins}
+            bins = [
+                dict(zip(keys, calibration_bin, strict=True))
+                for calibration_bin in risks.calibration_bins()
+            ]
+            description |= {"roc": _thinned(risks.roc_curve()) or None, "calibration": bins}
         if model != CONSTANT:
-            found["over_constant"] = _as_json(self.over(model, CONSTANT))
+            description["over_constant"] = _as_json(self.over(model, CONSTANT))
         if model not in (CONSTANT, ALONE):
-            found["over_alone"] = _as_json(self.over(model, ALONE))
-        return found
+            description["over_alone"] = _as_json(self.over(model, ALONE))
+        return description
 
 
 def result(
@@ -121,9 +128,11 @@ def result(
     [n]) have chosen the best model, and with `is_last_chosen` when training ended."""
     records = seen[CONSTANT]
     names = [*classes] or [str(number) for number in range(records.width)]
-    others = {model: one.only(~choosing) for model, one in seen.items()}
+    others = {model: predictions.only(~choosing) for model, predictions in seen.items()}
     reported = others if is_last_chosen else seen
-    measured = Measured(scoring, {m: one for m, one in reported.items() if m != BEST}, only)
+    measured = Measured(
+        scoring, {m: predictions for m, predictions in reported.items() if m != BEST}, only
+    )
     models = {model: measured.of_model(model, names) for model in measured.seen}
     if BEST in seen:
         beside = {model: others[model] for model in (CONSTANT, ALONE, BEST) if model in others}
@@ -152,24 +161,24 @@ def counts(
     two classes: the records with it, and those without it."""
     group = torch.arange(len(y)) if groups is None else torch.unique(groups, return_inverse=True)[1]
     count = int(group.max()) + 1
-    found: dict[str, Any] = {"records": len(y), "groups": count, "events": None, "classes": []}
+    totals: dict[str, Any] = {"records": len(y), "groups": count, "events": None, "classes": []}
     if scoring.task.has_events:
         of_events = group[scoring.task.strata(y) > 0]
         row = {"class": "event", "records": len(of_events), "groups": len(torch.unique(of_events))}
-        return found | {"events": len(of_events), "classes": [row]}
+        return totals | {"events": len(of_events), "classes": [row]}
     if not scoring.task.has_classes:
         labels = zip(classes, y.T > 0.5, strict=True) if scoring.task.gives_probabilities else ()
-        found["classes"] = [
+        totals["classes"] = [
             {"class": text, "records": int(some.sum()), "groups": len(torch.unique(group[some]))}
             for name, has in labels
             for text, some in ((name, has), (f"not {name}", ~has))
         ]
-        return found
+        return totals
     records = y.bincount(minlength=len(classes)).tolist()
     of_groups = (torch.unique(y * count + group) // count).bincount(minlength=len(classes)).tolist()
     rows = zip(classes, records, of_groups, strict=True)
-    found["classes"] = [{"class": name, "records": r, "groups": g} for name, r, g in rows]
-    return found | {"events": records[scoring.event] if len(classes) == 2 else None}
+    totals["classes"] = [{"class": name, "records": r, "groups": g} for name, r, g in rows]
+    return totals | {"events": records[scoring.event] if len(classes) == 2 else None}
 
 
 def _verdict(measured: Measured, has_partners: bool, is_alone_finished: bool) -> str:
@@ -220,24 +229,31 @@ def _as_in_earlier_releases(
     return {
         "figure": name,
         "records": len(y),
-        "all": {old: _symmetric(one) for old, one in figures.items() if one is not None},
+        "all": {
+            old: _symmetric(estimate) for old, estimate in figures.items() if estimate is not None
+        },
         "last": None,
-        "gains": {old: _symmetric(one) for old, one in gains.items() if one is not None},
+        "gains": {
+            old: _symmetric(estimate) for old, estimate in gains.items() if estimate is not None
+        },
         "classes": rows,
     }
 
 
-def _symmetric(one: Estimate) -> dict[str, float]:
+def _symmetric(estimate: Estimate) -> dict[str, float]:
     """mean ± error contains the interval."""
-    return {"mean": one.value, "error": max(one.value - one.low, one.high - one.value)}
+    return {
+        "mean": estimate.value,
+        "error": max(estimate.value - estimate.low, estimate.high - estimate.value),
+    }
 
 
-def _unless_biased(name: str, found: Estimate) -> Estimate:
-    return found if bounds_of(name) else replace(found, holds=False)
+def _unless_biased(name: str, estimate: Estimate) -> Estimate:
+    return estimate if bounds_of(name) else replace(estimate, holds=False)
 
 
 def _as_json(figures: Mapping[str, Estimate]) -> dict[str, dict[str, float | None]]:
-    return {name: one.to_json() for name, one in figures.items()}
+    return {name: estimate.to_json() for name, estimate in figures.items()}
 
 
 def _thinned(points: Sequence[tuple[float, float]]) -> list[list[float]]:

@@ -83,7 +83,7 @@ def compared(
         )
 
     seen: dict[str, Predictions] = {}
-    made: dict[str, Tuned] = {}
+    tuned_models: dict[str, Tuned] = {}
     device = choose(about.get("device", "auto"))
     trainer = one_peer_on(job, own, 0, device)
     best = facts_in(folder / f"{BEST}.safetensors")
@@ -99,32 +99,35 @@ def compared(
         if AT_HOME in train:
             ways = candidates.for_home(job, own, trained)
             until = began + HOME_TIME * limit_s
-            made[AT_HOME] = tuned(ways, own, scoring, until=until, start=last, device=device)
+            tuned_models[AT_HOME] = tuned(
+                ways, own, scoring, until=until, start=last, device=device
+            )
     if ALONE in train:
         ways = candidates.for_alone(job, own, trained)
-        made[ALONE] = tuned(ways, own, scoring, until=began + limit_s, device=device)
-    seen |= {name: answers(one.module) for name, one in made.items()}
+        tuned_models[ALONE] = tuned(ways, own, scoring, until=began + limit_s, device=device)
+    seen |= {name: answers(tuned_model.module) for name, tuned_model in tuned_models.items()}
     nothing = Predictions(torch.zeros(len(own.y_test), own.classes), own.y_test, own.test_groups)
-    found = result(
+    comparison = result(
         scoring,
         {CONSTANT: scoring.constant(nothing, own.y_train), **seen},
         classes=own.class_names,
         choosing=own.choosing,
         is_last_chosen=bool(trained and job.training.patience and own.choosing.any()),
         has_partners=about.get("partners", True),
-        is_alone_finished=ALONE in made and made[ALONE].effort[0] == made[ALONE].effort[1],
+        is_alone_finished=ALONE in tuned_models
+        and tuned_models[ALONE].effort[0] == tuned_models[ALONE].effort[1],
         only=only,
     )
     for name, number in ((LAST, trained), (BEST, best.get("trained"))):
-        found["models"].get(name, {})["round"] = number
-    for name, one in made.items():
-        found["models"][name]["picked"] = one.picked
+        comparison["models"].get(name, {})["round"] = number
+    for name, one in tuned_models.items():
+        comparison["models"][name]["picked"] = one.picked
         if export:
-            _export(folder / f"{name}.safetensors", name, one, own, about, found)
+            _export(folder / f"{name}.safetensors", name, one, own, about, comparison)
     names = own.class_names or [str(number) for number in range(own.classes)]
-    return found | {
+    return comparison | {
         "round": trained,
-        "rounds": {name: list(one.effort) for name, one in made.items()},
+        "rounds": {name: list(tuned_model.effort) for name, tuned_model in tuned_models.items()},
         "training": counts(scoring, own.y_train, own.train_groups, names),
         "fingerprint": own.fingerprint,
         "data_changed": own.changed,
@@ -173,36 +176,41 @@ def _joint(folder: Path, name: str, trainer: Trainer) -> Found:
     module = trainer.module()
     layout = trainer.layout
     if (file := folder / f"{name}.safetensors").exists():
-        found = model_file.read(file, module, layout)
+        weights = model_file.read(file, module, layout)
     else:
         vector = torch.frombuffer(bytearray((folder / "own.000").read_bytes()), dtype=torch.float32)
-        found = Found(vector, {key: kept.clone() for key, kept in layout.kept(module).items()}, 1)
-    layout.put_kept(module, found.kept)
-    trainer.put(found.vector[None])
-    return found
+        weights = Found(vector, {key: kept.clone() for key, kept in layout.kept(module).items()}, 1)
+    layout.put_kept(module, weights.kept)
+    trainer.put(weights.vector[None])
+    return weights
 
 
 def _export(
-    file: Path, name: str, one: Tuned, own: Dataset, about: dict[str, Any], found: dict[str, Any]
+    file: Path,
+    name: str,
+    tuned_model: Tuned,
+    own: Dataset,
+    about: dict[str, Any],
+    comparison: dict[str, Any],
 ) -> None:
     """Write a model as the learner would, with its name and the figures of the comparison, as far
     as they rest on enough records."""
-    job = one.choice.candidate.job
-    model = found["models"][name]
+    job = tuned_model.choice.candidate.job
+    model = comparison["models"][name]
     least = about.get("least_records", MIN_RECORDS)
     count = model["counts"]
     of_classes = [row["groups"] for row in count["classes"]]
     figures = {key: figure["value"] for key, figure in model["figures"].items()}
     withheld = [key for key in figures if why_withheld(key, least, count["groups"], of_classes)]
     figures = {key: value for key, value in figures.items() if key not in withheld}
-    said: dict[str, Any] = {"figures": figures and figures | {"records": count["records"]}}
+    metadata: dict[str, Any] = {"figures": figures and figures | {"records": count["records"]}}
     facts = origin(
         job,
         run=about.get("run", ""),
-        round=one.choice.rounds,
-        trained=one.choice.rounds + (about["round"] if name == AT_HOME else 0),
-        figures=said | ({"withheld": withheld} if withheld else {}),
+        round=tuned_model.choice.rounds,
+        trained=tuned_model.choice.rounds + (about["round"] if name == AT_HOME else 0),
+        figures=metadata | ({"withheld": withheld} if withheld else {}),
     )
-    named = {"which": name, "chosen_on": found["chosen_on"], "picked": one.picked}
-    meaning = meaning_of(job, own) | baseline_of(one.module, job, own, least)
-    checkpoint.export(file, one.module, meaning | facts | named)
+    named = {"which": name, "chosen_on": comparison["chosen_on"], "picked": tuned_model.picked}
+    meaning = meaning_of(job, own) | baseline_of(tuned_model.module, job, own, least)
+    checkpoint.export(file, tuned_model.module, meaning | facts | named)

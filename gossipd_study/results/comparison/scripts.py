@@ -52,21 +52,23 @@ def compared_script(folder: Path) -> dict[str, Any]:
     for name in (ALONE, LAST, BEST) if is_chosen_apart(best) else (ALONE, LAST):
         if not (file := folder / f"{name}.json").exists():
             continue
-        said, problem = evaluation_of(json.loads(file.read_text(encoding="utf-8")), job.data.task)
-        if said.predictions is None:
+        evaluation, problem = evaluation_of(
+            json.loads(file.read_text(encoding="utf-8")), job.data.task
+        )
+        if evaluation.predictions is None:
             raise LearnerError(
                 "script", problem or f"evaluate gave no outputs for the {name} model"
             )
-        seen[name] = said.predictions
+        seen[name] = evaluation.predictions
         if not torch.equal(seen[name].y, seen[ALONE].y):
             raise LearnerError("script", OTHER_RECORDS)
         if name == LAST:
-            _check(about["expected"], said, scoring, seen[name])
+            _check(about["expected"], evaluation, scoring, seen[name])
     records = seen[ALONE]
     half = choosing(records.y, records.groups, scoring.task)
     if not half.any():
         seen.pop(BEST, None)
-    found = result(
+    comparison = result(
         scoring,
         {CONSTANT: scoring.constant(records, records.y), **seen},
         classes=job.data.classes if len(job.data.classes) == records.width else (),
@@ -75,14 +77,19 @@ def compared_script(folder: Path) -> dict[str, Any]:
         has_partners=about["partners"],
     )
     for name, number in ((LAST, about["round"]), (BEST, best.get("trained"))):
-        found["models"].get(name, {})["round"] = number
-    return found | {"round": about["round"], "rounds": {}, "training": None, "notes": [AS_IT_IS]}
+        comparison["models"].get(name, {})["round"] = number
+    return comparison | {
+        "round": about["round"],
+        "rounds": {},
+        "training": None,
+        "notes": [AS_IT_IS],
+    }
 
 
 def _check(
-    expected: dict[str, float | None], said: Evaluation, scoring: Scoring, seen: Predictions
+    expected: dict[str, float | None], evaluation: Evaluation, scoring: Scoring, seen: Predictions
 ) -> None:
-    for name, own in (("loss", said.loss), ("accuracy", said.accuracy)):
+    for name, own in (("loss", evaluation.loss), ("accuracy", evaluation.accuracy)):
         now = scoring.figure(name, seen) if own is None else own
         before = expected.get(name)
         if before is not None and not math.isclose(now, before, rel_tol=TOLERANCE, abs_tol=1e-4):

@@ -121,12 +121,12 @@ def tuned(
 def folds_of(groups: Tensor, count: int, seed: int) -> list[Tensor]:
     """The validation records of `count` folds, or of one part, as masks bool [n]. None of them if
     there are fewer than FOLDS groups."""
-    found, group = torch.unique(groups, return_inverse=True)
-    if len(found) < FOLDS:
+    distinct, group = torch.unique(groups, return_inverse=True)
+    if len(distinct) < FOLDS:
         return []
     generator = seeds.generator(seed, seeds.SHARED, "folds")
-    place = torch.randperm(len(found), generator=generator)[group]
-    parts = min(len(found), max(FOLDS, len(groups) // MAX_VALIDATED))
+    place = torch.randperm(len(distinct), generator=generator)[group]
+    parts = min(len(distinct), max(FOLDS, len(groups) // MAX_VALIDATED))
     return [place % parts == number for number in range(count)]
 
 
@@ -157,7 +157,7 @@ class _Search:
         count = FOLDS if self._is_cheap and records <= FEW_RECORDS else 1
         self.folds = folds_of(groups, count, job.seed)
         chosen = [fold.nonzero().flatten() for fold in self.folds]
-        self._validation = [(select(data.x_train, one), data.y_train[one]) for one in chosen]
+        self._validation = [(select(data.x_train, fold), data.y_train[fold]) for fold in chosen]
         main = scoring.task.main_figure(data.classes)
         self._by = (main, "loss") if sum(map(len, chosen)) >= MAIN_FIGURE_FROM else ("loss",)
         # Records that are too few to validate on are too few to do without a penalty.
@@ -173,13 +173,13 @@ class _Search:
         """Try each candidate, and then other rates and penalties of those that have some."""
         # A costly model gets its penalties last, and only as long as they help.
         rest = [
-            replace(one, penalties=one.penalties[:1])
-            if one.has_other_rates and not self._is_cheap
-            else one
-            for one in candidates
+            replace(original, penalties=original.penalties[:1])
+            if original.has_other_rates and not self._is_cheap
+            else original
+            for original in candidates
         ]
-        found = [self._validate(candidate) for candidate in rest]
-        for candidate, tried, choice in zip(candidates, rest, found, strict=True):
+        choices = [self._validate(candidate) for candidate in rest]
+        for candidate, tried, choice in zip(candidates, rest, choices, strict=True):
             if not candidate.has_other_rates:
                 continue
             slower = self._validate(tried.with_rate(1 / RATE_STEP))
@@ -240,15 +240,15 @@ class _Search:
         objective = Objective.of(candidate.job)
         count = len(self.folds)
         for number, penalty in enumerate(candidate.penalties):
-            mine = rows[number * count : (number + 1) * count]
+            fold_rows = rows[number * count : (number + 1) * count]
             scores = []
-            for (trainer, row), (x, y) in zip(mine, self._validation, strict=True):
+            for (trainer, row), (x, y) in zip(fold_rows, self._validation, strict=True):
                 seen = predictions(trainer.compute.module(row), x, y, objective=objective)
                 scores.append([self._scoring.figure(name, seen) for name in self._by])
             score = tuple(map(_badness, self._by, zip(*scores, strict=True)))
             self.tried += 1
             if score < best.score:
-                trainer, row = mine[0]
+                trainer, row = fold_rows[0]
                 module = copy.deepcopy(trainer.compute.module(row)).cpu()
                 best = Choice(candidate, penalty, rounds, score, module)
         return best
@@ -261,9 +261,9 @@ class _Search:
         everyone = torch.arange(len(self._data.y_train))
         parts = [everyone if mask is None else everyone[mask] for mask in records]
         singly = not (self._is_small or job.model.name == "linear")
-        found = many_peers(job, self._data, parts, singly=singly, device=self._device)
+        trainers = many_peers(job, self._data, parts, singly=singly, device=self._device)
         left = list(penalties)
-        for trainer in found:
+        for trainer in trainers:
             if self._start is not None:
                 trainer.layout.put_kept(trainer.module(), self._start.kept)
                 trainer.put(self._start.vector.expand(len(trainer), -1))
@@ -271,7 +271,7 @@ class _Search:
             left = left[len(trainer) :]
             if any(own):
                 trainer.compute = cast("Computation", _Penalised(trainer, own))
-        return found
+        return trainers
 
 
 def _score(choice: Choice) -> tuple[float, ...]:

@@ -58,7 +58,7 @@ def column_pairs(
     """Pair the columns of a joint table (`record_links`), whose rows in both are `is_linked`."""
     for is_counted, pairs_of in ((False, _summed_pairs), (True, _counted_pairs)):
         now = [column for column in columns if column.is_counted == is_counted]
-        before = {each.heading: each for each in earlier_columns if each.is_counted == is_counted}
+        before = {old.heading: old for old in earlier_columns if old.is_counted == is_counted}
         if now and before:
             yield from pairs_of(now, before, is_linked, min_records)
 

@@ -108,7 +108,7 @@ def differences(
         # Table 1 may rest on all rows or on some. If these have moved, its choice may be another.
         has_moved = links.of_now(now.left_out) != links.of_before(before.left_out)
         if not (has_moved & links.is_linked).any():
-            approved |= {each.total for each in comparisons if each.is_repeated}
+            approved |= {comparison.total for comparison in comparisons if comparison.is_repeated}
         compared.append((_changed_records(links, comparisons), comparisons))
 
     # If the records equal one state, their change from the others in its columns was approved.
@@ -126,9 +126,9 @@ def differences(
         if any(columns >= set(before.headings) for columns in unchanged_columns):
             difference = replace(difference, new=0, gone=0)
         near = [
-            each.difference
-            for each in comparisons
-            if each.difference.records and each.total not in approved
+            comparison.difference
+            for comparison in comparisons
+            if comparison.difference.records and comparison.total not in approved
         ]
         results.append(replace(difference, near=min(near, key=NearTotal.rank, default=None)))
     return results
@@ -136,7 +136,7 @@ def differences(
 
 def _changed_records(links: Links, comparisons: list[_Comparison]) -> Difference:
     # Few columns link the rows of another cohort too. With a near total, that risk is not taken.
-    has_near_total = any(each.difference.records for each in comparisons)
+    has_near_total = any(comparison.difference.records for comparison in comparisons)
     may_be_same = links.shares_columns and has_near_total and links.are_most(links.is_linked)
     return Difference(
         new=links.patients_now(~links.is_unchanged),
@@ -150,9 +150,13 @@ def _close_totals(
 ) -> Iterator[_Comparison]:
     """Yield the pairs of totals that are equal, or differ by fewer than `min_records`."""
     subsets = [replace(subset, rows=links.of_now(subset.rows)) for subset in now.subsets]
-    earlier_subsets = [replace(each, rows=links.of_before(each.rows)) for each in before.subsets]
+    earlier_subsets = [
+        replace(subset, rows=links.of_before(subset.rows)) for subset in before.subsets
+    ]
     columns = [replace(column, codes=links.of_now(column.codes)) for column in now.columns]
-    earlier_columns = [replace(each, codes=links.of_before(each.codes)) for each in before.columns]
+    earlier_columns = [
+        replace(column, codes=links.of_before(column.codes)) for column in before.columns
+    ]
     pairs = list(column_pairs(columns, earlier_columns, links.is_linked, min_records))
     # A regression also sums the product of any two of its columns.
     terms = _names(pair for pair in pairs if pair.column.is_term and pair.earlier.is_term)

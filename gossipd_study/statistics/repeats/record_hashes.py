@@ -78,7 +78,8 @@ class RecordHashes:
             in_subsets=np.packbits([subset.rows for subset in self.subsets], axis=1),
         )
         columns = [
-            (each.name, each.heading, each.is_counted, each.is_term) for each in self.columns
+            (column.name, column.heading, column.is_counted, column.is_term)
+            for column in self.columns
         ]
         of_cells = _packed(
             outcome=self.outcome,

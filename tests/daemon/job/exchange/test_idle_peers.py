@@ -76,7 +76,7 @@ async def trained(start, pattern, job, work_s=None):
         seconds = (work_s or {}).get(index, usual_s)
         running.append(await start(f"p{index}", prepare=prepare, work_s=seconds))
     for peer in running:
-        await peer.until(lambda peer=peer: peer.local.others() == len(pattern) - 1)
+        await peer.until(lambda peer=peer: peer.local.trainers.count_others() == len(pattern) - 1)
     await running[0].job.spreader.submit(job)
     for peer in running:
         await peer.until_state("finished")

@@ -1,0 +1,136 @@
+"""Counts the members that train a job, or could train it.
+
+A *learner* here is a member whose member record says that it has a learner process for the job. A
+*trainer* is a live learner that trains now or will soon. The counts combine three sources: the
+member table, the states that neighbours send (`View`), and the notices of all members (`Members`).
+Nothing is cached, so each answer is current.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from daemon.job.life import State
+from daemon.job.members import Members
+from daemon.job.state.group import Group
+from daemon.job.state.messages import STATEMENTS_SINCE
+from daemon.job.state.neighbours import View
+from daemon.job.state.progress import Progress
+from daemon.job.state.trust import Trust
+from overlay.wire.records import State as MemberState
+
+
+class Trainers:
+    """Answers which members train one job, as far as this peer knows."""
+
+    def __init__(
+        self,
+        overlay: Group,
+        *,
+        view: View,
+        trust: Trust,
+        progress: Progress,
+        members: Callable[[], Members],
+    ) -> None:
+        """`members` returns the current `LocalPeer.members`."""
+        self._overlay = overlay
+        self._view = view
+        self._trust = trust
+        self._progress = progress
+        self._members = members
+
+    def count(self) -> int:
+        """Estimate the live members that train or will train soon, including this peer.
+
+        A neighbour counts if its learner is ready. Other members and blocked neighbours count if
+        their member record says that they have a learner, and their protocol version is supported,
+        but not while they prepare their records for a pretrained base.
+        """
+        links = self._overlay.links
+        return self._count_if(lambda peer: peer not in links or self._view.is_ready(peer))
+
+    def count_ready(self) -> int:
+        """Count the trainers that are known to be ready for this run, and have its model. They
+        count for `min_peers`."""
+        members = self._members()
+        unlinked = members.ready - self._overlay.links.keys() - members.interrupted.keys()
+        linked = {
+            peer
+            for peer, state in self._view.states().items()
+            if state.run == self._progress.run and state.life.can_mix
+        }
+        return self._count_if(lambda peer: peer in linked or peer in unlinked)
+
+    def count_others(self) -> int:
+        """Count the other learners, including those that are away now."""
+        return sum(
+            member.record.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
+            for member in self._overlay.members.members()
+            if member.record.peer_id != self._overlay.my_id
+        )
+
+    def live_others(self) -> set[str]:
+        """Return the other live learners, unless they are blocked."""
+        others = self._live_learners() - {self._overlay.my_id}
+        return {peer for peer in others if not self._trust.blocks(peer)}
+
+    def fetching(self) -> dict[str, int]:
+        """Return the neighbours that fetch this run's model, with the bytes that they have."""
+        return {
+            peer: state.fetched_bytes
+            for peer, state in self._view.states().items()
+            if state.run == self._progress.run
+            and state.life is State.BOOTSTRAPPING
+            and peer in self._overlay.links
+        }
+
+    def reports_ready(self, peer: str) -> bool:
+        """Whether a neighbour has said that it is ready for this run."""
+        state = self._view.state(peer)
+        return state is not None and state.run == self._progress.run and self._view.is_ready(peer)
+
+    def has_older_neighbour(self) -> bool:
+        """Whether a neighbour has this run's model, and a release that signs no statements."""
+        return any(
+            peer in self._overlay.links
+            and self._overlay.version_of(peer) < STATEMENTS_SINCE
+            and state.run == self._progress.run
+            and state.life.gives_model
+            for peer, state in self._view.states().items()
+        )
+
+    def version_conflict(self) -> str:
+        """Say which learner cannot link because of its protocol version, and which peer to
+        upgrade; '' if there is none."""
+        learners = self._live_learners()
+        for conflict in self._overlay.version_conflicts():
+            if conflict.peer in learners:
+                return f"{conflict.found}: {conflict.remedy}"
+        return ""
+
+    def have_too_few_updates(self, needed: int) -> bool:
+        """Whether so many members have finished or are spent (`TrainState.is_spent`) that no round
+        can have `needed` updates any more, even if all absent members return."""
+        spent = sum(
+            state.run == self._progress.run
+            and (state.is_spent or state.life is State.FINISHED)
+            and self._overlay.members.is_live(peer)
+            for peer, state in self._view.states().items()
+        )
+        if self._progress.position.is_spent:
+            spent += 1
+        if not spent and not self._members().ended_and_left:
+            return False
+        return 1 + self.count_others() - spent < needed
+
+    def _live_learners(self) -> set[str]:
+        return {record.peer_id for record in self._overlay.members.live() if record.learner}
+
+    def _count_if(self, is_ready: Callable[[str], bool]) -> int:
+        """Count this peer, the other learners that are ready or blocked, and the members that have
+        left after their scripts ended."""
+        members = self._members()
+        incompatible = {conflict.peer for conflict in self._overlay.version_conflicts()}
+        learners = self._live_learners() - {self._overlay.my_id} - incompatible - members.preparing
+        others = sum(is_ready(peer) or self._trust.blocks(peer) for peer in learners)
+        return 1 + members.ended_and_left + others
