@@ -23,18 +23,18 @@ from overlay.addresses import MAX_OWN_ADDRESSES, announced_addresses, is_loopbac
 
 log = logging.getLogger("gossipd")
 
-# A change of the network is several changes in a row.
+# One change of the network comes as several events in a row, so wait this long for the last.
 SETTLED_S = 0.3
 COMPARE_S = 10.0
-NAMED = "named_address"  # in the store: the one that the owner has given on the page
+NAMED = "named_address"  # key in the store: the address that the owner has given on the page
 
 
 def own_addresses(node: Node) -> tuple[str, ...]:
     """Where others reach this peer, as far as its owner, this machine and its router know."""
-    towards = [split_address(given)[0] for given in given_addresses(node.config.overlay.join)]
-    found = announced_addresses(node.overlay.address, towards)
+    towards = [split_address(address)[0] for address in given_addresses(node.config.overlay.join)]
+    detected = announced_addresses(node.overlay.address, towards)
     named = node.store.get(NAMED).split()
-    return tuple(dict.fromkeys((*named, *node.router.addresses, *found)))[:MAX_OWN_ADDRESSES]
+    return tuple(dict.fromkeys((*named, *node.router.addresses, *detected)))[:MAX_OWN_ADDRESSES]
 
 
 def announce(node: Node) -> None:

@@ -1,4 +1,5 @@
-"""The one place where a daemon finds the study package, and all that it asks of that package.
+"""Defines `Application`, the interface through which the daemon uses the package `gossipd_study`,
+and finds that package.
 
 The study is an application on top of the daemon: it adds a page, methods, and totals to jobs. There
 is one application, so it is found by name, without a registry.

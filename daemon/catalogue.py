@@ -1,4 +1,8 @@
-"""All jobs of this peer, by id. The network's first job has the id ''.
+"""Holds all jobs of this peer by their ids, runs them, and passes the overlay's messages to them.
+
+A network has a *first* job, whose id is ''. Further jobs can be *added*. A job is *posted* once its
+settings have been submitted. An owner's *terms* say whether this peer trains an added job, and on
+which data.
 
 Theory of operation. All members know all jobs, and pass them on. Members that train an added job
 say so (`participation`), and want links to their partners in its mixing graph. Everything else,
@@ -151,7 +155,7 @@ class Catalogue:
         self._lock = trio.Lock()  # one change of terms at a time
 
     def member_names(self, *, with_relays: bool = False, ids: Iterable[str] = ()) -> MemberNames:
-        """What a user's word can mean; see `Sites.names`."""
+        """Return the table that resolves a user's name for a member; see `Sites.names`."""
         table = self._overlay.table
         members = table.members() if with_relays else []
         relays = [member for member in members if member.record.peer_id in table.relays]
@@ -159,7 +163,7 @@ class Catalogue:
         return self._local.sites.names(others=[*former, *relays], ids=ids)
 
     def jobs(self) -> list[LocalJob]:
-        """All that are known, the first one first; also that while nothing is posted for it."""
+        """Return all known jobs. The first job comes first, even while nothing is posted for it."""
         return [self.first, *(added.job for added in self._added.values())]
 
     def shown(self) -> list[LocalJob]:
@@ -172,7 +176,7 @@ class Catalogue:
         return Policy(self.first.config, closed)
 
     def trained(self) -> list[LocalJob]:
-        """Those of them in which this peer takes part."""
+        """Return the shown jobs in which this peer takes part."""
         return [job for job in self.shown() if job.is_trained]
 
     def usual(self) -> LocalJob:
@@ -181,7 +185,7 @@ class Catalogue:
         trained = self.trained()
         return trained[0] if len(trained) == 1 and not self.first.is_trained else self.first
 
-    # The life of the jobs.
+    # Starting and running the jobs.
 
     async def restore(self) -> None:
         """Restore the jobs that were known before a restart."""
@@ -233,7 +237,7 @@ class Catalogue:
             nursery.start_soon(self._application.follow, job)
 
     def _open(self, job: str, terms: Terms) -> _Added:
-        """A job that does not run yet."""
+        """Build an added job, without running it yet."""
         group = AddedGroup(self._overlay, job, self._participation)
         peer = AddedPeer(group, self._store, self._local)
         config = _config_of(self._config, job, terms)
@@ -265,7 +269,7 @@ class Catalogue:
             job.local.touch()
 
     def _follow(self) -> None:
-        """Want links to the partners in each job, and greet new ones."""
+        """Request links to the partners in each added job, and tell the job of new partners."""
         for job, added in self._added.items():
             if added.job.is_removed:
                 self._participation.announce(job, None)
@@ -280,7 +284,11 @@ class Catalogue:
 
     async def add(self, job: Job, terms: Terms) -> LocalJob:
         """Put a job beside the others, and train it. Raises as `LocalJob.submit`."""
-        shown = [one.name for one in self.shown() if one.id and not has_revoked_author(one)]
+        shown = [
+            added_job.name
+            for added_job in self.shown()
+            if added_job.id and not has_revoked_author(added_job)
+        ]
         if job.name in shown:
             raise JobRejected(
                 f"there is a job {job.name!r} already: give this one another name, or replace that"
@@ -355,9 +363,9 @@ class Catalogue:
         assert self._nursery is not None
         self._nursery.start_soon(self._run, added)
         self._follow()
-        await self._store.in_thread(self._store.put, self._stored())
+        await self._store.in_thread(self._store.put, self._terms_to_store())
 
-    def _stored(self) -> dict[str, str]:
+    def _terms_to_store(self) -> dict[str, str]:
         terms = {job: asdict(added.terms) for job, added in self._added.items()}
         return {STORED: json.dumps(terms)}
 
@@ -401,12 +409,12 @@ class Catalogue:
         elif isinstance(inner, JobState):
             self._ask_for(peer, note.job)
         elif isinstance(inner, JobOffer):
-            self._take(peer, note.job, inner)
+            self._accept_new_job(peer, note.job, inner)
 
     def _ask_for(self, peer: str, job: str) -> None:
         self._overlay.send_note(peer, NOTES.encode(InJob(job, NOTES.encode(JobRequest()))))
 
-    def _take(self, peer: str, job: str, offer: JobOffer) -> None:
+    def _accept_new_job(self, peer: str, job: str, offer: JobOffer) -> None:
         """Keep a new job, if its author may submit it."""
         if len(self._added) >= MAX_KNOWN:
             return
@@ -415,11 +423,11 @@ class Catalogue:
         if added.job.posted is None:
             return
         self._added[job] = added
-        self._local.remember(self._stored())
+        self._local.remember(self._terms_to_store())
         self._local.report("job.added", {"job": job, "name": added.job.name})
         if self._nursery is not None:
             self._nursery.start_soon(self._run, added)
-        self._ask_for(peer, job)  # for what members have said about it
+        self._ask_for(peer, job)  # to get the members' notices about it
 
     def linked(self, peer: str) -> None:
         """A control link to `peer` is up."""

@@ -1,11 +1,16 @@
-"""Deputies have a copy of the authority's key, so that the network outlives its founder's machine.
+"""Gives a copy of the network's key to a *deputy*, so that the network outlives its founder's
+machine.
+
+The network's key is that of its certificate *authority*. It travels in a *notice*, a signed message
+that all members pass on.
 
 Rules kept here:
-- the founder encrypts the key for each deputy, and all members pass it on: a deputy that is away
-  gets it later, from anybody;
-- a deputy checks that it is its network's key, keeps it in `deputy.key` (mode 0600), and tells all;
-- a deputy that takes over certifies itself as a founder. Nobody needs another ticket;
-- a key cannot be taken back: whoever had it can make members until the network ends.
+- the founder encrypts the key for each deputy. A deputy that is away gets it later, from any
+  member;
+- a deputy checks that it is its network's key, keeps it in `deputy.key` (mode 0600), and tells all
+  members;
+- a deputy that takes over certifies itself as a founder. No member needs another ticket;
+- a key cannot be taken back: a peer that has had it can certify members until the network ends.
 """
 
 from __future__ import annotations
@@ -38,8 +43,8 @@ def appoint(node: Node, peer: str) -> None:
     notices = node.catalogue.notices
     receiver = read_chain(record.chain).public_key
     sealed = seal_for(receiver, key.private_bytes_raw(), purpose=PURPOSE + network)
-    given = notices.read_own(DEPUTIES) or {}
-    notices.publish(DEPUTIES, given | {peer: base64.b64encode(sealed).decode()})
+    appointed = notices.read_own(DEPUTIES) or {}
+    notices.publish(DEPUTIES, appointed | {peer: base64.b64encode(sealed).decode()})
 
 
 def deputies(node: Node) -> set[str]:
@@ -52,7 +57,7 @@ async def take_appointment(node: Node) -> None:
     while True:
         if node.credentials.deputy_key is None:
             try:
-                _take(node)
+                _take_key_if_offered(node)
             except OSError as error:
                 log.error("the key of a deputy cannot be stored; it is tried again: %s", error)
                 await trio.sleep(RETRY_S)
@@ -62,7 +67,7 @@ async def take_appointment(node: Node) -> None:
         await node.catalogue.news()
 
 
-def _take(node: Node) -> None:
+def _take_key_if_offered(node: Node) -> None:
     credentials = node.credentials
     me = node.overlay.my_id
     for notice, sealed_keys in node.catalogue.notices.read_signed(DEPUTIES):

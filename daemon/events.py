@@ -104,8 +104,8 @@ class EventLog:
         self._of_jobs = WeakValueDictionary[str, EventLog]()
 
     def of_job(self, job: str) -> EventLog:
-        """Return the log of an added job. It lasts as long as the job or a subscriber, who so goes
-        on when the job is opened anew."""
+        """Return the log of an added job. It lasts as long as the job or a subscriber does, so a
+        subscription goes on when the job is opened anew."""
         return self._of_jobs.setdefault(job, EventLog(self._clock, job=job))
 
     def add(self, kind: str, data: dict[str, Any] | None = None) -> Event:

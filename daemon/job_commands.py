@@ -1,4 +1,5 @@
-"""Name the job in the commands that advice recommends: the one place that adds `--job`.
+"""Adds `--job NAME` to the gossipctl commands in a message for the owner. No other module does
+that.
 
 Without it, `gossipctl job approve` means the network's first job, whichever job the advice was
 about. Advice is written without the flag. It gets it where it leaves a job: in the job's state and

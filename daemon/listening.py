@@ -18,10 +18,10 @@ T = TypeVar("T")
 
 
 def is_undecided(config: Config, store: Store, credentials: Credentials) -> bool:
-    """Whether `gossipd open` has begun this site, which has neither invited nor joined others yet.
-    It needs no port so far, and as a partner it never will."""
-    given = config.overlay
-    if given.listen or given.advertise or given.join or given.insecure or store.get("host"):
+    """Whether `gossipd open` has created this site, and it has neither invited nor joined others
+    yet. Such a site needs no port so far, and if it joins others it never will."""
+    overlay = config.overlay
+    if overlay.listen or overlay.advertise or overlay.join or overlay.insecure or store.get("host"):
         return False
     if (config.data_dir / LAUNCHER_LOCK).exists():  # `gossipd run` writes that log too
         return False

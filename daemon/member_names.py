@@ -7,8 +7,8 @@ A word means the first of these that applies:
 3. a name that a member has chosen, or the beginning of an id. Any member can choose any name, so
    neither has priority.
 
-A word that fits several members is refused. A revoked member gives way to the others, but an absent
-one does not: after a machine was set up anew, its name may mean the lost one as well as the new.
+A word that fits several members is refused. A revoked member is passed over if another fits. An
+absent one is not: after a machine was set up anew, its name may mean the lost one or the new one.
 """
 
 from __future__ import annotations
@@ -79,15 +79,16 @@ class MemberNames:
             fitting = _preferred(self._certified_for(site_name(word)), applies_to)
         else:
             named = self._named(word)
-            begun = self._begun(word) if len(word) >= min_prefix else []
-            # Apart, so that a live member cannot take an absent one's id as its name.
+            begun = self._with_id_prefix(word) if len(word) >= min_prefix else []
+            # Filter the two lists separately, so that a live member cannot take an absent one's id
+            # as its name.
             both = [*_preferred(named, applies_to), *_preferred(begun, applies_to)]
             fitting = list(dict.fromkeys(both))
 
         quoted = repr(word[:MAX_QUOTED])
         if not fitting:
             text = f"no known peer is called {quoted}"
-            if word and len(word) < min_prefix and self._begun(word):
+            if word and len(word) < min_prefix and self._with_id_prefix(word):
                 text += f"; the beginning of an id needs at least {min_prefix} characters"
             raise NameRefused(f"{text}; gossipctl members lists them")
         if len(fitting) > 1:
@@ -102,7 +103,7 @@ class MemberNames:
         """Return a word for commands that means only this member: the beginning of its id as
         tables show it, or else the whole id."""
         prefix = short(peer)
-        fitting = {member.peer for member in (*self._named(prefix), *self._begun(prefix))}
+        fitting = {member.peer for member in (*self._named(prefix), *self._with_id_prefix(prefix))}
         return prefix if fitting == {peer} and prefix not in self._sites else peer
 
     def _certified_for(self, site: str) -> list[KnownMember]:
@@ -120,7 +121,7 @@ class MemberNames:
         members = self._members.values()
         return [member for member in members if word and word in (member.name, member.host)]
 
-    def _begun(self, word: str) -> list[KnownMember]:
+    def _with_id_prefix(self, word: str) -> list[KnownMember]:
         return [member for member in self._members.values() if member.peer.startswith(word)]
 
     def _listed(self, members: Sequence[KnownMember]) -> str:

@@ -95,15 +95,15 @@ def _check_version(path: Path) -> None:
     if not path.exists():
         return
     try:
-        found = data_version(path)
+        version = data_version(path)
     except sqlite3.Error as error:
         if is_damage(error):
             return  # the store is about to rescue it
         raise
-    if found > VERSION:
+    if version > VERSION:
         raise DirectoryTooNew(
             f"{path.parent} was written by a later version of gossipd (its data have version"
-            f" {found}, this program supports {VERSION}); install that version again. Its"
+            f" {version}, this program supports {VERSION}); install that version again. Its"
             " gossipd downgrade returns to the data from before the update"
         )
 

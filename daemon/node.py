@@ -1,4 +1,9 @@
-"""A running daemon as its control API sees it: its parts, and what it can be asked as a whole."""
+"""Defines `Node`, which holds the parts of a running daemon: its overlay, store, credentials and
+jobs. The control API's methods work on it.
+
+A node can be *restarted* within the same process, for example to change its key or its network.
+`daemon.main` then builds a new node, which is its *successor*.
+"""
 
 from __future__ import annotations
 
@@ -93,7 +98,7 @@ class Node:
         self.wants_erasure = False
         self.erasure_failure = ""
         self._stopping = trio.Event()
-        _limit(overlay, config.overlay)
+        _apply_limits(overlay, config.overlay)
         self._replaced = trio.Event()
         self._successor: Node = self
 
@@ -107,7 +112,7 @@ class Node:
         self.catalogue.report(kind, data)
 
     def use_certificate(self) -> None:
-        """The certificate was renewed: show it on new links, and tell everybody."""
+        """Use the renewed certificate on new links, and announce it to all members."""
         assert self.signer is not None
         self.signer.renew(self.credentials.chain)
         if isinstance(self.transport, Tls):
@@ -119,8 +124,8 @@ class Node:
         await self.site_tickets.keep(partial(take_site, self))
 
     def restart(self) -> None:
-        """Begin to leave, and to come back in the same process: under another id, or in another
-        network."""
+        """Leave the network, and let a new node take over in the same process: under another id, or
+        in another network."""
         self.wants_restart = True
         self._stopping.set()
 
@@ -198,7 +203,7 @@ class Node:
         self.config, waits = reloaded(self.config, config)
         logging.getLogger().setLevel(self.config.node.log_level.upper())
         self.catalogue.reconfigure(self.config)
-        _limit(self.overlay, self.config.overlay)
+        _apply_limits(self.overlay, self.config.overlay)
         self.events.add("config.reloaded", {"needs_restart": waits})
         log.info("configuration reloaded; a restart is needed for: %s", waits or "nothing")
 
@@ -207,7 +212,7 @@ class Node:
         await self._stopping.wait()
 
 
-def _limit(overlay: Overlay, settings: OverlaySettings) -> None:
+def _apply_limits(overlay: Overlay, settings: OverlaySettings) -> None:
     overlay.limit_relaying(settings.relay)
     bytes_per_mbit = 1e6 / 8
     overlay.limit_bandwidth(

@@ -1,4 +1,4 @@
-"""A node's time in its network: it dials its first peers, keeps the member table, and leaves.
+"""Enters a node into its network, saves the member table regularly, and leaves the network.
 
 A job from the command line is posted only if the network has none. A peer that joins learns that
 some seconds after its first link.

@@ -1,4 +1,5 @@
-"""Which job the holder of a ticket is shown before it joins, and the record of that."""
+"""Shows a job to the holder of a ticket before that peer joins the network, and records that. So an
+owner can check its data against the job first."""
 
 from __future__ import annotations
 
@@ -37,22 +38,23 @@ async def preview(catalogue: Catalogue, name: str, ticket: str) -> Preview:
 
 
 def _offered(catalogue: Catalogue) -> list[LocalJob]:
-    """A new member does not get the added jobs of a revoked author."""
+    """List the jobs that a new member gets: all but the added jobs of a revoked author."""
     return [job for job in catalogue.shown() if not (job.id and has_revoked_author(job))]
 
 
 def _chosen(catalogue: Catalogue, name: str) -> LocalJob:
-    """Without a name the first job, which a new member trains; or else the only one."""
+    """Choose the job to show. Without a name, that is the network's first job, which a new member
+    trains, or else the only one. Raises Denied."""
     shown = _offered(catalogue)
     if not shown:
         raise Denied("job", "the network has no job yet: try again when its founder has posted one")
     if name:
-        found = [job for job in shown if name in (job.name, job.run)]
+        matches = [job for job in shown if name in (job.name, job.run)]
     else:
-        found = [catalogue.first] if catalogue.first in shown else shown
-    if len(found) == 1:
-        return found[0]
+        matches = [catalogue.first] if catalogue.first in shown else shown
+    if len(matches) == 1:
+        return matches[0]
     # Jobs with the same name differ by their runs.
-    names = [job.run for job in found] if name and found else [job.name for job in shown]
-    wrong = "the network has several jobs" if found else "the network has no job of this name"
+    names = [job.run for job in matches] if name and matches else [job.name for job in shown]
+    wrong = "the network has several jobs" if matches else "the network has no job of this name"
     raise Denied("job", f"{wrong}; choose with --job: {', '.join(names)}")

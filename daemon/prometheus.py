@@ -1,12 +1,12 @@
-"""GET /metrics: the newest figures in Prometheus' text format (version 0.0.4).
+"""Serves GET /metrics: the daemon's current metrics in Prometheus' text format (version 0.0.4).
 
 Rules kept here:
 - names follow https://prometheus.io/docs/practices/naming/: base units, ratios from 0 to 1, times
   as Unix time;
 - no label takes more than a few dozen values over weeks: figures by peer are in the control API;
 - a metric of a job has the label `job_name` for each added job that this peer trains;
-- while rounds of one job are expected, the time of the last round of each other job that rests is
-  NaN (`_hide_resting`);
+- while one job expects rounds, the time of the last round is NaN for each other job that expects
+  none (`_hide_resting`);
 - the names that the first release served stay beside those that replaced them.
 """
 
@@ -51,8 +51,9 @@ class Figure(Generic[Subject]):
         """Its current samples for these subjects, each with its further labels."""
         family = Metric(PREFIX + self.name, self.text, "counter" if self.is_counter else "gauge")
         for subject, further in subjects:
-            found = self.read(subject)
-            for values, value in (found if isinstance(found, Mapping) else {(): found}).items():
+            reading = self.read(subject)
+            samples = reading if isinstance(reading, Mapping) else {(): reading}
+            for values, value in samples.items():
                 if value is not None:
                     labels = dict(zip(self.labels, values, strict=True))
                     family.add_sample(self.full_name, labels | further, value)
@@ -66,7 +67,7 @@ class Figure(Generic[Subject]):
 
 
 def _of_round(key: str) -> Callable[[LocalJob], Value]:
-    """A figure of the last round."""
+    """Make a function that reads one metric of a job's last round."""
     return lambda job: job.local.progress.results.metrics.get(key)
 
 
@@ -88,14 +89,14 @@ def _refused_by_peer(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
 
 
 def _reported(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
-    found = job.local.progress.results.metrics.get("reported") or {}
-    return {(name,): value for name, value in sorted(found.items())[:MAX_REPORTED]}
+    reported = job.local.progress.results.metrics.get("reported") or {}
+    return {(name,): value for name, value in sorted(reported.items())[:MAX_REPORTED]}
 
 
 def _worst(
     choose: Callable[[Iterable[float]], float], read: Callable[[Link], Value]
 ) -> Callable[[Node], Value]:
-    """Of all links to neighbours."""
+    """Make a function that reads a value of each link to a neighbour, and chooses the worst."""
 
     def of(node: Node) -> Value:
         known = [value for link in node.overlay.links.values() if (value := read(link)) is not None]
@@ -213,8 +214,10 @@ def _hide_resting(jobs: Iterable[LocalJob]) -> Figure[LocalJob]:
 def render(node: Node) -> str:
     """The exposition text. Figures that are not known have a name, but no value."""
     added = [(job, {JOB_LABEL: job.name}) for job in node.catalogue.trained() if job.id]
-    found = [figure.collect([(node, {})]) for figure in OF_PEER]
+    families = [figure.collect([(node, {})]) for figure in OF_PEER]
     jobs = [(node.catalogue.first, {}), *added]
     last_round = _hide_resting(job for job, _ in jobs)
-    found += [(last_round if one is LAST_ROUND else one).collect(jobs) for one in OF_JOB]
-    return generate_latest(_Collected([*found, *_PROCESS.collect()])).decode()
+    families += [
+        (last_round if figure is LAST_ROUND else figure).collect(jobs) for figure in OF_JOB
+    ]
+    return generate_latest(_Collected([*families, *_PROCESS.collect()])).decode()

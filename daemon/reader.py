@@ -114,7 +114,7 @@ class Reader:
 
     async def methods(self, job: str) -> Mapping[str, Method]:
         """The methods that speak of a job, given by its name or id. Raises RpcError."""
-        meant = self._meant(job)
+        meant = self._job_named(job)
         table = methods.MethodTable(self.node, meant, self._auditor)
         return {name: self._offered(method, meant) for name, method in table.items()}
 
@@ -134,22 +134,23 @@ class Reader:
 
     async def events_of(self, job: str) -> EventLog:
         """The events of a job. Raises RpcError."""
-        return self._meant(job).local.events
+        return self._job_named(job).local.events
 
     async def metrics(self) -> str:
         """Nothing happens that could be measured."""
         return ""
 
-    def _meant(self, name: str) -> LocalJob:
-        """The error lists the jobs, because `gossipctl job list` needs a daemon."""
+    def _job_named(self, name: str) -> LocalJob:
+        """Return the job with a name, or the usual one. The error lists the jobs, because
+        `gossipctl job list` needs a daemon."""
         catalogue = self.node.catalogue
         try:
             return named(self.node, name) if name else catalogue.usual()
         except RpcError as error:
             jobs = [job for job in catalogue.jobs() if job.posted is not None]
             names = [f"{job.name} ({job.id[:8]})" if job.id else job.name for job in jobs]
-            found = Message.of(error).text
-            raise job_invalid(f"{found}; the jobs here: {', '.join(names) or 'none'}") from None
+            problem = Message.of(error).text
+            raise job_invalid(f"{problem}; the jobs here: {', '.join(names) or 'none'}") from None
 
 
 def _refusing(method: Method, reason: str) -> Method:
@@ -164,9 +165,9 @@ def _without_download(method: Method, job: LocalJob) -> Method:
     """The method, which refuses a run whose data set it would have to download."""
 
     @functools.wraps(method.handler)
-    async def handler(**given: Any) -> Any:
+    async def handler(**arguments: Any) -> Any:
         config = job.config
-        run = given.get("run") or job.run
+        run = arguments.get("run") or job.run
         saved = await StoredRuns(job).find(run)
         if saved is not None and saved.newest is not None and (settings := saved.job) is not None:
             evaluates = method.without_daemon is WithoutDaemon.EVALUATES
@@ -174,7 +175,7 @@ def _without_download(method: Method, job: LocalJob) -> Method:
             downloads = DOWNLOAD in settings.local_names(own_data=bool(config.data.source))
             if needs_data and downloads and not (config.datasets / "MNIST").is_dir():
                 raise refused(f"{config.datasets} lacks MNIST; a running daemon downloads it")
-        return await method.handler(**given)
+        return await method.handler(**arguments)
 
     return replace(method, handler=handler)
 
@@ -192,14 +193,14 @@ async def open_reader(config: Config, folder: Path) -> AsyncIterator[Reader]:
         config = replace(config, node=node, data=replace(data, dir=str(config.datasets)))
     with closing(store):
         async with open_unwrapping_nursery() as nursery:
-            found = _idle_node(config, store, credentials, nursery)
-            await found.catalogue.restore()
+            idle_node = _idle_node(config, store, credentials, nursery)
+            await idle_node.catalogue.restore()
             unrecorded = set()
-            for job in found.catalogue.jobs():
+            for job in idle_node.catalogue.jobs():
                 if await adopt_earlier_runs(job):
                     unrecorded.add(job.id)
                 await _restore_progress(job)
-            yield Reader(found, data_dir, unrecorded)
+            yield Reader(idle_node, data_dir, unrecorded)
             nursery.cancel_scope.cancel()
 
 

@@ -1,4 +1,5 @@
-"""What systemd is told of a service with Type=notify (sd_notify(3)); elsewhere, nothing happens."""
+"""Reports the daemon's state to systemd, for a service with Type=notify (sd_notify(3)). Without
+systemd, nothing happens."""
 
 from __future__ import annotations
 

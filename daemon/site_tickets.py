@@ -1,4 +1,8 @@
-"""How members get their sites: by a ticket for the site, and the founder by the first roster.
+"""Binds members to the sites of a study.
+
+A *site* is an institution in a study's list of sites, the *roster*. A member gets its site in its
+certificate, by redeeming a ticket that was made for that site. The founder takes the first site of
+its own roster. An *issuer* is a member that may make tickets.
 
 Rules kept here:
 - a site has one valid ticket at each issuer, for one use: a new ticket cancels the last one;
@@ -42,14 +46,16 @@ log = logging.getLogger("gossipd")
 
 STORED = "site_tickets"  # in the store: for each site, the hash of its ticket and when it expires
 JOINED = 0  # in a notice, in place of the time at which a site's ticket expires
-MAX_TOLD = MAX_SITES  # tickets, and as many sites with members; overflow rule: the last ones stay
+MAX_PUBLISHED = (
+    MAX_SITES  # tickets, and as many sites with members; overflow rule: the last ones stay
+)
 LOOK_S = 60.0  # after the disk was full, and for the rosters of added jobs
 FIRST_RETRY_S = 1.0  # the founder may get the job a moment after the request; doubles up to LOOK_S
 NO_SITE = "this peer is not certified for %s (%s); ask the founder for: gossipctl invite --site %s"
 
 
 class SiteTickets:
-    """Those of one member (`daemon.identity.invitations.SiteRegister`)."""
+    """The sites' tickets at this member (`daemon.identity.invitations.SiteRegister`)."""
 
     def __init__(
         self,
@@ -85,7 +91,7 @@ class SiteTickets:
             raise InvitationRefused(wrong)
         listed = self.listed()
         members = self._sites.members_of(site)
-        if site not in listed and not members and (meant := self._meant(site, listed)):
+        if site not in listed and not members and (meant := self._misspelt_site(site, listed)):
             remedy = Remedy(
                 "If it is another site, add it to study.sites first, and submit the job again",
                 page="If it is another site, give it a name that differs more",
@@ -120,17 +126,20 @@ class SiteTickets:
             )
         return NO_MESSAGE
 
-    def _meant(self, site: str, listed: list[str]) -> str:
-        """The site of which this is a misspelling, or ''. 'Site 5' is none while 'Site 4' is
-        here."""
+    def _misspelt_site(self, site: str, listed: list[str]) -> str:
+        """Return the site of which this name is a misspelling, or ''. 'Site 5' is no misspelling of
+        'Site 4' while that site has a live member."""
         is_live = self._overlay.members.is_live
-        absent = [one for one in listed if not any(map(is_live, self._sites.members_of(one)))]
-        same = [one for one in [*listed, *self._sites.held()] if one.casefold() == site.casefold()]
+        absent = [name for name in listed if not any(map(is_live, self._sites.members_of(name)))]
+        same = [
+            name for name in [*listed, *self._sites.held()] if name.casefold() == site.casefold()
+        ]
         near = difflib.get_close_matches(site, absent, n=1, cutoff=0.75)
         return next(iter(same + near), "")
 
     def _why_not_replaced(self, members: list[str]) -> Message:
-        """Revoking an issuer or an author has consequences that its owner should see."""
+        """Say why a ticket may not replace these members; empty if it may. Revoking an issuer or a
+        job's author has consequences, so the owner has to do that explicitly."""
         authors = {job.posted.brief()["author"] for job in self._catalogue.shown() if job.posted}
         for peer in members:
             record = self._overlay.members.get(peer)
@@ -146,11 +155,11 @@ class SiteTickets:
         return NO_MESSAGE
 
     async def bind(self, ticket: str, site: str, expires_at: int) -> None:
-        """The ticket with this hash is for a site. Raises StoreFailed."""
+        """Store that the ticket with this hash is for a site. Raises StoreFailed."""
         async with self._lock:
-            others = {name: one for name, one in self._tickets.items() if name != site}
+            others = {name: entry for name, entry in self._tickets.items() if name != site}
             # A ticket whose site is forgotten would admit a member without one.
-            dropped = [*others][: max(0, len(others) + 1 - MAX_TOLD)]
+            dropped = [*others][: max(0, len(others) + 1 - MAX_PUBLISHED)]
             for name in {site, *dropped} & self._tickets.keys():
                 await self._store.in_thread(self._store.cancel_invitation, self._tickets[name][0])
                 others.pop(name, None)
@@ -160,7 +169,7 @@ class SiteTickets:
 
     def site_of(self, ticket: str) -> str:
         """The site of the ticket with this hash, or ''."""
-        return next((site for site, one in self._tickets.items() if one[0] == ticket), "")
+        return next((site for site, (known, _) in self._tickets.items() if known == ticket), "")
 
     def check_admission(self, ticket: str, newcomer: str) -> None:
         """Raises Denied if the ticket's site has got a member that cannot be replaced."""
@@ -174,13 +183,15 @@ class SiteTickets:
         StoreFailed."""
         if not (site := self.site_of(ticket)):
             return self._sites.of(newcomer)
-        mine = self._credentials
+        credentials = self._credentials
         for peer in self._sites.members_of(site):
-            if peer != newcomer and mine.authority_key is not None:
-                signer = mine.signer()
+            if peer != newcomer and credentials.authority_key is not None:
+                signer = credentials.signer()
                 reason = f"replaced as {site} by {short(newcomer)}"
                 revocation = signer.revocation(peer, reason, self._overlay.members.get(peer))
-                await self._exclude(seal(revocation, mine.authority_key, signer.network, chain=()))
+                await self._exclude(
+                    seal(revocation, credentials.authority_key, signer.network, chain=())
+                )
         self._sites.add(newcomer, site)
         return site
 
@@ -215,18 +226,22 @@ class SiteTickets:
             if self._open is None or set_backs != snapshots.count:
                 set_backs = snapshots.count
                 self._open = self._unused()
-            self._tell(self._open)
-            self._listen()
+            self._publish_sites(self._open)
+            self._read_published_sites()
             with trio.move_on_after(retry_s if site else LOOK_S):
                 await self._catalogue.news()
 
     def _founders_site(self) -> str:
         """Return the site that this peer should take as the founder of a study, or ''."""
-        mine = self._credentials
-        if not mine.may_enrol or mine.deputy_key is not None or mine.certified.site:
+        credentials = self._credentials
+        if (
+            not credentials.may_enrol
+            or credentials.deputy_key is not None
+            or credentials.certified.site
+        ):
             return ""
-        site = self._free_first_site(mine.peer_id, self._catalogue.trained())
-        if not site or mine.is_founder:
+        site = self._free_first_site(credentials.peer_id, self._catalogue.trained())
+        if not site or credentials.is_founder:
             return site
         trackers = [record for record in self._overlay.members.live() if not record.learner]
         return site if any(read_chain(r.chain).role == "founder" for r in trackers) else ""
@@ -253,20 +268,22 @@ class SiteTickets:
         if not self._tickets:
             return {}
         after = min(expires_at for _, expires_at in self._tickets.values()) - 1
-        unused = {one.hash for one, used in self._store.invitations(after) if not used}
+        unused = {
+            invitation.hash for invitation, used in self._store.invitations(after) if not used
+        }
         return {site: at for site, (ticket, at) in self._tickets.items() if ticket in unused}
 
-    def _tell(self, tickets: dict[str, int]) -> None:
+    def _publish_sites(self, tickets: dict[str, int]) -> None:
         notices = self._catalogue.notices
         overlay = self._overlay
         if not self._credentials.may_enrol:
             return
-        sites = tickets | dict.fromkeys(sorted(self._sites.held())[-MAX_TOLD:], JOINED)
+        sites = tickets | dict.fromkeys(sorted(self._sites.held())[-MAX_PUBLISHED:], JOINED)
         is_new = sites != (notices.read_own(SITES) or {})
         if is_new and overlay.signer.knows(overlay.members.me):  # as in `member_versions`
             notices.publish(SITES, sites)
 
-    def _listen(self) -> None:
+    def _read_published_sites(self) -> None:
         invited: dict[str, int] = {}
         enrolled: set[str] = set()
         for notice, sites in self._catalogue.notices.read_signed(SITES):

@@ -1,9 +1,11 @@
-"""Notices that this peer's data directory was set back, as by a snapshot of its machine.
+"""Detects that this peer's data directory was *set back* to an earlier state, as by restoring a
+snapshot of its virtual machine.
 
-Theory of operation. Nothing in a directory can show that, but the other members keep what this peer
-has signed, and return it on each new link. If the store does not know such a *word*, it has come
-back from the past, and the rule for restores applies (`daemon.storage.stale_state`). The words are
-this peer's jobs, and its notices on binding topics (`daemon.job.posting.own_notices`).
+Theory of operation. Nothing in the directory can show that. But the other members keep what this
+peer has signed, and return it on each new link. Such a signed message is called a *word* here. If
+the store does not know a word, the store is older than it, and the rule for restores applies
+(`daemon.storage.stale_state`). The words are this peer's jobs, and its notices on binding topics
+(`daemon.job.posting.own_notices`).
 
 Many changes leave no such word: a ticket is used, a member is blocked, ε is spent. And notices
 about a run end with it. So each such change is *marked* by a notice with a random text, which
@@ -75,7 +77,7 @@ class Snapshots:
         self.count = 0
 
     def mark(self) -> None:
-        """Leave a word with the other members after a change, at once if there is a link."""
+        """Send a mark to the other members after a change, at once if there is a link."""
         if not self._send_mark():
             self.mark_soon()
 
@@ -89,7 +91,7 @@ class Snapshots:
         local.touch()
 
     def _send_mark(self) -> bool:
-        """Returns whether a mark could be sent."""
+        """Publish a mark, and return whether that was possible."""
         first = self._jobs()[0]
         overlay = first.local.overlay
         # Neighbours take a notice for a forgery if its certificate is not valid.

@@ -1,4 +1,4 @@
-"""Delete the pretrained models that neither a job of this peer nor a saved run needs any more."""
+"""Deletes the pretrained models (*bases*) that neither a job of this peer nor a saved run needs."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ async def keep_bases_tidy(catalogue: Catalogue) -> None:
 
 
 async def remove_unused_bases(catalogue: Catalogue) -> int:
-    """Returns the bytes that were freed."""
+    """Delete the unused bases, and return the bytes that were freed."""
     if not catalogue.bases.folder.is_dir():
         return 0
     used = await trio.to_thread.run_sync(_of_saved_runs, catalogue.jobs())
@@ -31,7 +31,8 @@ async def remove_unused_bases(catalogue: Catalogue) -> int:
 
 
 def _of_saved_runs(jobs: list[LocalJob]) -> set[str]:
-    """Their models mean nothing without their bases."""
+    """Return the digests of the bases that saved runs need. Their models are useless without
+    them."""
     saved = (run for job in jobs for run in saved_runs(job.config.data_dir))
     # Checking a job takes long, and only one with a base has this key.
     with_base = (run.job for run in saved if run.metadata and '"pinned"' in run.metadata.job)

@@ -6,8 +6,8 @@ from pathlib import Path
 
 
 def _version() -> str:
-    """In a clone, that of the source: the metadata of an editable installation keep the version of
-    the day on which it was installed."""
+    """Read the version. In a clone it comes from pyproject.toml, because the metadata of an
+    editable installation keep the version of the day on which it was installed."""
     try:
         with (Path(__file__).parents[1] / "pyproject.toml").open("rb") as file:
             project = tomllib.load(file)["project"]

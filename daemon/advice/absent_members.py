@@ -1,4 +1,8 @@
-"""Which members are away or have expired certificates, and how they come back."""
+"""Finds the members that are away or have expired certificates, and says how they can return.
+
+These are findings of the doctor (`daemon.advice.finding`). A *former* member is one that the member
+table no longer lists, but still remembers.
+"""
 
 from __future__ import annotations
 

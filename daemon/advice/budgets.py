@@ -1,4 +1,8 @@
-"""Tells an owner that the budgets of private runs add up, and warns if nothing limits them."""
+"""Tells an owner that the privacy budgets of runs add up, and warns if nothing limits them.
+
+A *private* run trains with differential privacy. Its *budget* is the ε that it may spend on the
+owner's records. The owner can set one limit for all jobs together.
+"""
 
 from __future__ import annotations
 
@@ -24,8 +28,10 @@ def of_new_run(job: LocalJob, *, drafted: Job | None = None) -> Message:
         return NO_MESSAGE
     store = job.local.store
     earlier = {steps.run for steps in store.private_steps()} - {new_run}
-    besides = {run: spent for run, spent in declared(store).items() if spent and run != new_run}
-    count = len(earlier | besides.keys())
+    declared_elsewhere = {
+        run: spent for run, spent in declared(store).items() if spent and run != new_run
+    }
+    count = len(earlier | declared_elsewhere.keys())
     own_limit = ""
     if limit:
         own_limit = (
@@ -35,11 +41,11 @@ def of_new_run(job: LocalJob, *, drafted: Job | None = None) -> Message:
     if not count:
         return Message(own_limit)
     total: Remedy | str
-    spent = _bound_of_runs(store, earlier)
+    spent = _sum_of_epsilons(store, earlier)
     if spent is None:
         total = Remedy("gossipctl privacy shows the total", page=f"{ASK_OPERATOR} for the total")
     else:
-        bound = spent + sum(besides.values()) + settings.privacy.epsilon
+        bound = spent + sum(declared_elsewhere.values()) + settings.privacy.epsilon
         total = f"the total is then at most ε = {bound:g}, and the runs' δ add up too"
     return Message(
         f"this is a new budget, which adds to that of {counted(count, 'earlier run')} on your"
@@ -49,7 +55,7 @@ def of_new_run(job: LocalJob, *, drafted: Job | None = None) -> Message:
     )
 
 
-def _bound_of_runs(store: JobStore, runs: set[str]) -> float | None:
+def _sum_of_epsilons(store: JobStore, runs: set[str]) -> float | None:
     """Add up the ε of private runs (basic composition); None if that of one is not recorded.
 
     The accountant's total is lower, but it needs PyTorch and takes seconds."""
@@ -65,7 +71,7 @@ def _bound_of_runs(store: JobStore, runs: set[str]) -> float | None:
 
 
 def unlimited(job: LocalJob) -> Message | None:
-    """Warn if later versions of a private job would train unasked."""
+    """Warn if later versions of a private job would spend more ε without an approval or a limit."""
     board = job.board
     posted = job.posted
     if posted is None or not posted.job.privacy.active or job.config.privacy.epsilon:
@@ -74,10 +80,10 @@ def unlimited(job: LocalJob) -> Message | None:
         return None
     if board.asks(posted.job) and not (board.approval.kind and board.is_approved(posted)):
         return None
-    found = (
+    warning = (
         f"each later version of this job spends another ε = {posted.job.privacy.epsilon:g} on your"
         " records without a question, and you have set no limit"
     )
     return Message(
-        found, Remedy(LIMIT.format(file=board.limits.file), page=f"{ASK_OPERATOR} to set one")
+        warning, Remedy(LIMIT.format(file=board.limits.file), page=f"{ASK_OPERATOR} to set one")
     )

@@ -1,8 +1,10 @@
-"""Call the owner when something needs attention: run the command `node.notify`.
+"""Notifies the owner when something needs attention, by running the command `node.notify`.
+
+An *occasion* is a kind of problem (`OCCASIONS`) together with the job that has it.
 
 Rules kept here:
-- the owner is called once when something begins, after it has lasted for LASTS_S, and again only
-  after it was over;
+- the owner is called once when an occasion has lasted for LASTS_S, and again only after it was
+  over;
 - what happened goes to the command's standard input as JSON, never into the command, because names
   come from other members;
 - a command that fails or hangs is reported, and disturbs nothing else.
@@ -38,9 +40,9 @@ from gossipd.messages import Message
 from gossipd.system import processes, shell
 from learner.job.reasons import APPROVAL
 
-LOOK_S = 10.0
+LOOK_S = 10.0  # between two checks
 LASTS_S = 60.0
-LIMIT_S = 60.0
+LIMIT_S = 60.0  # for one call of the command
 APPROVE, LEFT_OUT, CUT_OFF, WORSE, CERTIFICATE = OCCASIONS
 
 
@@ -48,24 +50,25 @@ Occasion = tuple[str, str]  # one of OCCASIONS, and the name of its job or ''
 
 
 def occasions(node: Node) -> Iterator[tuple[Occasion, Finding]]:
-    """What needs the owner now, and what was found."""
+    """Yield each occasion that needs the owner now, with the finding that describes it."""
     jobs = node.catalogue.trained() or [node.catalogue.usual()]
-    if (whole := exclusion(node) or duplicate(node)) is not None:
-        yield (LEFT_OUT, ""), whole
-    for job in jobs if exclusion(node) is None else ():
-        for occasion, finding in _of_job(job):
-            yield (occasion, job.name), in_job(finding, job) if len(jobs) > 1 else finding
+    if (identity_problem := exclusion(node) or duplicate(node)) is not None:
+        yield (LEFT_OUT, ""), identity_problem
+    if exclusion(node) is None:
+        for job in jobs:
+            for occasion, finding in _occasions_of_job(job):
+                yield (occasion, job.name), in_job(finding, job) if len(jobs) > 1 else finding
     if (separated := next(filter(None, map(cut_off, jobs)), None)) is not None:
         yield (CUT_OFF, ""), Finding("network", "problem", separated.message)
-    if node.signer is not None and (found := certificate(node)).state == "problem":
-        yield (CERTIFICATE, ""), found
+    if node.signer is not None and (expiry := certificate(node)).state == "problem":
+        yield (CERTIFICATE, ""), expiry
 
 
-def _of_job(job: LocalJob) -> Iterator[tuple[str, Finding]]:
+def _occasions_of_job(job: LocalJob) -> Iterator[tuple[str, Finding]]:
     progress = job.local.progress
-    if (found := training(job)).state == "problem":
-        is_asked = progress.status.reason_code == APPROVAL or found == unapproved_members(job)
-        yield APPROVE if is_asked else LEFT_OUT, found
+    if (problem := training(job)).state == "problem":
+        is_asked = progress.status.reason_code == APPROVAL or problem == unapproved_members(job)
+        yield APPROVE if is_asked else LEFT_OUT, problem
     if collapse := next(collapsed(job), None):
         yield WORSE, collapse
     elif progress.standing == "behind":
@@ -80,12 +83,12 @@ async def call_owner(node: Node) -> None:
     called: set[Occasion] = set()
     while True:
         now = trio.current_time()
-        found = dict(occasions(node))
-        since = {occasion: since.get(occasion, now) for occasion in found}
+        current = dict(occasions(node))
+        since = {occasion: since.get(occasion, now) for occasion in current}
         called &= since.keys()
         command = node.config.node.notify
         wanted = node.config.node.notify_about
-        for occasion, finding in found.items():
+        for occasion, finding in current.items():
             lasts = now - since[occasion] >= LASTS_S
             (kind, job) = occasion
             if command and lasts and kind in wanted and occasion not in called:
@@ -96,7 +99,7 @@ async def call_owner(node: Node) -> None:
 
 async def _call(node: Node, command: str, occasion: str, finding: Finding, job: str = "") -> None:
     """Run the command with one occasion, and the name of its job if it has one."""
-    told = {
+    payload = {
         "occasion": occasion, "found": finding.found, "remedy": finding.remedy,
         "name": node.overlay.members.me.name, "peer": node.overlay.my_id,
         "network": node.overlay.network_id, "data_dir": str(node.config.data_dir),
@@ -108,7 +111,7 @@ async def _call(node: Node, command: str, occasion: str, finding: Finding, job: 
             words, options = processes.popen_arguments(shell.split(command))
             done = await trio.run_process(
                 words,
-                stdin=json.dumps(told).encode(),
+                stdin=json.dumps(payload).encode(),
                 check=False,
                 stdout=subprocess.DEVNULL,
                 capture_stderr=True,

@@ -1,7 +1,9 @@
-"""What an owner reads before approving a job, in the same words in a terminal and on the page.
+"""Builds the details that an owner reads before approving a job, in a terminal and on the page.
 
-These are the details, which follow `consent_summary`. The functions take an answer of `job.show`,
-which may be that of an earlier release.
+These details follow the short text of `consent_summary`. The functions take an `answer` of the
+API's method `job.show`, which may come from an earlier release. *Secure sums* are secure
+aggregation. *Totals* are a study's exact sums over all sites. The *threshold* is the fewest records
+on which a shared figure may rest, and a study can ask for a lower one.
 """
 
 from __future__ import annotations
@@ -103,7 +105,7 @@ def shown_data(answer: ShownJob) -> ApprovalParams:
 
 
 def shown_members(answer: ShownJob) -> ApprovalParams:
-    """Those that were shown, so that a member that joins meanwhile does not count."""
+    """Name the members that were shown, so that one that joins meanwhile is not approved."""
     sums = answer.get("sums")
     return {"members": [member["peer"] for member in sums["members"]]} if sums else {}
 
@@ -138,16 +140,16 @@ def code_to_read(brought: BroughtCode, risk: str = CODE) -> str:
         shown = [f"  {line}" for line in now]
     else:
         before = brought["before"].splitlines()
-        found = unified_diff(before, now, n=len(before) + len(now), lineterm="")
-        marked = list(found)[3:] or [f" {line}" for line in now]
+        diff = unified_diff(before, now, n=len(before) + len(now), lineterm="")
+        marked = list(diff)[3:] or [f" {line}" for line in now]
         shown = [f"{line[0]} {line[1:]}" for line in marked]
         count = sum(line[0] != " " for line in shown)
         changed = f", {count} lines changed (+ and -) since the code that you approved"
     head = f"{brought['file']}, {len(now)} lines{changed}:"
-    return "\n".join([head, "", *shown, "", risk, *_limits(brought), TRUST])
+    return "\n".join([head, "", *shown, "", risk, *_sandbox_lines(brought), TRUST])
 
 
-def _limits(brought: BroughtCode) -> list[str]:
+def _sandbox_lines(brought: BroughtCode) -> list[str]:
     """Lines that say what the code can do on this machine, and what it cannot."""
     free = brought["not_prevented"]
     gaps = f"This machine cannot keep it from {' and '.join(free)}."
@@ -160,7 +162,7 @@ def _limits(brought: BroughtCode) -> list[str]:
 
 
 def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[str, Lines]:
-    """What the owner of the data is asked to approve, by the titles of its parts."""
+    """Return the labelled lines that the owner is asked to approve, by the title of each part."""
     job = answer["job"]
     training = job["training"]
     privacy = job["privacy"]
@@ -198,22 +200,24 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
     return {
         "Who asks, and why": [
             ("job", job["name"]),
-            *_study(job.get("study")),
+            *_study_lines(job.get("study")),
             ("asks you", author if answer["author"] else None),
-            ("changed", _changed(answer)),
+            ("changed", _changes_since_approval(answer)),
         ],
         "What is done with your data": [
             ("trains", trains),
-            ("starts from", None if has_no_model else _start(answer)),
-            *_base(answer.get("base")),
+            ("starts from", None if has_no_model else _starting_weights(answer)),
+            *_base_lines(answer.get("base")),
             ("on", answer["private_data"] or job["data"]["source"]),
-            *_columns(job["data"].get("columns") or {}, most_columns, answer.get("unmeasured", [])),
+            *_column_lines(
+                job["data"].get("columns") or {}, most_columns, answer.get("unmeasured", [])
+            ),
             ("without", lacking(answer)),
         ],
         "What leaves this machine": [
             ("sends", sends),
             ("and", GRADIENTS if sends_gradients(job) else None),
-            ("tells", None if has_no_model else _told(job)),
+            ("tells", None if has_no_model else _what_counts_reveal(job)),
             ("names", OPTIMIZER if job["model"]["name"] == "script" and not has_no_model else None),
             ("shows", BASE_RATE if job["model"].get("site_intercepts") else None),
         ],
@@ -232,7 +236,7 @@ def sends_gradients(job: dict[str, Any]) -> bool:
     return job["algorithm"].get("name") == SCAFFOLD and not job.get("statistics", {}).get("only")
 
 
-def _start(answer: ShownJob) -> str | None:
+def _starting_weights(answer: ShownJob) -> str | None:
     if answer.get("version", 1) == 1:
         return None
     if answer["job"]["training"].get("start") == "fresh":
@@ -240,8 +244,8 @@ def _start(answer: ShownJob) -> str | None:
     return "the last version's model if it fits, with the records of all sites that trained it"
 
 
-def _base(base: BaseDescription | None) -> Lines:
-    """The pretrained model. Only its files are checked; the rest is what the author says."""
+def _base_lines(base: BaseDescription | None) -> Lines:
+    """Describe the pretrained model. Only its files are checked; the rest is the author's claim."""
     if base is None:
         return []
     sources = ", else ".join(base["sources"])
@@ -254,8 +258,8 @@ def _base(base: BaseDescription | None) -> Lines:
     ]
 
 
-def _told(job: dict[str, Any]) -> str | None:
-    """What others learn of the number of records (`learner.job.sizes`)."""
+def _what_counts_reveal(job: dict[str, Any]) -> str | None:
+    """Say what others learn about the number of this owner's records (`learner.job.sizes`)."""
     if job["privacy"]["mechanism"] != "none":
         return None
     if job.get("study", {}).get("closed"):
@@ -265,8 +269,8 @@ def _told(job: dict[str, Any]) -> str | None:
     return "the other members about how many records you train on"
 
 
-def _columns(columns: dict[str, dict[str, Any]], most: int, unmeasured: list[str]) -> Lines:
-    """What the model predicts of a table, and from what."""
+def _column_lines(columns: dict[str, dict[str, Any]], most: int, unmeasured: list[str]) -> Lines:
+    """List the columns that the model predicts, and at most `most` of its inputs."""
     used = {name: column for name, column in columns.items() if column.get("kind") not in UNSEEN}
     predicted = [name for name, column in used.items() if column.get("predict")]
     read = [name for name in used if name not in predicted and name not in unmeasured]
@@ -276,7 +280,7 @@ def _columns(columns: dict[str, dict[str, Any]], most: int, unmeasured: list[str
 
 
 def lacking(answer: ShownJob) -> str | None:
-    """The job's inputs that the owner has not measured, and what follows from that."""
+    """Name the job's inputs that the owner has not measured, and say what follows from that."""
     columns = answer["job"]["data"].get("columns") or {}
     asked = answer["job"].get("statistics", {})
     inputs = {
@@ -294,8 +298,9 @@ def lacking(answer: ShownJob) -> str | None:
     return text
 
 
-def _changed(answer: ShownJob) -> str | None:
-    """What is new since the owner approved a job of this network, None if that was never."""
+def _changes_since_approval(answer: ShownJob) -> str | None:
+    """Say what has changed since the owner's last approval in this network; None if there was
+    none."""
     if amendments := answer.get("amendments"):
         return " ".join(amendments)
     changes = answer.get("changes")
@@ -311,9 +316,9 @@ def _changed(answer: ShownJob) -> str | None:
     return "since the last job that you approved: " + ("; ".join(shown) or "nothing")
 
 
-def _study(study: dict[str, Any] | None) -> Lines:
-    """The author's texts are escaped, and stay on one line each, so that
-    they cannot pass for other lines."""
+def _study_lines(study: dict[str, Any] | None) -> Lines:
+    """Describe the study. The author's texts are escaped and stay on one line each, so that they
+    cannot imitate other lines."""
     study = study or {}
     return [
         ("study", study.get("title") or None),
@@ -325,5 +330,5 @@ def _study(study: dict[str, Any] | None) -> Lines:
 
 
 def on_sums(sums: SecureSums) -> list[tuple[str, str]]:
-    """What secure aggregation hides, and among whom."""
+    """Return the lines that say what secure aggregation hides, and which members count."""
     return [("secure sums", " ".join(sums["sentences"])), ("who counts", sums["whom"])]

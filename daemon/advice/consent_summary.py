@@ -1,4 +1,5 @@
-"""The short approval, which an owner reads first: its warnings, and who gets what.
+"""Builds the short text that an owner reads first when asked to approve a job: its warnings, and
+who gets what.
 
 The terminal and the page show these same sentences, and fold the details of `consent.terms`. The
 functions take an answer of `job.show`, which may be that of an earlier release.
@@ -90,23 +91,24 @@ def summary(answer: ShownJob) -> list[str]:
     sentences = [
         _recipients(answer),
         _weights(answer),
-        *_of_sums(answer.get("sums")),
+        *_sum_sentences(answer.get("sums")),
         _totals(answer),
         _figures_of_site(answer["job"]),
         _optimizer(answer["job"]),
         _budget(answer),
         _experiment(answer["job"]),
         *_changes(answer),
-        _use(answer),
+        _use_of_data(answer),
         _request(answer),
-        _hashes(answer),
+        _stored_hashes(answer),
         WITHDRAWING,
     ]
     return [sentence for sentence in sentences if sentence]
 
 
-def _hashes(answer: ShownJob) -> str:
-    """Name the copy that `daemon.storage.record_hashes` describes. A script's data have none."""
+def _stored_hashes(answer: ShownJob) -> str:
+    """Mention the hashes of records that gossipd stores (`daemon.storage.record_hashes`). It stores
+    none of a script's data."""
     job = answer["job"]
     uses_own_data = answer["private_data"] or job["data"]["source"] == OWN
     return KEEPS_HASHES if uses_own_data and job["model"]["name"] != "script" else ""
@@ -177,7 +179,7 @@ def _weights(answer: ShownJob) -> str:
     return text
 
 
-def _of_sums(sums: SecureSums | None) -> list[str]:
+def _sum_sentences(sums: SecureSums | None) -> list[str]:
     """Say when a sum does not hide an update, and which members the approval would name."""
     if not sums:
         return []
@@ -185,7 +187,7 @@ def _of_sums(sums: SecureSums | None) -> list[str]:
 
 
 def _totals(answer: ShownJob) -> str:
-    """Give the gist of the answer's `totals`."""
+    """Summarize what the study's totals (exact sums over all sites) can reveal."""
     if not answer.get("totals"):
         return ""
     job = answer["job"]
@@ -276,10 +278,11 @@ def _changes(answer: ShownJob) -> list[str]:
 
 
 def _rank_of_change(key: str) -> list[bool]:
+    """Return a sort key that puts the changes of DECISIVE_SECTIONS first."""
     return [not key.startswith(section) for section in DECISIVE_SECTIONS]
 
 
-def _use(answer: ShownJob) -> str:
+def _use_of_data(answer: ShownJob) -> str:
     data = answer["job"]["data"]
     columns = data.get("columns") or {}
     used = [name for name, column in columns.items() if column.get("kind") not in UNSEEN]

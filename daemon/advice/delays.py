@@ -1,5 +1,5 @@
-"""Tell the owner who holds training up: a peer without progress, a long wait, or slower peers
-and lines."""
+"""Tells the owner what delays training: a peer without progress, a long wait, slower peers, or slow
+network connections (*lines*)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ASK_THERE = Remedy(
 
 
 def hold_up(job: LocalJob) -> Finding | None:
-    """Return who keeps this peer from training now, or trains no further itself."""
+    """Report a stalled peer (this one or another), or a round that has waited unusually long."""
     local = job.local
     progress = local.progress
     if progress.health.stall is not None:
@@ -82,7 +82,7 @@ def _own_stall(job: LocalJob, since: float) -> Message:
 
 
 def slower_peers(job: LocalJob) -> Finding | None:
-    """Return for whom this peer waits much of its time, and the setting that helps."""
+    """Name the peer for which this one waits much of its time, and the setting that helps."""
     progress = job.local.progress
     waits = progress.waits
     is_training = progress.state is State.TRAINING and progress.results.merged is None
@@ -100,7 +100,7 @@ def slower_peers(job: LocalJob) -> Finding | None:
 
 
 def slow_transfers(job: LocalJob) -> Finding | None:
-    """Return whose line is too slow to be mixed or takes most of the time, and what helps."""
+    """Report a connection that is too slow for mixing or takes most of the time, and what helps."""
     progress = job.local.progress
     is_training = progress.state is State.TRAINING and progress.results.merged is None
     if not is_training or (time := time_to_json(job)) is None:

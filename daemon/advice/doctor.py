@@ -1,4 +1,5 @@
-"""What is wrong at this daemon, and what its owner can do about it."""
+"""Runs all checks of the *doctor*, which tells the owner what is wrong at this daemon, and what to
+do about it."""
 
 from __future__ import annotations
 
@@ -27,8 +28,8 @@ def examine(node: Node, job: LocalJob) -> Iterator[Finding]:
     if (excluded := exclusion(node)) is not None:
         yield excluded
         return
-    if (found := duplicate(node)) is not None:
-        yield found
+    if (other_daemon := duplicate(node)) is not None:
+        yield other_daemon
     yield from about_job(examine_job(node, job), job)
     yield membership(node)
     yield from examine_absent(node)

@@ -1,4 +1,4 @@
-"""The doctor's findings on why this peer cannot open the links that it needs."""
+"""Explains why this peer cannot open the links that it needs. These are findings of the doctor."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ MAX_FINDINGS = 5  # the further targets are counted
 
 
 def examine_dials(node: Node) -> Iterator[Finding]:
-    """Give the cause of the last failed dial for each relay, neighbour or seed that is missed."""
+    """Give the cause of the last failed dial for each relay, neighbour or seed that has no link."""
     table = node.overlay.table
     failures = node.overlay.dial_failures()
-    missed = [target for target in failures if _is_missed(node, target)]
+    missed = [target for target in failures if _is_link_wanted(node, target)]
     missed.sort(key=lambda target: (target not in table.relays, target))
     for target in missed[:MAX_FINDINGS]:
         record = table.get(target)
@@ -27,7 +27,7 @@ def examine_dials(node: Node) -> Iterator[Finding]:
         yield Finding("dial", "note", Message(f"{len(further)} more could not be dialled"))
 
 
-def _is_missed(node: Node, target: str) -> bool:
+def _is_link_wanted(node: Node, target: str) -> bool:
     """Whether a link to this member or address is wanted. Members that have left are not."""
     overlay = node.overlay
     if not is_id(target):

@@ -1,4 +1,9 @@
-"""The two forms of advice: a finding of the doctor, and the headline of the status."""
+"""Defines the two forms of advice to the owner.
+
+A *finding* is the result of one check by the doctor (`daemon.advice.doctor`). A *headline* is the
+one sentence with which the status begins. Both hold a `Message`: a text, and *remedies* that say
+what to do, each worded for the terminal and for the page in the browser.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +21,7 @@ SEE_UPGRADING = Remedy("see gossipd manual upgrading", page="see Upgrading in th
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """`subject` names what was looked at."""
+    """The result of one check. `subject` names what was checked."""
 
     subject: str
     state: Severity
@@ -77,7 +82,7 @@ def as_sentence(message: Message) -> Remedy:
 
 
 def _sentence(text: str) -> str:
-    """With a full stop, and a capital letter unless it begins with the name of a thing."""
+    """Add a full stop, and capitalize the first word unless it is a name such as `job.toml`."""
     text = text.strip().rstrip(".")
     if text.partition(" ")[0].rstrip(":,").isalpha():
         text = f"{text[0].upper()}{text[1:]}"

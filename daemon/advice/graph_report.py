@@ -34,14 +34,14 @@ def describe(rounds: list[Rows], at: int, rule: str, me: str) -> GraphFigures:
     """The properties and weights of one graph of a period. `rounds` are the rows of all graphs of
     the period, `at` the index of the one to describe, `me` the peer whose weights are returned."""
     graph = rows_graph(rounds[at])
-    by = _rule(rounds[at], rule)
-    weight_of = _weight_function(graph, by)
+    weights_by = _rule(rounds[at], rule)
+    weight_of = _weight_function(graph, weights_by)
     others = graph.predecessors if graph.is_directed() else graph.neighbors
-    mine = {peer: weight_of(me, peer) for peer in others(me)} if me in graph else {}
+    own_weights = {peer: weight_of(me, peer) for peer in others(me)} if me in graph else {}
     edges = [(u, v, weight_of(v, u)) for u, v in graph.edges]
     if not graph.is_directed():
         edges = [(min(u, v), max(u, v), weight) for u, v, weight in edges]
-    analysis = analyse(graph, by)
+    analysis = analyse(graph, weights_by)
     return {
         "peers": analysis.peers,
         "edges": analysis.edges,
@@ -50,12 +50,12 @@ def describe(rounds: list[Rows], at: int, rule: str, me: str) -> GraphFigures:
         "connected": analysis.connected,
         "diameter": analysis.diameter,
         "spectral_gap": analysis.spectral_gap,
-        "weights_by": by,
+        "weights_by": weights_by,
         "directed": graph.is_directed(),
         "period": len(rounds),
         "period_gap": _period_gap(rounds, rule),
-        "weights": dict(sorted(mine.items())),
-        "self_weight": 1.0 - sum(mine.values()) if me in graph else None,
+        "weights": dict(sorted(own_weights.items())),
+        "self_weight": 1.0 - sum(own_weights.values()) if me in graph else None,
         "edges_list": sorted(edges),
     }
 
@@ -78,7 +78,9 @@ def _period_gap(rounds: list[Rows], rule: str) -> float | None:
 def _rule(rows: Rows, rule: str) -> Rule:
     """`explicit` if the topology has its own weights, otherwise the job's rule."""
     explicit = any(weight is not None for row in rows.values() for weight in row.values())
-    return "explicit" if explicit else "uniform" if rule == "uniform" else "metropolis"
+    if explicit:
+        return "explicit"
+    return "uniform" if rule == "uniform" else "metropolis"
 
 
 if __name__ == "__main__":

@@ -1,4 +1,10 @@
-"""One sentence about how training goes at this peer, and what its owner can do about it."""
+"""Chooses the *headline* of the status: one sentence about how training goes at this peer, and what
+its owner can do about it.
+
+The most important thing comes first: this site's withdrawal, a collapse of the model (its metrics
+have dropped sharply), a serious finding of the doctor, a site that is missing from the finished
+model, and last the state of the job.
+"""
 
 from __future__ import annotations
 
@@ -81,14 +87,14 @@ def headline(node: Node, job: LocalJob) -> Headline:
 def _most_important(node: Node, job: LocalJob) -> Headline:
     if withdrawal := own_withdrawal(job):
         return Headline("quiet", withdrawal)
-    usual = _apart_from_collapse(node, job)
+    usual = _headline_without_collapse(node, job)
     collapse = next(collapsed(job), None)
     if collapse is None:
         return usual
     progress = job.local.progress
     message = after_collapse(collapse.message, progress)
-    # What else the owner has to know follows, but no second verdict on the model.
-    if progress.state not in (State.TRAINING, State.FINISHED) or _problem(node, job):
+    # Append the other news, but no second statement on the model's quality.
+    if progress.state not in (State.TRAINING, State.FINISHED) or _serious_problem(node, job):
         message = message.with_remedies(as_sentence(usual.message))
     elif progress.state is State.FINISHED:
         message = message.with_remedies(other_models(job))
@@ -97,10 +103,10 @@ def _most_important(node: Node, job: LocalJob) -> Headline:
     return Headline("attention", message)
 
 
-def _apart_from_collapse(node: Node, job: LocalJob) -> Headline:
-    if problem := _problem(node, job):
+def _headline_without_collapse(node: Node, job: LocalJob) -> Headline:
+    if problem := _serious_problem(node, job):
         return Headline("attention", as_sentences(problem))
-    usual = _of_job(job)
+    usual = _job_headline(job)
     for caution in data_cautions(job):
         usual = Headline(usual.tone, usual.message.with_remedies(as_sentence(caution.message)))
     # A site that is not in a finished model comes first. What else needs attention follows.
@@ -112,7 +118,7 @@ def _apart_from_collapse(node: Node, job: LocalJob) -> Headline:
     return Headline("attention", message)
 
 
-def _problem(node: Node, job: LocalJob) -> Message | None:
+def _serious_problem(node: Node, job: LocalJob) -> Message | None:
     """Return a problem that matters more than the state of training."""
     progress = job.local.progress
     if urgent := exclusion(node) or duplicate(node) or failing_learner(progress):
@@ -131,12 +137,14 @@ def _problem(node: Node, job: LocalJob) -> Message | None:
     if progress.state.is_active and (lost := lost_relays(node)):
         return lost
     # A member with an old version may stay for the whole run, and must hide nothing else.
-    if serious and not (progress.state is State.TRAINING and _of_job(job).tone == "attention"):
+    if serious and not (
+        progress.state is State.TRAINING and _job_headline(job).tone == "attention"
+    ):
         return serious[0].message.prefixed("versions: ")
     return None
 
 
-def _of_job(job: LocalJob) -> Headline:
+def _job_headline(job: LocalJob) -> Headline:
     """Say what the job waits for, or else in which state it is."""
     progress = job.local.progress
     if job.config.learner.enabled and not (job.id or job.local.overlay.members.me.learner):
@@ -182,11 +190,11 @@ def _of_job(job: LocalJob) -> Headline:
         case State.NO_SCRIPT:
             return Headline("attention", Message("The training script does not run.", reason))
         case _:
-            fails = f"{_work(job)} does not work at this"
+            fails = f"{_subject(job)} does not work at this"
             return Headline("attention", Message(f"{fails} peer.", reason, page=f"{fails} site."))
 
 
-def _work(job: LocalJob) -> str:
+def _subject(job: LocalJob) -> str:
     """Name what the job does, as the subject of a sentence."""
     return "Training" if job.posted is None or job.posted.job.trains else "The study"
 
@@ -236,7 +244,7 @@ def _before_training(job: LocalJob) -> Headline:
         if job.base.arrival is not None and not job.base.arrival.is_whole:
             return Headline("quiet", as_sentences(progress.reason).with_remedies(RESUMED))
     return Headline(
-        "quiet", Message(f"{_work(job)} is about to start.", as_sentence(progress.reason))
+        "quiet", Message(f"{_subject(job)} is about to start.", as_sentence(progress.reason))
     )
 
 
@@ -264,7 +272,7 @@ def _interrupted(job: LocalJob) -> Headline:
     local = job.local
     progress = local.progress
     if progress.state is State.PAUSED and local.paused:
-        return Headline("quiet", Message(f"{_work(job)} is paused.", "Resume it when you like."))
+        return Headline("quiet", Message(f"{_subject(job)} is paused.", "Resume it when you like."))
     if progress.state is State.STOPPED and job.board.unapproved:
         approve = Remedy(
             "look at it and approve it: gossipctl job approve", page="look at it and approve it"
@@ -279,11 +287,11 @@ def _interrupted(job: LocalJob) -> Headline:
             page="Ask the founder to resume it.",
         )
         return Headline(
-            "quiet", Message(f"{_work(job)} is {progress.state} {progress.reason}.", resume)
+            "quiet", Message(f"{_subject(job)} is {progress.state} {progress.reason}.", resume)
         )
     if progress.state is State.PAUSED:  # it was resumed, and the learner has yet to notice
-        return Headline("quiet", Message(f"{_work(job)} is about to go on."))
+        return Headline("quiet", Message(f"{_subject(job)} is about to go on."))
     if progress.status.reason_code == TURN:
         return Headline("quiet", IN_TURN)
-    stopped = f"{_work(job)} is stopped at this"
+    stopped = f"{_subject(job)} is stopped at this"
     return Headline("quiet", Message(f"{stopped} peer.", START, page=f"{stopped} site."))

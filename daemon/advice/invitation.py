@@ -1,4 +1,5 @@
-"""The mail that invites an owner, for `gossipctl invite --mail` and for the page."""
+"""Writes the mail that invites an owner, for `gossipctl invite --mail` and for the page, and reads
+names back from such a mail."""
 
 from __future__ import annotations
 
@@ -51,17 +52,17 @@ On a machine without a browser, check your data and join with:
 
 
 def mail(answer: NewTicket, job: dict[str, Any] | None) -> str:
-    """The text for an answer of `network.invite`, and the `job` of `job.show`."""
+    """Build the mail from an answer of `network.invite`, and the `job` of `job.show`."""
     count = answer["uses"]
     study = (job or {}).get("study", {})
     labels = {"title": "Study", "purpose": "Purpose", "contact": "Contact"}
     about = "".join(f"{label}: {study[key]}\n" for key, label in labels.items() if study.get(key))
     if study.get("sites"):
         about += f"{LED_BY}{study['sites'][0]}\n"
-    place, data = _wanted(job["data"] if job else {})
+    place, data = _describe_needed_data(job["data"] if job else {})
     return MAIL.format(
         study=about and "\n" + about.replace("\\n", "\n"),
-        wheel=_wheel(job or {}),
+        wheel=_pip_argument(job or {}),
         addresses=" or ".join(answer["addresses"]),
         version=VERSION,
         cpu=CPU_BUILDS,
@@ -75,7 +76,7 @@ def mail(answer: NewTicket, job: dict[str, Any] | None) -> str:
     )
 
 
-def _wheel(job: dict[str, Any]) -> str:
+def _pip_argument(job: dict[str, Any]) -> str:
     """Return pip's argument, with the extras that the job needs at every site."""
     extras = []
     if job.get("model", {}).get("base"):
@@ -109,8 +110,9 @@ def inviter_in(text: str) -> str:
     return line[1].strip() if line else ""
 
 
-def _wanted(data: dict[str, Any]) -> tuple[str, str]:
-    """What stands for the receiver's data in the commands, and what they have to be."""
+def _describe_needed_data(data: dict[str, Any]) -> tuple[str, str]:
+    """Return the placeholder for the receiver's data in the commands, and a description of the data
+    that the job needs."""
     if columns := data.get("columns"):
         names = [name for name, column in columns.items() if column.get("kind") != "left out"]
         shown = ", ".join(names[:MAX_NAMES])

@@ -1,4 +1,8 @@
-"""The doctor's checks of a job: whether this peer and the others train it, and how well."""
+"""Checks a job for the doctor: whether this peer and the others train it, and how well.
+
+Each check returns or yields `Finding`s. The *first* job is the one with which the network began; an
+*added* job came later, and commands name it with `--job`.
+"""
 
 from __future__ import annotations
 
@@ -40,12 +44,12 @@ def examine_job(node: Node, job: LocalJob) -> Iterator[Finding]:
     """Check this peer's own training."""
     yield training(job)
     delays = hold_up(job), slower_peers(job), slow_transfers(job)
-    yield from filter(None, (*delays, _other_models(job)))
-    yield from _sums(job)
+    yield from filter(None, (*delays, _final_model_finding(job)))
+    yield from _secure_sum_findings(job)
     if (budget := unlimited(job)) is not None:
         yield Finding("privacy", "note", budget)
     yield from data_cautions(job)
-    yield from _base(job)
+    yield from _base_findings(job)
     yield from collapsed(job)
     if outlier := job.local.progress.health.outlier:
         yield Finding("updates", "note", outlier)
@@ -69,14 +73,14 @@ def data_cautions(job: LocalJob) -> Iterator[Finding]:
 def examine_partners(node: Node, job: LocalJob) -> Iterator[Finding]:
     """Check which other members cannot train the job, and what they do not get from this peer."""
     yield from left_out(job)
-    yield from _preparations(job)
+    yield from _preprocessing_findings(job)
     yield from _older_members(node, job)
     yield from _silent_members(node, job)
     yield from _not_shared(job)
 
 
 def failing_learner(progress: Progress) -> Finding | None:
-    """Whether a job's learner ends again and again, also while the next one runs."""
+    """Report a learner process that fails again and again, also while the next one runs."""
     if not progress.health.failing or progress.state.is_at_rest:
         return None
     return Finding("training", "problem", progress.health.failing)
@@ -85,17 +89,17 @@ def failing_learner(progress: Progress) -> Finding | None:
 def _other_jobs(node: Node, job: LocalJob) -> Iterator[Finding]:
     """The problems of the other jobs that this peer trains."""
     for other in node.catalogue.trained():
-        for finding in _of_training(node, other) if other is not job else ():
+        for finding in _training_findings(node, other) if other is not job else ():
             if finding.state == "problem":
                 yield replace(in_job(finding, other), subject="other jobs")
 
 
-def _of_training(node: Node, job: LocalJob) -> list[Finding]:
+def _training_findings(node: Node, job: LocalJob) -> list[Finding]:
     return [
         training(job),
         *collapsed(job),
         *no_better(job),
-        *_preparations(job),
+        *_preprocessing_findings(job),
         *_older_members(node, job),
     ]
 
@@ -113,7 +117,8 @@ def about_job(findings: Iterable[Finding], job: LocalJob) -> Iterator[Finding]:
 
 
 def read_again(job: LocalJob) -> Remedy | str:
-    """Name the way on without an approval, if only a counted change of the records waits."""
+    """Say how to go on without an approval, if the job waits only because a known number of records
+    has changed."""
     change = job.extension.data_change
     if change is None or change["records"] is None or not job.board.waits_only_for_records:
         return ""
@@ -121,7 +126,7 @@ def read_again(job: LocalJob) -> Remedy | str:
 
 
 def training(job: LocalJob) -> Finding:
-    """Whether this peer takes part in the job."""
+    """Report whether this peer takes part in the job, and if not, why."""
     progress = job.local.progress
     if withdrawal := own_withdrawal(job):
         return Finding("training", "note", withdrawal)
@@ -149,7 +154,7 @@ def training(job: LocalJob) -> Finding:
 
 
 def unapproved_members(job: LocalJob) -> Finding | None:
-    """Whether training waits until the owner has approved members that came later."""
+    """Report that training waits until the owner has approved members that came later."""
     if not job.local.progress.state.is_under_way:
         return None
     for is_needed, message in secure_sums.obstacles(job):
@@ -158,13 +163,13 @@ def unapproved_members(job: LocalJob) -> Finding | None:
     return None
 
 
-def _other_models(job: LocalJob) -> Finding | None:
+def _final_model_finding(job: LocalJob) -> Finding | None:
     """Name the members that are not known to have ended with this peer's model."""
     differences = job.posted and job.final_models.differences(job.posted.job)
     return Finding("final model", "note", differences) if differences else None
 
 
-def _sums(job: LocalJob) -> Iterator[Finding]:
+def _secure_sum_findings(job: LocalJob) -> Iterator[Finding]:
     """What secure aggregation hides, and which members do not count."""
     if (sums := secure_sums.described(job)) is None:
         return
@@ -175,7 +180,7 @@ def _sums(job: LocalJob) -> Iterator[Finding]:
             yield Finding("secure aggregation", "note", message)
 
 
-def _base(job: LocalJob) -> Iterator[Finding]:
+def _base_findings(job: LocalJob) -> Iterator[Finding]:
     """The job's pretrained model. While it keeps this peer from training, `training` says so."""
     if (arrival := job.base.arrival) is None:
         return
@@ -210,7 +215,7 @@ def collapsed(job: LocalJob) -> Iterator[Finding]:
 
 
 def no_better(job: LocalJob) -> Iterator[Finding]:
-    """Whether the model fails to beat the constant answer."""
+    """Report a model that does not beat the constant answer, a baseline that ignores the inputs."""
     progress = job.local.progress
     if progress.shortfall:
         state: Severity = "problem" if progress.standing == "behind" else "note"
@@ -218,7 +223,8 @@ def no_better(job: LocalJob) -> Iterator[Finding]:
 
 
 def left_out(job: LocalJob) -> list[Finding]:
-    """The others that do not train the job, and those for whom its author can do something."""
+    """Name the other members that do not train the job, and the slow ones that its author can
+    help."""
     local = job.local
     messages = []
     excused = not_awaited(job)
@@ -235,7 +241,7 @@ def left_out(job: LocalJob) -> list[Finding]:
 def _older_members(node: Node, job: LocalJob) -> Iterator[Finding]:
     """The members that cannot read the job. That is a problem while training lacks them: members
     choose whether they train an added job, so only the first job expects all."""
-    lacking = ("waiting",) if job.id else ("waiting", "training")
+    lacking = (State.WAITING,) if job.id else (State.WAITING, State.TRAINING)
     is_problem = job.local.progress.state in lacking and unapproved_members(job) is None
     for peer, why in too_old(node, job).items():
         name = job.local.name_of(peer)
@@ -257,11 +263,13 @@ def _not_shared(job: LocalJob) -> Iterator[Finding]:
         yield Finding("sharing", "note", reason)
 
 
-def _preparations(job: LocalJob) -> Iterator[Finding]:
-    """The neighbours that prepare their data by another version. A peer without a trained model
-    takes theirs."""
+def _preprocessing_findings(job: LocalJob) -> Iterator[Finding]:
+    """Report the neighbours that preprocess their data by another version. There is nothing to
+    report while this peer has no trained model, because it then takes their version."""
     local = job.local
-    mine = job.local.train_state()
-    for peer, version in local.view.prepare_otherwise(mine).items() if mine.trained else ():
-        message = difference(local.name_of(peer), version, mine.preparation)
+    own_state = local.train_state()
+    if not own_state.trained:
+        return
+    for peer, version in local.view.prepare_otherwise(own_state).items():
+        message = difference(local.name_of(peer), version, own_state.preparation)
         yield Finding("data", "problem", message)

@@ -1,4 +1,5 @@
-"""Tells a site that its records are not in a finished model, and the job's author whose are not."""
+"""Warns when a finished model lacks the records of a site. That site's owner is told, and so is the
+job's author."""
 
 from __future__ import annotations
 
@@ -14,7 +15,7 @@ SAVE = Remedy("To save this model: gossipctl model export FILE.", page="")
 
 
 def left_out_of_model(job: LocalJob) -> Message | None:
-    """A sentence and the next step, if a site is left out of a model that is finished."""
+    """Return a sentence and the next step if a site is left out of a finished model."""
     progress = job.local.progress
     has_model = progress.state.is_finished
     if not has_model and not progress.state.is_halted:
@@ -61,7 +62,8 @@ def _missed(job: LocalJob, record: Record) -> list[str]:
 
 
 def _only_inherited(job: LocalJob, record: Record) -> list[str]:
-    """This site, or for the author any live one, if others have trained without it."""
+    """Name the sites whose records are in the model only from earlier runs. The author is told of
+    all live ones; another owner only of this site."""
     local = job.local
     trained = {part.key for part in record.sites}
     if not trained or unrecorded(record.gaps):

@@ -1,4 +1,7 @@
-"""The doctor's checks of this machine: its clock, disk, stored data and packages."""
+"""Checks this machine for the doctor: its clock, disk, stored data and packages.
+
+The *doctor* tells the owner what is wrong (`gossipctl doctor`). Each check gives a `Finding`.
+"""
 
 from __future__ import annotations
 
@@ -23,15 +26,15 @@ FREE_BYTES = 2_000_000_000
 
 def examine_machine(node: Node) -> Iterator[Finding]:
     """Run all checks of this module."""
-    yield _clock(node)
-    yield _disk(node)
+    yield _check_clock(node)
+    yield _check_disk(node)
     yield from _network_drive(node)
-    yield _permissions(node)
+    yield _check_permissions(node)
     yield from _stored(node)
-    yield from _packages()
+    yield from _check_packages()
 
 
-def _clock(node: Node) -> Finding:
+def _check_clock(node: Node) -> Finding:
     state = look_at_clock(node)
     if state.problem:
         return Finding("clock", "problem", Message(state.difference, SET_CLOCK))
@@ -41,7 +44,7 @@ def _clock(node: Node) -> Finding:
     )
 
 
-def _disk(node: Node) -> Finding:
+def _check_disk(node: Node) -> Finding:
     free = shutil.disk_usage(node.config.data_dir).free
     text = f"{free / 1e9:.1f} GB free for {node.config.data_dir}"
     if free >= FREE_BYTES:
@@ -70,14 +73,15 @@ def _network_drive(node: Node) -> Iterator[Finding]:
         yield Finding("drive", "note", Message(text, remedy))
 
 
-def _permissions(node: Node) -> Finding:
+def _check_permissions(node: Node) -> Finding:
     if problem := why_open(node.config.data_dir):
         return Finding("files", "problem", problem)
     return Finding("files", "ok", Message("closed to other users"))
 
 
 def _stored(node: Node) -> Iterator[Finding]:
-    """What is kept beside the database until the owner deletes it."""
+    """Report damaged databases and copies for other versions, which stay until the owner deletes
+    them."""
     data_dir = node.config.data_dir
     if files := damaged_files(data_dir):
         lost = node.store.get(LOST).split()
@@ -94,8 +98,8 @@ def _stored(node: Node) -> Iterator[Finding]:
 
 
 @functools.cache
-def _packages() -> tuple[Finding, ...]:
-    """torch, and the release that torchvision needs."""
+def _check_packages() -> tuple[Finding, ...]:
+    """Check that the installed torch is the release that torchvision needs."""
     try:
         torch = metadata.version("torch")
         vision = metadata.version("torchvision")

@@ -1,4 +1,8 @@
-"""The doctor's checks of this peer's identity, its membership and its connections."""
+"""Checks this peer's identity, its membership and its connections for the doctor.
+
+The *doctor* tells the owner what is wrong (`gossipctl doctor`). Each check gives a `Finding`. A
+peer is *hidden* if others cannot dial it, as behind a NAT. They then reach it through a relay.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from overlay.addresses import NOWHERE, is_loopback, split_address
 from overlay.transport import proxy
 from overlay.transport.congestion import RESTART_SETTING, cold_round_trip_s
 
-CERTIFICATE_S = 2 * 86400.0
+CERTIFICATE_S = 2 * 86400.0  # a certificate with less time left is a problem
 FAR_S = 0.01  # from this round trip on, TCP's slow start is worth a note
 
 
@@ -26,10 +30,10 @@ def examine_connections(node: Node) -> Iterator[Finding]:
     yield from examine_dials(node)
     if node.signer is not None:
         yield reach(node)
-        yield from _relays(node)
-        yield _router(node)
+        yield from _check_relays(node)
+        yield _check_router(node)
         yield certificate(node)
-    yield _port(node)
+    yield _check_port(node)
     if (failure := proxy.last_failure()) and not node.overlay.all_links:
         remedy = failure.remedy or "check HTTPS_PROXY and NO_PROXY"
         yield Finding("proxy", "problem", Message(failure.cause, remedy))
@@ -37,7 +41,7 @@ def examine_connections(node: Node) -> Iterator[Finding]:
 
 
 def exclusion(node: Node) -> Finding | None:
-    """Whether this peer was revoked."""
+    """Report that this peer was revoked; None if it was not."""
     revocation = node.overlay.members.revocations.get(node.overlay.my_id)
     if revocation is None:
         return None
@@ -54,13 +58,13 @@ def exclusion(node: Node) -> Finding | None:
 
 
 def duplicate(node: Node) -> Finding | None:
-    """Whether another daemon runs with a copy of this peer's data directory."""
+    """Report another daemon that runs with a copy of this peer's data directory."""
     message = other_daemon(node)
     return Finding("identity", "problem", message) if message else None
 
 
 def reach(node: Node) -> Finding:
-    """How others reach this peer."""
+    """Report whether and how the other members can reach this peer."""
     overlay = node.overlay
     me = overlay.members.me
     if node.config.overlay.outbound_only and not overlay.all_links:
@@ -93,7 +97,7 @@ def reach(node: Node) -> Finding:
 
 
 def lost_relays(node: Node) -> Message | None:
-    """Explain why all others look away, if this peer depends on relays and has no link."""
+    """Explain why all others seem to be absent, if this peer depends on relays and has no link."""
     overlay = node.overlay
     needs_relay = overlay.address == NOWHERE or overlay.is_hidden
     if overlay.all_links or not overlay.table.relays or not needs_relay:
@@ -113,6 +117,8 @@ def lost_relays(node: Node) -> Message | None:
 
 
 def membership(node: Node) -> Finding:
+    """Report how many other members there are, and whether this peer has the links that it
+    needs."""
     overlay = node.overlay
     if not overlay.network_id:
         return Finding(
@@ -147,7 +153,7 @@ def membership(node: Node) -> Finding:
     return Finding("members", "ok", Message(f"{others} other members, {len(overlay.links)} links"))
 
 
-def _relays(node: Node) -> Iterator[Finding]:
+def _check_relays(node: Node) -> Iterator[Finding]:
     """Name the relays that are off, before the last one fails too."""
     table = node.overlay.table
     absent = [p for p in sorted(table.relays) if not table.is_live(p) and not node.is_revoked(p)]
@@ -168,7 +174,7 @@ def _relays(node: Node) -> Iterator[Finding]:
         yield Finding("relays", "note" if has_another else "problem", message)
 
 
-def _router(node: Node) -> Finding:
+def _check_router(node: Node) -> Finding:
     router = node.router
     port = split_address(node.overlay.address)[1]
     if not port:
@@ -188,7 +194,7 @@ def _router(node: Node) -> Finding:
     return Finding("router", "note", Message(f"forwards no port: {reason}", remedy))
 
 
-def _port(node: Node) -> Finding:
+def _check_port(node: Node) -> Finding:
     host, port = split_address(node.overlay.address)
     if not port:
         return Finding("port", "ok", Message("none: this peer is outbound only"))
@@ -201,7 +207,7 @@ def _port(node: Node) -> Finding:
 
 
 def _slow_starts(node: Node) -> Iterator[Finding]:
-    """Whether links to distant peers lose their speed in the pause between two rounds."""
+    """Report links to distant peers that lose their speed in the pause between two rounds."""
     links = node.overlay.links.values()
     cold = sum(cold_round_trip_s(link.socket.stream) >= FAR_S for link in links)
     if not cold:

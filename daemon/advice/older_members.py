@@ -1,4 +1,4 @@
-"""Which members run a gossipd that is too old for a job, and which version they need.
+"""Finds the members whose gossipd is too old for a job, and the release that they need.
 
 Such a member cannot say so itself: it only sees that there is no job. So this peer concludes it
 from the member's version (`daemon.job.posting.member_versions`).
@@ -19,13 +19,19 @@ def too_old(node: Node, job: LocalJob) -> dict[str, str]:
     """The live members with a learner that cannot read the job, with the reason, by id."""
     protocols = node.catalogue.versions.protocols()
     reasons = {protocol: _reason(job, protocol) for protocol in set(protocols.values())}
-    found = {peer: reasons[protocol] for peer, protocol in protocols.items() if reasons[protocol]}
-    return {peer: found[peer] for peer in _learners(node, job) if peer in found} if found else {}
+    outdated = {
+        peer: reasons[protocol] for peer, protocol in protocols.items() if reasons[protocol]
+    }
+    return (
+        {peer: outdated[peer] for peer in _learners(node, job) if peer in outdated}
+        if outdated
+        else {}
+    )
 
 
 def perhaps_too_old(node: Node, job: LocalJob) -> dict[str, str]:
-    """The same of the members that have not told their version, if no release that keeps silent
-    about it can read the job."""
+    """Like `too_old`, for the members that have not announced their version. They are listed if no
+    release from before such announcements can read the job."""
     silent = node.catalogue.versions.silent()
     if not silent or not (reason := _reason(job, ANNOUNCED_SINCE - 1)):
         return {}
@@ -33,7 +39,7 @@ def perhaps_too_old(node: Node, job: LocalJob) -> dict[str, str]:
 
 
 def _learners(node: Node, job: LocalJob) -> list[str]:
-    """Those of the first job, which could join an added one, and those of this job."""
+    """Return the learners of this job, and those of the first job, which could join this one."""
     records = (*node.overlay.members.live(), *job.local.overlay.members.live())
     return sorted({record.peer_id for record in records if record.learner})
 
@@ -42,7 +48,7 @@ def _reason(job: LocalJob, protocol: int) -> str:
     """Why a member with this protocol version does not train the job, '' if it can."""
     if _can_read(job, protocol):
         return ""
-    needed = next((name for name, one in PROTOCOLS.items() if _can_read(job, one)), VERSION)
+    needed = next((name for name, version in PROTOCOLS.items() if _can_read(job, version)), VERSION)
     return f"its gossipd is too old for this job, which needs an upgrade to {needed} or later"
 
 

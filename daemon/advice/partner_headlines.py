@@ -1,4 +1,5 @@
-"""Headlines about the other peers: who is away, who does not train, and who harms the model."""
+"""Builds the status *headline* (its first sentence) for problems with other peers: who is away, who
+does not train, and whose model harms this peer's."""
 
 from __future__ import annotations
 
@@ -61,12 +62,13 @@ def concern(job: LocalJob) -> Headline | None:
     # A member may be absent for the whole run, and must not hide this peer's own warning.
     if absent and progress.warnings and not progress.health.alone_rounds:
         absent = absent.with_remedies(as_sentence(progress.warnings[0]))
-    message = _many_away(job) or _other_meaning(job) or _harmful(job) or absent
+    message = _many_away(job) or _incompatible_neighbour(job) or _harmful_neighbour(job) or absent
     return Headline("attention", message) if message else None
 
 
 def _many_away(job: LocalJob) -> Message | None:
-    """Whether this peer is the only one that trains, or at least half of the others are away."""
+    """Report that this peer is the only one that trains, or that at least half of the others are
+    away."""
     others = job.local.trainers.count_others()
     away = absences(job.local)
     if away and job.local.trainers.count() == 1:
@@ -82,14 +84,14 @@ def _many_away(job: LocalJob) -> Message | None:
     return None
 
 
-def _other_meaning(job: LocalJob) -> Message | None:
-    """Whether a neighbour's model is mixed although it has other columns or frozen weights."""
-    mine = job.local.train_state()
+def _incompatible_neighbour(job: LocalJob) -> Message | None:
+    """Name a neighbour whose model is mixed although it has other columns or frozen weights."""
+    own_state = job.local.train_state()
     for peer, state in sorted(job.local.view.states().items()):
-        if state.run != mine.run or not mine.fits(state):
+        if state.run != own_state.run or not own_state.fits(state):
             continue
         name = job.local.name_of(peer)
-        if not mine.has_inputs_of(state):
+        if not own_state.has_inputs_of(state):
             return Message(
                 f"{name} trains on other columns than this peer, or in another order.",
                 "Their models are mixed all the same, because the job is older than this check.",
@@ -100,7 +102,7 @@ def _other_meaning(job: LocalJob) -> Message | None:
                 ),
                 page=f"{name} trains on other columns than this site, or in another order.",
             )
-        if not mine.has_body_of(state):
+        if not own_state.has_body_of(state):
             return Message(
                 f"{name} has other frozen weights than this peer.",
                 Remedy(
@@ -134,7 +136,7 @@ def _left_out(job: LocalJob) -> Message | None:
     return Message(f"{message.text}.", *remedies, page=f"{message.page}.")
 
 
-def _harmful(job: LocalJob) -> Message | None:
+def _harmful_neighbour(job: LocalJob) -> Message | None:
     """Name a neighbour whose model makes this peer's worse."""
     neighbours = job.local.view.states()  # without blocked ones
     judged = {peer: effect for peer, effect in job.local.influence.items() if peer in neighbours}
@@ -186,16 +188,16 @@ def waiting(job: LocalJob) -> Headline:
     return Headline("attention", waits.with_remedies(invite))
 
 
-def _away(found: list[Absence]) -> str:
-    """'Bob has been away for 3 days.'"""
-    names = [absence.name for absence in found]
+def _away(absent: list[Absence]) -> str:
+    """Write a sentence such as 'Bob has been away for 3 days.'"""
+    names = [absence.name for absence in absent]
     if len(names) > 1:
         named = names[:NAMED]
         if len(names) > NAMED:
             named.append(counted(len(names) - NAMED, "other"))
         return f"{', '.join(named[:-1])} and {named[-1]} are away."
-    ago_s = time.time() - found[0].since
+    ago_s = time.time() - absent[0].since
     length, unit = next(((s, unit) for s, unit in UNITS if ago_s >= s), (0.0, ""))
     if not unit:
-        return f"{found[0].name} is away."
-    return f"{found[0].name} has been away for {counted(int(ago_s // length), unit)}."
+        return f"{absent[0].name} is away."
+    return f"{absent[0].name} has been away for {counted(int(ago_s // length), unit)}."

@@ -1,4 +1,10 @@
-"""Headlines after the last round: what came of the model, and of the study."""
+"""Builds the status *headline* (its first sentence) after the last round: how good the model is,
+and what the study has found.
+
+A study's *totals* are exact sums over all sites. A *collapse* is a sharp drop of the model's
+metrics. `progress.standing` compares the model with the constant answer, a baseline that ignores
+the inputs, and `progress.shortfall` is the message if the model does not beat it.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +24,7 @@ ALL_FIGURES = Remedy("All figures: gossipctl results.", page="")
 
 
 def study_headline(job: LocalJob) -> Headline | None:
-    """Tell a study's answer, or how far it is; None if the job has none, or still trains.
+    """Report a study's answer, or how far it is; None if the job has none, or still trains.
 
     All sites' records say more than the few that this site has held out."""
     progress = job.local.progress
@@ -64,7 +70,7 @@ def beyond_totals(job: LocalJob) -> Message:
 def finished(job: LocalJob) -> Headline:
     """Judge the finished model by this site's held-out records."""
     progress = job.local.progress
-    usual = _with_other_models(job, _of_model(progress))
+    usual = _with_other_models(job, _model_headline(progress))
     if usual.tone != "good" or not (job.posted and job.posted.job.study.sites):
         return usual
     sentences = " ".join([usual.sentence, *job.extension.own_figure()])
@@ -99,7 +105,7 @@ def _with_other_models(job: LocalJob, usual: Headline) -> Headline:
     return Headline("attention" if has_failed else "good", message)
 
 
-def _of_model(progress: Progress) -> Headline:
+def _model_headline(progress: Progress) -> Headline:
     has_best = progress.results.best is not None and not progress.results.not_chosen
     # As one text, so that the figures of now and of before stand in the same sentence.
     if flaw := progress.shortfall or Message(str(progress.health.worse)):

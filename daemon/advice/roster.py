@@ -1,4 +1,8 @@
-"""For whom a study waits, and what the owner of this peer can do about it."""
+"""Tells the owner for which sites a study waits, and what to do about it.
+
+The *roster* is the study's list of sites, each with its state (`Standing`). Its first site is the
+founder.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,7 @@ from daemon.job.state.roster import Site, Standing, in_words, min_sites, missing
 from gossipd.messages import Message, Remedy
 from gossipd.system import shell
 
-MOMENTARY = (Standing.NOT_LINKED, Standing.NOT_READY)
+MOMENTARY = (Standing.NOT_LINKED, Standing.NOT_READY)  # states that usually pass without help
 WITHOUT = Remedy("To begin with the sites that are ready: gossipctl job begin.", page="")
 NO_SITE = Remedy(
     "This peer is not one of the sites. If it should be, the founder makes it a ticket (gossipctl"
@@ -41,7 +45,7 @@ def awaited_sites(job: LocalJob) -> Message | None:
 def disconnected(job: LocalJob) -> Message | None:
     """Tell a partner that it reaches no other site; None if it does, or is the study's first site.
 
-    Partners usually reach each other through the founder. Without it they all look away, although
+    Partners usually reach each other through the founder. Without it they all seem absent, although
     they may be running."""
     roster = job.local.progress.start.roster
     if len(roster) < 2 or roster[0].state is not Standing.AWAY or job.local.overlay.links:
@@ -72,7 +76,8 @@ def not_awaited(job: LocalJob) -> set[str]:
 
 
 def could_begin(job: LocalJob, without: list[Site]) -> bool:
-    """Whether enough sites would be left, and none of these is this one or only needs a moment."""
+    """Whether the study could begin `without` these sites: enough would be left, and none of them
+    is this site or will be ready in a moment."""
     me = "" if job.board.withdrawal else job.local.overlay.my_id  # then it may be left out
     posted = job.posted
     if posted is None or any(site.peer == me or site.state in MOMENTARY for site in without):

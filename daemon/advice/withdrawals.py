@@ -1,4 +1,5 @@
-"""What owners read when their own site, or another one, has declined a job or withdrawn."""
+"""Builds the messages for an owner whose own site, or another one, has declined a job or has
+withdrawn from it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The path `/average`: check the caller's parameters and the owner's limits, and move the tensors.
+"""Serves the HTTP path `/average`, on which a program averages tensors with other members, without
+a job. This module checks the parameters and the owner's limits, and moves the tensors.
+`daemon.averaging` computes the mean.
 
 Rules kept here:
 - a call is in the audit log before any member hears of it;
@@ -46,7 +48,7 @@ P = TypeVar("P")
 
 
 class Parameters(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Those of `Daemon.average`, as the query of a URL gives them."""
+    """The parameters of `Daemon.average`, as the query of a URL gives them."""
 
     key: Key
     weight: Annotated[float, msgspec.Meta(ge=0, le=1e18)] = 1.0
@@ -60,7 +62,7 @@ class Parameters(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class LookupParameters(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Those of `Daemon.last_mean`."""
+    """The parameters of `Daemon.last_mean`."""
 
     key: Key
     timeout: Timeout = TIMEOUT_S
@@ -82,7 +84,7 @@ async def serve(
         parameters = _parameters(scope["query_string"], Parameters)
         shown = {"members": parameters.peers, "masked": parameters.masked, "keep": parameters.keep}
         async with auditor.recorded("average", "", shown, AUDIT):
-            parts = await _answer(node, parameters, body, receive)
+            parts = await _compute_response(node, parameters, body, receive)
     except RpcError as error:
         if not body.has_ended:
             raise NotAdmitted(REFUSED, _refusal(error), is_json=True) from None
@@ -100,9 +102,9 @@ async def _serve_last_mean(
     try:
         parameters = _parameters(scope["query_string"], LookupParameters)
         async with auditor.recorded("average.fetch", "", {"members": parameters.peers}, AUDIT):
-            with _reported(node, parameters.key):
+            with _reporting_failure(node, parameters.key):
                 node.catalogue.averages.policy().check_members(is_named=bool(parameters.peers))
-                peers = await _ids(node, parameters.peers, timeout_s=parameters.timeout)
+                peers = await _resolve_members(node, parameters.peers, timeout_s=parameters.timeout)
                 lookup = Lookup(parameters.key, peers, parameters.timeout)
                 last = None
                 async with open_unwrapping_nursery() as nursery:
@@ -128,15 +130,15 @@ def _parameters(query: bytes, kind: type[P]) -> P:
     """Read a URL's query. Raises RpcError."""
     try:
         lists = parse_qs(query.decode(), keep_blank_values=True, errors="strict")
-        given = {name: texts if name == "peers" else texts[-1] for name, texts in lists.items()}
-        return msgspec.convert(given, kind, strict=False)
+        values = {name: texts if name == "peers" else texts[-1] for name, texts in lists.items()}
+        return msgspec.convert(values, kind, strict=False)
     except (msgspec.ValidationError, ValueError) as error:
         reason = str(error).replace(" - at `$.", " for `")[:200]
         message = f"average has a wrong parameter: {reason}; see: gossipd manual average"
         raise RpcError(Code.AVERAGE_FAILED, message, why="invalid", peers=[]) from None
 
 
-async def _answer(
+async def _compute_response(
     node: Node, parameters: Parameters, body: TensorBody, receive: Receive
 ) -> list[Payload]:
     """Return the parts of the response, or none if the client has gone. Raises RpcError."""
@@ -146,7 +148,7 @@ async def _answer(
         await body.read_values([values[place] for place in layout.places_in_file_order])
         nursery.start_soon(cancel_on_disconnect, receive, nursery.cancel_scope)
 
-    with _reported(node, parameters.key):
+    with _reporting_failure(node, parameters.key):
         policy = node.catalogue.averages.policy()
         policy.check_sending(is_masked=parameters.masked, is_named=parameters.peers is not None)
         policy.check_size(body.size_bytes)
@@ -172,7 +174,7 @@ def _header(node: Node, layout: Layout, mean: Mean) -> bytes:
 
 
 @contextmanager
-def _reported(node: Node, key: str) -> Iterator[None]:
+def _reporting_failure(node: Node, key: str) -> Iterator[None]:
     """Report an AverageFailed of the block as an event, and raise it as an RpcError."""
     try:
         yield
@@ -193,7 +195,7 @@ def _release_frames(error: BaseException | None) -> None:
 async def _request(node: Node, parameters: Parameters) -> Request:
     """Resolve the members' names, and check that a mean is possible. Raises AverageFailed."""
     min_peers = parameters.min_peers
-    peers = await _ids(node, parameters.peers, timeout_s=parameters.timeout)
+    peers = await _resolve_members(node, parameters.peers, timeout_s=parameters.timeout)
     if parameters.masked:
         if peers is None or not MIN_MEMBERS <= len(peers) <= MAX_MEMBERS:
             text = f"a masked average needs {MIN_MEMBERS} to {MAX_MEMBERS} named members"
@@ -224,7 +226,7 @@ async def _request(node: Node, parameters: Parameters) -> Request:
     )
 
 
-async def _ids(
+async def _resolve_members(
     node: Node, words: Iterable[str] | None, *, timeout_s: float
 ) -> frozenset[str] | None:
     """Return the ids of named members and of this peer. It waits, because a daemon that has just

@@ -46,7 +46,7 @@ async def add(
     except (NotAnAuthor, JobRejected) as error:
         raise refused(Message.of(error)) from None
     await note_run(node.config.data_dir, added.name, added.run)
-    answer = _answer(added)
+    answer = _membership(added)
     if warning := weakness(parsed):
         answer["warning"] = warning
     return answer
@@ -94,25 +94,25 @@ async def remove(node: Node, /, name: JobName) -> JobMembership:
         job.orders.give(REMOVE)
     except NotAnAuthor:
         raise refused(NO_ORDERS) from None
-    return _answer(job)
+    return _membership(job)
 
 
 async def _take_part(node: Node, name: str, terms: Terms) -> JobMembership:
     job = named(node, name)
     if job is node.catalogue.first and not node.config.learner.enabled:
         raise RpcError(Code.NOT_TRAINING, "this daemon was started without a learner")
-    return _answer(await node.catalogue.join(job, terms))
+    return _membership(await node.catalogue.join(job, terms))
 
 
 def named(node: Node, name: str) -> LocalJob:
     """The job with this name, run or beginning of an id. Raises RpcError (job_invalid)."""
-    found = [job for job in node.catalogue.shown() if name in (job.name, job.run)]
+    matches = [job for job in node.catalogue.shown() if name in (job.name, job.run)]
     # A new job may have taken the name of one whose author was revoked.
-    found = [job for job in found if not (job.id and has_revoked_author(job))] or found
-    if not found and len(name) >= SHORT:  # an id also finds a removed job, whose models are here
-        found = [job for job in node.catalogue.jobs() if job.id.startswith(name)]
-    if len(found) != 1:
-        what = f"{len(found)} jobs are" if found else "no job is"
+    matches = [job for job in matches if not (job.id and has_revoked_author(job))] or matches
+    if not matches and len(name) >= SHORT:  # an id also finds a removed job, whose models are here
+        matches = [job for job in node.catalogue.jobs() if job.id.startswith(name)]
+    if len(matches) != 1:
+        what = f"{len(matches)} jobs are" if matches else "no job is"
         message = Message(
             f"{what} called {name[:64]!r}",
             Remedy(
@@ -120,15 +120,15 @@ def named(node: Node, name: str) -> LocalJob:
             ),
         )
         raise job_invalid(message)
-    return found[0]
+    return matches[0]
 
 
-def _answer(job: LocalJob) -> JobMembership:
+def _membership(job: LocalJob) -> JobMembership:
     return {"job": job.id, "name": job.name, "joined": job.is_trained}
 
 
 def _brief(job: LocalJob) -> ListedJob:
-    """One job of the list."""
+    """Build a job's entry in `job.list`."""
     local = job.local
     posted = job.posted
     assert posted is not None

@@ -1,4 +1,9 @@
-"""The control API's methods about membership: revoking members and changing keys."""
+"""The control API's methods about membership: revoking members, appointing deputies, and changing
+this peer's key.
+
+The *founder* holds the network's key, the *authority*. An *issuer* may invite members. A *deputy*
+has a copy of the authority's key, and can take over from a lost founder.
+"""
 
 from __future__ import annotations
 
@@ -55,12 +60,12 @@ async def revoke(
         raise refused(f"the reason must be printable, {MAX_REASON} characters at most")
     # The founder may exclude a peer that the members have forgotten: its key still signs.
     forgotten = _id_in(peer) if credentials.is_founder else ()
-    out = peer_named(node.catalogue.member_names(with_relays=True, ids=forgotten), peer)
-    former = node.overlay.table.former.get(out)
-    record = former.member.record if former is not None else node.overlay.table.get(out)
-    if out == node.overlay.my_id:
+    revoked = peer_named(node.catalogue.member_names(with_relays=True, ids=forgotten), peer)
+    former = node.overlay.table.former.get(revoked)
+    record = former.member.record if former is not None else node.overlay.table.get(revoked)
+    if revoked == node.overlay.my_id:
         raise refused("a peer cannot exclude itself; to end it: gossipctl leave")
-    revocation = signer.revocation(out, reason, record)
+    revocation = signer.revocation(revoked, reason, record)
     if credentials.authority_key is not None:
         revocation = seal(revocation, credentials.authority_key, signer.network, chain=())
     elif record is None or node.overlay.my_id not in read_chain(record.chain).issuers:
@@ -70,12 +75,12 @@ async def revoke(
     if not await node.exclude(revocation):
         raise refused(f"the network has {MAX_REVOCATIONS:,} revocations: ask the founder")
     answer: RevokedMember = {
-        "revoked": out,
+        "revoked": revoked,
         "name": (site_of(record.chain) or record.name) if record else "",
         "reason": reason,
-        **await _submit_again(node, out),
+        **await _submit_again(node, revoked),
     }
-    if added_jobs := _added_jobs(node, out):
+    if added_jobs := _added_jobs(node, revoked):
         answer["added_jobs"] = added_jobs
     return answer
 

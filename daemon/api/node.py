@@ -91,7 +91,7 @@ async def status(node: Node, job: LocalJob, /) -> NodeStatus:
         "sums": secure_sums.described(job),
         "unapproved": job.board.unapproved,
         "withdrawal": job.board.withdrawal,
-        "other_jobs": [one.name for one in node.catalogue.shown() if one.id],
+        "other_jobs": [other.name for other in node.catalogue.shown() if other.id],
         "checkpoint_bytes": await node.store.in_thread(disk_usage, job.config.data_dir),
         "traffic": {
             "control_sent": traffic.control_sent,
@@ -110,9 +110,9 @@ async def doctor(node: Node, job: LocalJob, /) -> Diagnosis:
     """What may keep this peer from training, and what to do about it."""
     failed = await node.store.in_thread(failed_epsilon.failed_runs, node.store, job.config.data_dir)
     findings = [*examine(node, job)]
-    if found := failed_epsilon.notice(failed):
+    if warning := failed_epsilon.notice(failed):
         findings.append(
-            Finding("privacy", "problem", Message(found, Remedy(failed_epsilon.REMEDY, page="")))
+            Finding("privacy", "problem", Message(warning, Remedy(failed_epsilon.REMEDY, page="")))
         )
     return {"findings": [finding.to_json() for finding in findings]}
 

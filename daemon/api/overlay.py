@@ -16,6 +16,7 @@ from daemon.control.errors import Code, RpcError
 from daemon.deputies import deputies
 from daemon.identity.joining import needs_ticket, take_ticket
 from daemon.job.exchange.mixing_graph import Rows, rows_of
+from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from gossipd.api.network import (
@@ -51,7 +52,6 @@ NEEDS_TICKET = (
 JOIN_TIMEOUT_S = 10.0
 # Of all topologies with 10,000 peers, the slowest takes 5 s.
 REPORT_TIMEOUT_S = 60.0
-# By its path: in a new process, `daemon` may be the package of python-daemon.
 GRAPH_LIBRARIES = ("networkx", "numpy", "scipy")  # an installation for relaying lacks them
 
 
@@ -92,8 +92,8 @@ async def run_graph_report(rounds: list[Rows], at: int, rule: str, me: str) -> G
         capture_stdout=True,
         **options,
     )
-    found: GraphFigures = json.loads(done.stdout)
-    return found
+    figures: GraphFigures = json.loads(done.stdout)
+    return figures
 
 
 @method("overlay.members", read_only=True)
@@ -151,18 +151,23 @@ def _member(
 
 
 def _trains(job: LocalJob, member: Member) -> str:
-    record = member.record
+    """Return the column `trains` of a member: 'yes', 'no', or its state of training."""
+    peer = member.record.peer_id
     if not member.is_live or job.posted is None:
         return "no"
-    state = job.local.view.state(record.peer_id)
-    told = state.state if state is not None else "training"
-    if record.peer_id == job.local.overlay.my_id:
-        told = job.local.progress.state
-    return {"training": "yes", "failed": "no", "off": "no", "idle": "no"}.get(told, told)
+    if peer == job.local.overlay.my_id:
+        state: str = job.local.progress.state
+    elif (reported := job.local.view.state(peer)) is not None:
+        state = reported.state  # not `life`, which would turn a stalled member into a stopped one
+    else:
+        state = State.TRAINING
+    if state == State.TRAINING:
+        return "yes"
+    return "no" if state in (State.FAILED, State.OFF, State.IDLE) else state
 
 
 def _accuracy(job: LocalJob, peer: str) -> float | None:
-    """This peer's, or that of a neighbour that tells it."""
+    """Return this peer's accuracy, or that of a neighbour that shares it."""
     local = job.local
     if peer == local.overlay.my_id:
         return local.progress.results.metrics.get("accuracy_after")
@@ -180,9 +185,9 @@ async def topology(
     round: Annotated[int, "the round of the graph; 0 for the current one"] = 0,
 ) -> Topology:
     """The mixing graph as this peer computes it, with its weights and spectral properties."""
-    hood = job.local.overlay.graph
-    whole = node.overlay.graph
-    which = graph or ("mixing" if hood.learners() else "overlay")
+    job_graph = job.local.overlay.graph
+    overlay_graph = node.overlay.graph
+    which = graph or ("mixing" if job_graph.learners() else "overlay")
     if which not in ("mixing", "overlay"):
         message = f"{graph!r} is not a graph: use mixing or overlay"
         raise RpcError(Code.BAD_GRAPH, message)
@@ -191,18 +196,21 @@ async def topology(
     number = round or job.local.progress.position.round + 1
     posted = job.posted
     rule = posted.job.gossip.mixing if posted is not None else "metropolis"
-    period = hood.topology.period if which == "mixing" else 1
+    period = job_graph.topology.period if which == "mixing" else 1
     at = (number - 1) % period
     # The spectral gap of a whole period is computed only for small graphs.
-    steps = range(period) if len(whole.members()) <= MAX_DENSE else (at,)
-    rounds = [rows_of(hood, step + 1) if which == "mixing" else _links(whole) for step in steps]
-    figures = await _report(node, rounds, steps.index(at), rule, hood.me)
+    steps = range(period) if len(overlay_graph.members()) <= MAX_DENSE else (at,)
+    rounds = [
+        rows_of(job_graph, step + 1) if which == "mixing" else _links(overlay_graph)
+        for step in steps
+    ]
+    figures = await _report(node, rounds, steps.index(at), rule, job_graph.me)
     unblocked = sum(not job.local.trust.blocks(peer) for peer in figures["weights"])
     table = node.overlay.table
-    choice = hood.choice
+    choice = job_graph.choice
     names = {p: job.local.sites.name_in(record) for p in rounds[0] if (record := table.get(p))}
     return {
-        "peer": hood.me,
+        "peer": job_graph.me,
         "graph": which,
         "topology": choice.name if which == "mixing" else "expander",
         "degree": choice.degree if which == "mixing" else 2 * MEMBERSHIP_RINGS,
@@ -211,7 +219,7 @@ async def topology(
         "period": period,
         "robust": _robust(posted.job.robust, unblocked) if posted else None,
         "neighbours": sorted(figures["weights"]),
-        "links": sorted(whole.wanted),
+        "links": sorted(overlay_graph.wanted),
         "names": names,
     }
 
@@ -328,8 +336,9 @@ async def _join_by_ticket(node: Node, text: str) -> JoinedNetwork:
 
 
 async def _join_as_site(node: Node, ticket: Ticket) -> JoinedNetwork:
-    """A member of a network with a roster uses a ticket, which may be for a site. One that is
-    refused, such as that with which the member has joined, still has addresses."""
+    """Redeem a ticket of this peer's own network, which may certify it for a site of a study. If
+    the ticket is refused, as that with which this peer has joined is, only its addresses are
+    used."""
     credentials = node.credentials
     warning = "the ticket is for no site"
     try:

@@ -1,4 +1,5 @@
-"""The `peer` parameter of the control API's methods; `daemon.member_names` has the rules."""
+"""Resolves the `peer` parameter of the control API's methods to a member's id.
+`daemon.member_names` has the rules."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The control API's methods for relays: adding, listing and removing them."""
+"""The control API's methods for relays: adding, listing and removing them.
+
+A *relay* is a member that only joins the connections of members that cannot reach each other. It
+prints a one-time *code*, with which an issuer adds it.
+"""
 
 from __future__ import annotations
 

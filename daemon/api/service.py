@@ -1,4 +1,4 @@
-"""The control API's listeners, and the methods of the current node."""
+"""Opens the control API's listeners, and gives each request the methods of the current `Node`."""
 
 from __future__ import annotations
 
@@ -105,11 +105,11 @@ class ControlApi:
     async def methods(self, job: str) -> Mapping[str, Method]:
         """The methods that speak of a job, given by its name or id. Raises RpcError."""
         node = await self._current()
-        return methods.MethodTable(node, _meant(node, job), self._auditor)
+        return methods.MethodTable(node, _job_named(node, job), self._auditor)
 
     async def events_of(self, job: str) -> EventLog:
         """The events of a job."""
-        return _meant(await self._current(), job).local.events
+        return _job_named(await self._current(), job).local.events
 
     async def metrics(self) -> str:
         """The newest figures in Prometheus' text format."""
@@ -118,6 +118,6 @@ class ControlApi:
         return prometheus.render(await self._current())
 
 
-def _meant(node: Node, name: str) -> LocalJob:
-    """Raises RpcError."""
+def _job_named(node: Node, name: str) -> LocalJob:
+    """Return the job with a name, or the usual one for ''. Raises RpcError."""
     return named(node, name) if name else node.catalogue.usual()

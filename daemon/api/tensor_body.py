@@ -1,4 +1,5 @@
-"""How the tensors of `average` get from a caller to this daemon, and the mean back.
+"""Moves the tensors of a call of `average` from the calling program to this daemon, and the mean
+back.
 
 `POST /average` has a whole safetensors file as its body. A caller on this machine can POST to
 SHARED_PATH instead, without a body. The file is then in memory whose descriptor came with the

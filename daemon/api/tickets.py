@@ -1,4 +1,8 @@
-"""The control API's methods for tickets: making, listing and cancelling them."""
+"""The control API's methods for tickets: making, listing and cancelling them.
+
+A *ticket* is a secret line of text with which a new peer joins. It has addresses at which the
+network can be reached. The *registrar* of an issuer makes and checks tickets.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +37,7 @@ HERE_ONLY = (
     "this daemon was told to listen on {listen} (--listen, or overlay.listen in {file}),"
     " which other machines cannot reach: start it with --listen '*:{port}'"
 )
-# Members beside this one at which a ticket can be used: this peer's address may change.
+# A ticket also has the addresses of so many other members, because this peer's may change.
 OTHERS = 3
 TTL_S = 3600.0  # the default of `ttl_s` in all releases, so it cannot become None
 SITE_TTL_S = 14 * 86400.0  # institutions read their mail days apart
@@ -109,7 +113,7 @@ async def make_ticket(
     ):
         node = await _listen_for_others(node)
         registrar = _registrar(node)
-    addresses, warning = await _addresses(node)
+    addresses, warning = await _addresses_and_warning(node)
     try:
         text, ticket = await registrar.invite(
             addresses, ttl_s=ttl_s, uses=uses, role=wanted, site=site or ""
@@ -132,7 +136,7 @@ async def make_ticket(
 async def tickets(node: Node, /) -> list[ListedTicket]:
     """The tickets made here that can still be used."""
     registrar = _registrar(node)
-    made = await registrar.tickets()
+    invitations = await registrar.tickets()
     return [
         {
             "id": invitation.hash,
@@ -142,7 +146,7 @@ async def tickets(node: Node, /) -> list[ListedTicket]:
             "used": [{"peer": p, "name": node.catalogue.name_of(p)} for p in used],
             "expires_at": invitation.expires_at,
         }
-        for invitation, used in made
+        for invitation, used in invitations
     ]
 
 
@@ -165,8 +169,8 @@ def _registrar(node: Node) -> Registrar:
 
 
 async def _listen_for_others(node: Node) -> Node:
-    """Start over with a port on all interfaces. Returns the next node. Raises RpcError if the
-    owner decided against it."""
+    """Restart the node with a port on all interfaces, and return the new node. Raises RpcError if
+    the owner has set another address."""
     if listen := node.config.overlay.listen:
         port = split_address(node.overlay.address)[1]
         raise refused(HERE_ONLY.format(listen=listen, port=port, file=node.config.file))
@@ -174,9 +178,9 @@ async def _listen_for_others(node: Node) -> Node:
     return await node.successor()
 
 
-async def _addresses(node: Node) -> tuple[tuple[str, ...], Message]:
+async def _addresses_and_warning(node: Node) -> tuple[tuple[str, ...], Message]:
     """Where strangers can reach this peer, the best first, and a warning if only some can."""
-    if not (found := ticket_addresses(node)):
+    if not (addresses := ticket_addresses(node)):
         raise refused(
             Message(
                 "this peer is outbound only, and has no link to a member that others can reach",
@@ -189,19 +193,21 @@ async def _addresses(node: Node) -> tuple[tuple[str, ...], Message]:
         )
     table = node.overlay.table
     if relay_addresses(table):
-        return found, NO_MESSAGE if any(map(table.is_live, table.relays)) else NO_RELAY_ONLINE
+        is_relay_online = any(map(table.is_live, table.relays))
+        return addresses, NO_MESSAGE if is_relay_online else NO_RELAY_ONLINE
     if node.overlay.address == NOWHERE:
-        return found, NO_MESSAGE
-    is_here_only, is_home_only = min(map(_public_first, found))
-    if is_here_only:
-        return found, LOCAL_TICKET
-    if is_home_only and not node.config.overlay.advertise:
+        return addresses, NO_MESSAGE
+    is_loopback_only, is_private_only = min(map(_public_first, addresses))
+    if is_loopback_only:
+        return addresses, LOCAL_TICKET
+    if is_private_only and not node.config.overlay.advertise:
         await node.router.ask()
-        found = ticket_addresses(node)
-        if min(map(_public_first, found))[1]:
+        addresses = ticket_addresses(node)
+        _, is_private_only = min(map(_public_first, addresses))
+        if is_private_only:
             port = split_address(node.overlay.address)[1]
-            return found, _home_ticket(port)
-    return found, NO_MESSAGE
+            return addresses, _home_ticket(port)
+    return addresses, NO_MESSAGE
 
 
 def _home_ticket(port: int) -> Message:
@@ -222,13 +228,17 @@ def ticket_addresses(node: Node) -> tuple[str, ...]:
     """As many addresses as a ticket can have: those of relays, this peer's, and others'."""
     own = sorted(node.overlay.members.me.own_addresses, key=_public_first)
     relays = sorted(relay_addresses(node.overlay.table), key=_public_first)
-    addresses = (*relays[: MAX_ADDRESSES - 1], *own, *_others(node))  # a place stays for this peer
+    addresses = (
+        *relays[: MAX_ADDRESSES - 1],
+        *own,
+        *_others(node),
+    )  # a place stays for this peer
     return tuple(address for address in addresses if address != NOWHERE)[:MAX_ADDRESSES]
 
 
 def _others(node: Node) -> list[str]:
-    """The best addresses of a few neighbours that can be dialled. They ask the issuers for
-    whoever has a ticket."""
+    """Return the best addresses of a few neighbours that can be dialled. A newcomer can show its
+    ticket there, and they pass its request on to an issuer."""
     overlay = node.overlay
     records = [overlay.members.get(peer) for peer in sorted(overlay.links)
                if overlay.version_of(peer) >= PASSES_ON_VERSION]  # fmt: skip
@@ -239,5 +249,6 @@ def _others(node: Node) -> list[str]:
 
 
 def _public_first(address: str) -> tuple[bool, bool]:
+    """Return a sort key: public addresses first, then private ones, then loopback."""
     host = split_address(address)[0]
     return is_loopback(host), is_private(host)

@@ -31,7 +31,7 @@ async def issue(
     if not re.fullmatch(r"[\w.@-]{1,64}", name):
         raise RpcError(Code.BAD_NAME, "a name has 1 to 64 letters, digits and . _ @ -")
     with _tokens(node) as tokens:
-        if any(one.name == name for one in tokens.every()):
+        if any(issued.name == name for issued in tokens.every()):
             raise RpcError(Code.BAD_NAME, f"{name} has a token; revoke it first")
         token = tokens.issue(name, read_only=read_only)
     return {"token": token, "warning": "" if node.config.control.tcp else NO_PORT}
@@ -53,7 +53,7 @@ async def listed(node: Node, /) -> list[ListedToken]:
 async def revoke(node: Node, /, name: Annotated[str, "from token.list"]) -> RevokedToken:
     """End a named token, with its websockets and the pages that it has opened."""
     with _tokens(node) as tokens:
-        if all(one.name != name for one in tokens.every()):
+        if all(token.name != name for token in tokens.every()):
             raise RpcError(Code.BAD_NAME, "no token has this name; see: gossipctl token list")
         tokens.revoke(name)
     node.catalogue.snapshots.mark()

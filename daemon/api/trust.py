@@ -1,5 +1,5 @@
-"""The control API's methods for what the owner trusts in all jobs: peers, and the code and data of
-this machine."""
+"""The control API's methods with which the owner blocks peers, and allows jobs to use code and data
+of this machine. These decisions hold for all jobs."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from gossipd.api.training import AllowedNames, BlockedPeer
 async def block(node: Node, /, peer: PeerName) -> BlockedPeer:
     """Exclude a peer from this peer's training."""
     names = node.catalogue.member_names(ids=_blocked(node))
-    return await _set(node, peer_named(names, peer), True)
+    return await _set_blocked(node, peer_named(names, peer), True)
 
 
 @method("train.unblock", errors=[Code.UNKNOWN_PEER], audit=Audit(shows=("peer",)))
@@ -28,14 +28,14 @@ async def unblock(node: Node, /, peer: PeerName) -> BlockedPeer:
     """Include a blocked peer again."""
     blocked = _blocked(node)
     names = node.catalogue.member_names(ids=blocked)
-    return await _set(node, peer_named(names, peer, applies_to=blocked.__contains__), False)
+    return await _set_blocked(node, peer_named(names, peer, applies_to=blocked.__contains__), False)
 
 
 def _blocked(node: Node) -> set[str]:
     return {peer for job in node.catalogue.jobs() for peer in job.local.trust.blocked}
 
 
-async def _set(node: Node, peer: str, blocked: bool) -> BlockedPeer:
+async def _set_blocked(node: Node, peer: str, blocked: bool) -> BlockedPeer:
     if peer == node.overlay.my_id:
         raise RpcError(Code.UNKNOWN_PEER, "a peer cannot block itself")
     for job in node.catalogue.jobs():
@@ -65,5 +65,5 @@ async def _permit(node: Node, names: list[str], allowed: bool) -> AllowedNames:
     if wrong := [problem for name in names if (problem := check_allowed(str(name)))]:
         raise refused(wrong[0])
     for job in node.catalogue.jobs():
-        found = await job.spreader.permit(names, allowed=allowed)
-    return {"allowed": found}
+        now_allowed = await job.spreader.permit(names, allowed=allowed)
+    return {"allowed": now_allowed}

@@ -1,4 +1,5 @@
-"""The process that computes for `average`, because the daemon loads no numpy.
+"""Runs the child process that computes for `average` (`daemon.averaging`). The daemon itself loads
+no numpy.
 
 It is a learner without PyTorch. It starts with the first command, and ends when it has been idle
 for IDLE_S, which frees the shared memory. A caller that is cancelled does not end it, because other
@@ -26,6 +27,8 @@ MAX_COMMAND_S = 300.0  # a gigabyte takes seconds, so after this time the proces
 
 @dataclass(slots=True)
 class _Order:
+    """A command that waits for the process, and its outcome."""
+
     command: MeanCommand
     payload: Sequence[Payload]
     answer: tuple[MeanStepDone, Buffer] | None = None
@@ -62,7 +65,7 @@ class Arithmetic:
         )
 
     async def run(self) -> None:
-        """Have a process while there are commands, until cancelled."""
+        """Start the process whenever there are commands. Runs until cancelled."""
         while True:
             self._current = await self._orders.receive()
             try:

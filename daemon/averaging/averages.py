@@ -1,4 +1,9 @@
-"""All calls of `average` at this peer: admit them, and pass notes and requests to them.
+"""Holds all calls of `average` at this peer: admits them, and passes other members' notes and
+requests to them.
+
+A *call* asks for the mean of some tensors with all members that call with the same *key*. A *note*
+is a small message between members. A *kept* mean stays at a member so that others can fetch it
+later (`kept_means`).
 
 Rules kept here:
 - the means of a key are numbered. A member that calls for a mean that is over is told the next

@@ -1,7 +1,13 @@
-"""One call of `average`: gather the callers, and sum with them until a sum succeeds.
+"""Runs one call of `average`: gathers the members that call with the same key, and sums with them
+until a sum succeeds.
+
+The sum is an all-reduce. Each member sends each other member a *share* of its values. Each adds up
+the shares that it gets, which gives its *slice* of the sum, and sends that to all. In a *masked*
+sum, random masks hide the single values (secure aggregation). `Mask` describes the agreed group,
+also of a sum without masks.
 
 Rules kept here:
-- an unmasked sum that fails is repeated by those who are left. A masked one is never repeated,
+- an unmasked sum that fails is repeated by the remaining members. A masked one is never repeated,
   because two sums that differ by a member reveal that member's values;
 - if a member is lost when only some have its slice, those complete the sum. The others then fetch
   the mean from them, so that the group does not end with two means;
@@ -41,8 +47,8 @@ BAD_NUMBER = "NaN, an infinity or an integer beyond 2**53"
 
 
 class Call:
-    """This peer's part in the next mean of a key. `last_number` is that of the last mean of which
-    it knows, and `exponents` are from `check_values`."""
+    """This peer's part in the next mean of a key. `last_number` is the number of the last mean that
+    it knows of, and `exponents` come from `check_values`."""
 
     def __init__(
         self,

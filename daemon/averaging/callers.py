@@ -1,7 +1,11 @@
-"""Find the members that call with the same key, and run the agreement on a group with them.
+"""Finds the members that call `average` with the same key, and agrees with them on the group that
+is summed.
 
 The agreement is that of secure aggregation (`daemon.job.sums.agreement`), for a run of one round.
-The mean stands for its joint model, so a member that has the mean is a *donor* to the others.
+It works by *notes*, small messages between the members. The mean takes the place of its joint
+model, so a member that has the mean is a *donor* from which the others can fetch it. The *layout*
+is the names, types and shapes of a call's tensors. The *kept group* is the members of the key's
+last mean. The *grace period* is the time for which a call waits for further callers.
 
 A call that expects only the kept group (`used_key`) sends one note to each member: its offer to sum
 with that group again. A member that has the offers of all begins the sum. Anything else withdraws
@@ -139,18 +143,19 @@ class Callers:
             return len(self.others()) + 1 >= request.min_peers or bool(self._differences)
 
         def is_closed() -> bool:
-            standings = (member.standing for member in self._heard().values())
+            standings = (member.standing for member in self._heard_callers().values())
             return any(standing and standing.ready for standing in standings) or not self._awaited()
 
         def is_settled() -> bool:
-            heard = self._heard()
-            group = {self._me, *heard}
+            callers = self._heard_callers()
+            group = {self._me, *callers}
             is_linking = trio.current_time() < self._partners.linking_until(request.peers)
-            hear_all = all(group <= set(member.terms.hears) for member in heard.values())
+            hear_all = all(group <= set(member.terms.hears) for member in callers.values())
             return hear_all and not is_linking and not self._offers()
 
         def at_most(seconds: float) -> trio.CancelScope:
-            """Leave half of the remaining time to the sum: a smaller mean beats a timeout."""
+            """Limit a wait, and leave half of the remaining time to the sum: a mean of fewer
+            members is better than a timeout."""
             now = trio.current_time()
             return trio.move_on_at(min(now + seconds, (now + self._deadline) / 2))
 
@@ -267,7 +272,7 @@ class Callers:
 
     def others(self) -> set[str]:
         """Return the members that wait for this mean now."""
-        return {*self._heard(), *self._offers()}
+        return {*self._heard_callers(), *self._offers()}
 
     def lost(self, group: Iterable[str]) -> tuple[str, ...]:
         """Return the other members of a group that have no link now."""
@@ -287,7 +292,7 @@ class Callers:
         limits = [frozenset(peers) for peers in (self._request.peers, *named) if peers is not None]
         return frozenset.intersection(*limits) if limits else None
 
-    def _heard(self) -> dict[str, Member]:
+    def _heard_callers(self) -> dict[str, Member]:
         now = trio.current_time()
         members = self.agreement.members.items()
         return {peer: member for peer, member in members if member.is_heard(now)}

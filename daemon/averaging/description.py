@@ -1,4 +1,6 @@
-"""What must be equal for the callers of one mean, as text, so that a difference can be named."""
+"""Describes what must be equal for all callers of one mean of `average`: the masking, and the
+tensors' names, types and shapes. The description is text, so that an error can name a
+difference."""
 
 from __future__ import annotations
 
@@ -36,9 +38,9 @@ def shortened(description: Description) -> Description:
 
 def difference(here: Description, there: Description, member: str) -> str:
     """Name the first difference between this peer's description and a member's shortened one."""
-    for (name, mine), (their_name, theirs) in zip(here, there, strict=False):
+    for (name, own_text), (their_name, their_text) in zip(here, there, strict=False):
         if name != their_name:
             return printable(f"{member} has {their_name[:200]} in place of {name[:200]}")
-        if mine != theirs:
-            return printable(f"{name[:200]} is {mine} here and {theirs[:200]} at {member}")
+        if own_text != their_text:
+            return printable(f"{name[:200]} is {own_text} here and {their_text[:200]} at {member}")
     return f"{member} has other tensors"

@@ -1,4 +1,5 @@
-"""The last means that callers have asked this peer to keep, and to whom it gives them.
+"""Stores the means that callers of `average` have asked this peer to keep (`keep=True`), and gives
+them to members that were not in the mean. A *key* names one series of means.
 
 Rules kept here:
 - a key has one kept mean at most. The next mean of that key replaces it, or ends it;
@@ -38,7 +39,7 @@ class _Kept:
 
 
 class KeptMeans:
-    """They are kept by the digests of their keys."""
+    """The kept means, by the digests of their keys."""
 
     def __init__(self, partners: Partners, policy: Callable[[], Policy]) -> None:
         self._partners = partners

@@ -1,4 +1,5 @@
-"""Fetch the last mean of a key from a member that keeps it, without being in a mean.
+"""Fetches the last mean of a key of `average` from a member that keeps it (`kept_means`). This lets
+a program catch up without taking part in a mean.
 
 This peer asks the members that it admits for the number of the key's last mean, and for the number
 of the mean that they keep. It takes the mean only if no member knows of a later one.
@@ -75,7 +76,7 @@ class LastMean:
             await self._ask()
             self.number = self._highest_number()
             if own is not None and own.version >= self.number:
-                return await self._opened(own.data, own.version)
+                return await self._parse_mean(own.data, own.version)
             if not self._keepers():
                 await self._ask()  # a keeper may have answered just before that mean was complete
                 self.number = self.number or self._highest_number()
@@ -115,7 +116,7 @@ class LastMean:
         self._answers = {}
         enough_at = trio.current_time() + self._patience_s
         with trio.CancelScope() as scope:
-            while silent := self._silent():
+            while silent := self._not_answered():
                 for peer in sorted((silent & self._partners.overlay.links.keys()) - self._asked):
                     self._asked.add(peer)
                     self._partners.send(peer, AverageQuestion(self._key, self._question))
@@ -123,7 +124,7 @@ class LastMean:
                     scope.deadline = enough_at
                 await self._changed.park()
 
-    def _silent(self) -> set[str]:
+    def _not_answered(self) -> set[str]:
         """Return the members that could know of a mean, and have not answered. A peer without
         links has not heard yet who uses `average`."""
         partners = self._partners
@@ -146,7 +147,8 @@ class LastMean:
     # Fetching.
 
     async def _fetch(self, peer: str) -> tuple[Layout, Mean]:
-        """Raises FetchFailed, and AverageFailed if the mean is too large."""
+        """Fetch the mean from a member. Raises FetchFailed, and AverageFailed if it is too
+        large."""
         sizes = []
 
         def check(offer: Offer) -> None:
@@ -166,13 +168,13 @@ class LastMean:
         if not self._partners.admitted([peer], self._lookup.peers):
             raise FetchFailed("the owner has blocked it")
         try:
-            return await self._opened(file, offer.version)
+            return await self._parse_mean(file, offer.version)
         except AverageFailed as error:
             if error.why == "failed":
                 raise
             raise FetchFailed("it has sent an invalid mean") from None
 
-    async def _opened(self, file: Payload, number: int) -> tuple[Layout, Mean]:
+    async def _parse_mean(self, file: Payload, number: int) -> tuple[Layout, Mean]:
         """Check a kept mean's file. Raises AverageFailed."""
         data = memoryview(file)
         header_bytes = int.from_bytes(data[:LENGTH_BYTES], "little")
@@ -213,10 +215,10 @@ class LastMean:
             "a member must call with keep=True, and all must admit this peer; or call average with"
             " weight=0, which gets the next mean"
         )
-        return AverageFailed("not_kept", text, remedy, self._silent())
+        return AverageFailed("not_kept", text, remedy, self._not_answered())
 
     def _timed_out(self) -> AverageFailed:
-        peers = {self._source} if self._source else self._silent()
+        peers = {self._source} if self._source else self._not_answered()
         what = "the data" if self._source else "the answer"
         text = (
             f"no last mean of the key {self._lookup.key!r} within {self._lookup.timeout_s:g} s:"

@@ -32,7 +32,7 @@ class Entry(msgspec.Struct, frozen=True):
 
     @property
     def size_bytes(self) -> int:
-        """Of the tensor's numbers."""
+        """The size of the tensor's values."""
         return math.prod(self.shape) * ITEM_BYTES[self.dtype]
 
 
@@ -47,13 +47,13 @@ class Layout:
 
     def __init__(self, header: bytes | bytearray) -> None:
         """Raises AverageFailed."""
-        given = _read_entries(header)
+        in_file = _read_entries(header)
         dtypes = list(ITEM_BYTES)
         counts = Counter[str]()
         self.entries: dict[str, Entry] = {}
         self.size_bytes = 0
-        for name in sorted(given, key=lambda name: (dtypes.index(given[name].dtype), name)):
-            entry = given[name]
+        for name in sorted(in_file, key=lambda name: (dtypes.index(in_file[name].dtype), name)):
+            entry = in_file[name]
             start = self.size_bytes
             self.size_bytes += entry.size_bytes
             self.entries[name] = Entry(entry.dtype, entry.shape, (start, self.size_bytes))
@@ -61,7 +61,7 @@ class Layout:
         if not self.size_bytes:
             raise AverageFailed("invalid", "the tensors are empty", "give at least one number")
         self.runs: Runs = tuple(counts.items())
-        self.places_in_file_order = [slice(*self.entries[name].data_offsets) for name in given]
+        self.places_in_file_order = [slice(*self.entries[name].data_offsets) for name in in_file]
 
     def name_at(self, offset: int) -> str:
         """Return the name of the tensor that has this byte of the values."""

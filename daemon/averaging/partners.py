@@ -1,4 +1,4 @@
-"""The members that this peer can average with, and the links to them.
+"""Finds the members that this peer can `average` with, and keeps links to them.
 
 A peer has links to few members, but a group sum needs one between any two. So a peer that uses
 `average` says so in a notice, and all such members keep links to each other. The notice names no

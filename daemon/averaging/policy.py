@@ -1,4 +1,5 @@
-"""What the owner's settings and studies allow `average` to send and to receive."""
+"""Checks a call of `average` against the owner's settings, and against the closed studies of this
+peer, which share data only among their sites."""
 
 from __future__ import annotations
 
@@ -18,7 +19,7 @@ class Policy:
 
     @property
     def max_bytes(self) -> int:
-        """Of one call's tensors, and of all kept means together."""
+        """The limit for one call's tensors, and for all kept means together."""
         return int(self.config.control.average_mb * 1e6)
 
     def check_sending(self, *, is_masked: bool, is_named: bool) -> None:

@@ -12,8 +12,9 @@ from learner.protocol.shared_memory import Payload
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """`peers` has the ids of those that may be in the mean, this peer included; None admits all.
-    `after` is the number of the mean that this call's mean has to follow; None takes any."""
+    """The parameters of one call. `peers` has the ids of the members that may be in the mean, this
+    peer included; None admits all. `after` is the number of the mean that this call's mean has to
+    follow; None takes any."""
 
     key: str
     weight: float

@@ -1,4 +1,5 @@
-"""What a peer remembers of a key between its calls: the number of means, and their group.
+"""Holds what a peer remembers of a key of `average` between its calls: how many means the key has
+had, and the members of the last one.
 
 The members of a key's last mean are its *kept group*. A call waits only for them, and for the
 members that have called since. If there are no others, it needs no agreement (`callers`).
@@ -15,7 +16,8 @@ from daemon.job.state.sum_notes import SumState
 
 @dataclass(slots=True)
 class UsedKey:
-    """`group` is None unless this peer was in the last mean."""
+    """The memory of one key. `group` is the kept group; None unless this peer was in the last
+    mean."""
 
     number: int = 0  # of the last mean that this peer knows of
     peers: frozenset[str] | None = None  # whom its last call has admitted

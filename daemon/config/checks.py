@@ -2,7 +2,8 @@
 
 Rules kept here:
 - all problems are reported at once, with hints for the right value;
-- plain links, attacks and the control port without TLS are only allowed on loopback.
+- unencrypted (*plain*) links, simulated attacks (`lie`) and the control port without TLS are only
+  allowed on loopback.
 """
 
 from __future__ import annotations
@@ -31,8 +32,10 @@ def check_source_alone(config: Config, source: str) -> list[Problem]:
     problems = []
     addresses = [("overlay.advertise", a) for a in config.overlay.advertise]
     addresses += [("overlay.join", a) for a in config.overlay.join if not is_ticket(a)]
-    addresses += [("overlay.listen", config.overlay.listen)] if config.overlay.listen else []
-    addresses += [("control.tcp", config.control.tcp)] if config.control.tcp else []
+    if config.overlay.listen:
+        addresses.append(("overlay.listen", config.overlay.listen))
+    if config.control.tcp:
+        addresses.append(("control.tcp", config.control.tcp))
     for key, address in addresses:
         try:
             split_address(address)
@@ -77,8 +80,8 @@ def _check_matchings(data: DataSettings, source: str) -> list[Problem]:
         if isinstance(matching, dict) and all(
             part in ALL_PARTS and isinstance(table, dict) for part, table in matching.items()
         ):
-            found = check_own(DataSettings().own | matching, source)
-            problems += [replace(one, key=key + one.key.removeprefix("data")) for one in found]
+            for problem in check_own(DataSettings().own | matching, source):
+                problems.append(replace(problem, key=key + problem.key.removeprefix("data")))
             problems += _check_texts(matching, key, source)
         else:
             problems.append(
@@ -132,7 +135,7 @@ def check_merged(config: Config, source: str) -> list[Problem]:
 
 
 def _check_plain(config: Config, beyond: list[str], source: str) -> list[Problem]:
-    """Plain links are not possible beyond this machine, or with tickets."""
+    """Refuse plain links beyond this machine, or with tickets."""
     hint = "leave overlay.insecure (--insecure) out: links are then encrypted"
     listen = config.overlay.listen
     if listen and not _is_loopback(listen):

@@ -1,4 +1,5 @@
-"""Stores how an added job reads the file that its owner has chosen on the page.
+"""Stores the data settings of an added job: the file that its owner has chosen on the page in the
+browser, and how to read it. An *added* job is any job but the network's first.
 
 The first job's choice is part of what a start remembers (`remembered`).
 """

@@ -1,4 +1,5 @@
-"""Write an accepted matching (`learner.job.proposal`) into the owner's configuration file."""
+"""Writes a *matching* into the owner's configuration file. A matching says how the headings, codes
+and units of the owner's table correspond to a job's (`learner.job.proposal`)."""
 
 from __future__ import annotations
 
@@ -14,8 +15,8 @@ from learner.schema import Problem, SchemaError, toml_value
 
 
 def with_matching(file: Path, job: str, matching: Matching) -> str:
-    """The text of a file, which need not exist, with this matching for the job with this name. Its
-    other settings and comments stay. Raises SchemaError, OSError."""
+    """Return the text of a file, which need not exist, with this matching for the job with this
+    name. Its other settings and comments stay. Raises SchemaError, OSError."""
     text = read_text(file) if file.exists() else ""
     wanted = parse_toml(text, source=str(file))
     wanted.setdefault("data", {}).setdefault("matchings", {})[job] = matching

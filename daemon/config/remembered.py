@@ -1,5 +1,7 @@
-"""What a data directory remembers of its daemon's last start, so that `gossipd start` alone goes
-on.
+"""Stores the settings of a daemon's last start in its data directory, so that `gossipd start` needs
+no flags the next time.
+
+An *upload* is a data file that the owner has chosen on the page in the browser.
 
 It remembers where the configuration file is, and the settings that describe the site (`SITE`) from
 all sources. Settings of the machine or of one start, such as addresses, tickets and commands, are
@@ -107,10 +109,10 @@ def recall(
     data_dir = _data_dir(_dotted(config_file.table) | now)
     last = Memory() if forget else _read(data_dir / FILE, warnings)
 
-    given = dict(last.given)
+    kept = dict(last.given)
     if not named and last.file:
         config_file = _file_of_last_start(last, default=config_file)
-        given = _settings_of_lost_file(last, warnings) | given
+        kept = _settings_of_lost_file(last, warnings) | kept
 
     # What is named now, or has changed in the file, replaces what is remembered.
     written = _dotted(config_file.table)
@@ -124,15 +126,15 @@ def recall(
             _drop_settings_of_data(variables)
             _drop_settings_of_data(options)
             now = _dotted(variables) | _dotted(options)
-    given = {key: value for key, value in given.items() if key not in changed | now.keys()}
+    kept = {key: value for key, value in kept.items() if key not in changed | now.keys()}
     if upload_with(str(last.given.get(SOURCE))):
-        _settle_upload(given, config_file.table.get("data"), warnings)
-    folder = _folder(written, changed, last.folder if is_same_file else "")
+        _separate_upload_settings(kept, config_file.table.get("data"), warnings)
+    folder = _base_folder(written, changed, last.folder if is_same_file else "")
     _anchor_paths(config_file.table, written, folder)
 
     layers = [
         (str(config_file.path), config_file.table),
-        (f"{data_dir / FILE} (see {FORGET})", _remembered_table(given, config_file, data_dir)),
+        (f"{data_dir / FILE} (see {FORGET})", _remembered_table(kept, config_file, data_dir)),
         ("environment", variables),
         ("command line", options),
     ]
@@ -140,13 +142,13 @@ def recall(
     _warn_of_missing_data(config, warnings)
     has_file = is_same_file or config_file.path.exists()
     memory = Memory(
-        given=given | _absolute(_of_site(now), _working_directory()),
+        given=kept | _absolute(_site_settings(now), _working_directory()),
         file=str(config_file.path.absolute()) if has_file else "",
-        in_file=_of_file(written),
+        in_file=_watched_settings(written),
         folder=folder if has_file else "",
-        replaced=last.replaced if SOURCE in given else "",
+        replaced=last.replaced if SOURCE in kept else "",
     )
-    return Start(config, memory, _describe_recalled(given, config_file), tuple(warnings))
+    return Start(config, memory, _describe_recalled(kept, config_file), tuple(warnings))
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,7 +185,7 @@ def _settings_of_lost_file(last: Memory, warnings: list[str]) -> Settings:
         return {}
     if last.in_file or Path(last.file) != default_config_file().absolute():
         warnings.append(_file_is_gone(last.file))
-    return _absolute(_of_site(last.in_file), last.folder)
+    return _absolute(_site_settings(last.in_file), last.folder)
 
 
 def _changed_keys(settings: Settings, before: Settings) -> set[str]:
@@ -203,11 +205,11 @@ def _anchor_paths(table: dict[str, Any], written: Settings, folder: str) -> None
             table["data"][key.removeprefix("data.")] = value
 
 
-def _remembered_table(given: Settings, file: _ConfigFile, data_dir: Path) -> dict[str, Any]:
+def _remembered_table(kept: Settings, file: _ConfigFile, data_dir: Path) -> dict[str, Any]:
     if file.is_recalled:
         # It may name a data directory relative to another folder, or the one of a backup.
-        return nested(given | {"node.data_dir": str(data_dir)})
-    return nested(given)
+        return nested(kept | {"node.data_dir": str(data_dir)})
+    return nested(kept)
 
 
 def _warn_of_missing_data(config: Config, warnings: list[str]) -> None:
@@ -218,12 +220,12 @@ def _warn_of_missing_data(config: Config, warnings: list[str]) -> None:
         )
 
 
-def _describe_recalled(given: Settings, file: _ConfigFile) -> tuple[str, ...]:
+def _describe_recalled(kept: Settings, file: _ConfigFile) -> tuple[str, ...]:
     """List what a start takes from the last one, for its owner."""
     recalled = []
     if file.is_recalled:
         recalled.append(f"the settings in {file.path}")
-    for key, value in given.items():
+    for key, value in kept.items():
         if value not in ("", {}, []):
             recalled.append(f"{key} = {toml_value(value)}")
     return tuple(recalled)
@@ -241,14 +243,14 @@ def _keeps_upload(last: Memory, now: Settings, written: Settings) -> bool:
     )
 
 
-def _settle_upload(given: Settings, in_file: object, warnings: list[str]) -> None:
+def _separate_upload_settings(kept: Settings, in_file: object, warnings: list[str]) -> None:
     """Keep the settings of uploaded data and those of other data apart."""
-    if SOURCE not in given:
+    if SOURCE not in kept:
         warnings.append("the data that are named now replace those that were chosen on the page")
     for key in OF_UPLOAD:
-        if SOURCE not in given:
-            given.pop(f"data.{key}", None)
-        elif f"data.{key}" in given and isinstance(in_file, dict):
+        if SOURCE not in kept:
+            kept.pop(f"data.{key}", None)
+        elif f"data.{key}" in kept and isinstance(in_file, dict):
             in_file.pop(key, None)
 
 
@@ -263,8 +265,8 @@ def remember_also(data_dir: Path, settings: Settings) -> None:
 def forget_setting(data_dir: Path, key: str) -> None:
     """Undo `remember_also` for one setting. Raises OSError."""
     last = _read(data_dir / FILE, [])
-    given = {name: value for name, value in last.given.items() if name != key}
-    _write(data_dir / FILE, replace(last, given=given))
+    kept = {name: value for name, value in last.given.items() if name != key}
+    _write(data_dir / FILE, replace(last, given=kept))
 
 
 def remember(start: Start) -> None:
@@ -280,7 +282,8 @@ def _write(path: Path, memory: Memory) -> None:
 
 
 def _read(path: Path, warnings: list[str]) -> Memory:
-    """An empty memory, and a warning, if the file cannot be used."""
+    """Read the stored memory. Return an empty one, and add a warning, if the file cannot be
+    used."""
     try:
         stored = json.loads(path.read_bytes())
         if isinstance(stored, dict) and stored.get("version") != VERSION:
@@ -294,9 +297,9 @@ def _read(path: Path, warnings: list[str]) -> Memory:
             " --data and --config again"
         )
         return Memory()
-    given = _of_site(memory.given)
-    in_file = _of_file(memory.in_file)
-    return replace(memory, given=given, in_file=in_file)
+    site_settings = _site_settings(memory.given)
+    in_file = _watched_settings(memory.in_file)
+    return replace(memory, given=site_settings, in_file=in_file)
 
 
 def _file_is_gone(file: str) -> str:
@@ -319,7 +322,7 @@ def _dotted(table: Mapping[str, Any]) -> Settings:
     return {f"{name}.{key}": value for name, part in parts.items() for key, value in part.items()}
 
 
-def _of_site(settings: Settings) -> Settings:
+def _site_settings(settings: Settings) -> Settings:
     return {
         key: value
         for key, value in settings.items()
@@ -327,8 +330,9 @@ def _of_site(settings: Settings) -> Settings:
     }
 
 
-def _of_file(settings: Settings) -> Settings:
-    """Also the LIMITS that are not strict, to see when they change."""
+def _watched_settings(settings: Settings) -> Settings:
+    """Select the site's settings and all LIMITS, also those that are not strict, so that a change
+    of them is noticed."""
     return {key: value for key, value in settings.items() if key in SITE or key in LIMITS}
 
 
@@ -339,7 +343,7 @@ def _working_directory() -> str:
         return os.sep
 
 
-def _folder(written: Settings, changed: set[str], last: str) -> str:
+def _base_folder(written: Settings, changed: set[str], last: str) -> str:
     """The folder to which a file's paths are relative: the `last` one, unless the file names other
     data now, and these are found from the working directory."""
     source = written.get(SOURCE)

@@ -255,7 +255,8 @@ class DataSettings:
 
     @property
     def own(self) -> dict[str, Any]:
-        """What the owner says of the own table, as `learner.job.columns.OwnTable` has it."""
+        """The owner's settings for reading its table, in the form of
+        `learner.job.columns.OwnTable`."""
         keys = ("decimal", "dates", "names", "values", "factors", "missing", "date_numbers")
         return {"unmeasured": list(self.unmeasured), **{key: getattr(self, key) for key in keys}}
 
@@ -341,7 +342,8 @@ class Config:
     file: str = found("gossipd.toml")  # where the owner writes settings: the path of the file
 
     def own_table(self, job_name: str) -> dict[str, Any]:
-        """What the owner says of the own table, and where (`learner.job.columns.OwnTable`)."""
+        """Return the owner's settings for reading its table in a job, and the file that has them
+        (`learner.job.columns.OwnTable`)."""
         file = self.file
         if self.job:
             file += ", unless this job was given --data: then use gossipd data check --accept"
@@ -420,7 +422,7 @@ class Config:
 
     @property
     def secrets(self) -> tuple[str, ...]:
-        """What no code of a job may read."""
+        """The paths that no code of a job may read."""
         control = self.control
         files = self.token_file, self.read_token_file, control.tls_key, self.control_socket
         return tuple(map(str, filter(None, (self.peer_dir, self.file, *files))))

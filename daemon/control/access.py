@@ -67,7 +67,7 @@ class NotAdmitted(Exception):
 
 
 class TokenRefused(NotAdmitted):
-    """A refusal for the audit log, in which its `cause` stands."""
+    """A refusal because of a token. The audit log records its `cause`."""
 
     def __init__(self, status: int, reason: str, cause: str) -> None:
         super().__init__(status, reason)
@@ -92,9 +92,9 @@ class Tokens:
         if is_admin or is_reader:
             return Caller(Right.ADMIN if is_admin else Right.READ_ONLY, "the shared token")
         with contextlib.suppress(OSError):  # token.list tells the owner
-            if found := self.named and self.named.find(sent):
-                right = Right.READ_ONLY if found.read_only else Right.ADMIN
-                return Caller(right, NAMED + found.name)
+            if named_token := self.named and self.named.find(sent):
+                right = Right.READ_ONLY if named_token.read_only else Right.ADMIN
+                return Caller(right, NAMED + named_token.name)
         return None
 
 
@@ -107,7 +107,7 @@ class Access:
     loopback_names: bool = False
 
     def admit(self, scope: dict[str, Any]) -> Caller:
-        """Raises NotAdmitted."""
+        """Return the caller of a request. Raises NotAdmitted."""
         headers = {name.lower(): value for name, value in scope["headers"]}
         if any(name in headers for name in BROWSER_HEADERS):
             raise NotAdmitted(403, "requests from web pages are refused\n")

@@ -1,4 +1,4 @@
-"""Put calls into the audit log.
+"""Writes the calls of the control API into the audit log (`daemon.storage.audit`).
 
 The method table does so for every method that is not read-only, and for those that give results.
 Each method declares its own rule (`jsonrpc.Audit`).
@@ -55,7 +55,8 @@ RETRY_S = 60.0  # after a failed entry of a reading, so that a page does not flo
 
 @dataclass(slots=True)
 class Auditor:
-    """Of a data directory. Unless it `is_strict`, an entry that fails is only a warning."""
+    """Records calls in the audit log of a data directory. Unless it `is_strict`, a call goes on if
+    its entry cannot be written."""
 
     data_dir: Path
     is_strict: bool = True
@@ -63,7 +64,7 @@ class Auditor:
     _read_until: dict[tuple[str, str, str], float] = field(default_factory=dict)
 
     def around(self, method: Method, job: str) -> Method:
-        """The method, with an entry for each call."""
+        """Wrap a method, so that each call gets an entry."""
         has_results = method.audit.has_results
         if method.read_only and has_results is None:
             return method
@@ -71,7 +72,7 @@ class Auditor:
         @functools.wraps(method.handler)
         async def handler(**arguments: Any) -> Any:
             run = arguments.get("run")  # it may be an earlier one
-            meant = f"{job.rpartition(' ')[0]} {_shown(run)}" if job and run else job
+            meant = f"{job.rpartition(' ')[0]} {_loggable(run)}" if job and run else job
             if has_results is not None:
                 reply = await method.handler(**arguments)
                 if has_results(reply):
@@ -90,7 +91,7 @@ class Auditor:
         who = WHO.get()
         now = trio.current_time()
         number = 0
-        details = {key: _shown(value) for key, value in arguments.items() if key in rule.shows}
+        details = {key: _loggable(value) for key, value in arguments.items() if key in rule.shows}
         last, at = self._last.get((who, action), (None, now))
         if not rule.is_repeated or last != (job, details) or now - at > REPEATS_S:
             is_needed = self.is_strict and not rule.is_always_possible
@@ -167,15 +168,16 @@ async def note_policy(config: Config, before: Config) -> None:
     """Record the settings of POLICY that differ from those `before`."""
     values = {key: attrgetter(key)(config) for key in POLICY}
     changed: dict[str, Any] = {
-        key: _shown(value) for key, value in values.items() if value != attrgetter(key)(before)
+        key: _loggable(value) for key, value in values.items() if value != attrgetter(key)(before)
     }
     if changed:
         await note(config.data_dir, "settings", **changed)
 
 
-def _shown(value: object) -> object:
+def _loggable(value: object) -> object:
+    """Shorten a value for the log, and hide tickets and temporary paths."""
     if isinstance(value, list | tuple):
-        return [_shown(str(one)) for one in value[:MAX_ITEMS]]
+        return [_loggable(str(element)) for element in value[:MAX_ITEMS]]
     if value is None or isinstance(value, int | float):
         return value
     if re.search(r"/transfer-[0-9a-f]+\.part(/|$)", str(value)):

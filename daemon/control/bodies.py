@@ -1,4 +1,5 @@
-"""Large bodies of HTTP requests and responses, which pass in pieces."""
+"""Reads and sends the large bodies of the control API's HTTP messages in pieces, so that none has
+to be copied whole. `receive` and `send` are those of ASGI."""
 
 from __future__ import annotations
 
@@ -72,9 +73,10 @@ class Upload:
 
 
 async def until_client_leaves() -> None:
-    """In a method that was called by POST, wait until its client has gone; else return at once.
+    """Wait until the client of the current POST has disconnected; on a websocket, return at once.
 
-    Methods are not cancelled then, so one that lasts as long as its client has to ask."""
+    A disconnect does not cancel a method. So a method that should last as long as its client calls
+    this."""
     if (receive := RECEIVE_OF_CALL.get()) is not None:
         with trio.CancelScope() as scope:
             await cancel_on_disconnect(receive, scope)

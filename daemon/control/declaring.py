@@ -1,4 +1,4 @@
-"""How a function becomes a method of the control API.
+"""Defines `@method`, which declares a function as a method of the control API.
 
 Rules kept here:
 - a method is an async function with `@method` in a module of `daemon.api` or of the study's
@@ -63,13 +63,18 @@ def method(
 
 @functools.cache
 def subjects_of(handler: Handler) -> tuple[type, ...]:
-    """The types of what a method is about."""
+    """Return the types of a method's positional-only parameters: `Node`, `LocalJob`, or both."""
     parameters = inspect.signature(handler, eval_str=True).parameters.values()
-    return tuple(one.annotation for one in parameters if one.kind is one.POSITIONAL_ONLY)
+    return tuple(
+        parameter.annotation
+        for parameter in parameters
+        if parameter.kind is parameter.POSITIONAL_ONLY
+    )
 
 
 def about(declared: Method, subjects: Mapping[type, object]) -> Method:
-    """A method that needs only the client's arguments. `subjects` are by their types."""
-    given = (subjects[kind] for kind in subjects_of(declared.handler))
-    handler = functools.partial(declared.handler, *given)
+    """Bind a method's positional-only parameters, so that it needs only the client's arguments.
+    `subjects` has their values by type."""
+    bound = (subjects[kind] for kind in subjects_of(declared.handler))
+    handler = functools.partial(declared.handler, *bound)
     return replace(declared, handler=functools.update_wrapper(handler, declared.handler))

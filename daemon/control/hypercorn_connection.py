@@ -36,11 +36,11 @@ class _NoTimer:
 
 
 class Connection(TCPServer):
-    """Hypercorn's connection, served by `run` until it ends, but for two things.
+    """Hypercorn's connection, which `run` serves until it ends, with two changes.
 
-    After a message that is too big it calls `too_big`: Hypercorn says so to the client and goes on
-    to read, and to keep, what comes. And it has no timer for pauses: Hypercorn's outlives the
-    connection, which would then be counted for seconds after its client left.
+    After a message that is too big, it calls `too_big`. Hypercorn alone would tell the client, but
+    go on reading and keeping what comes. And it has no idle timer: Hypercorn's outlives the
+    connection, which would then be counted for seconds after its client has left.
     """
 
     def __init__(

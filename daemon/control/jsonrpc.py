@@ -130,7 +130,7 @@ async def answer(
     try:
         request = json.loads(body, parse_constant=_refuse_constant)
     except ValueError:
-        return json.dumps(_refusal(None, RpcError(Code.PARSE_ERROR, "not valid JSON")))
+        return json.dumps(_error_response(None, RpcError(Code.PARSE_ERROR, "not valid JSON")))
     except RecursionError:
         return json.dumps(_too_deep())
     if _is_too_deep(request):
@@ -138,13 +138,13 @@ async def answer(
     caller = _Caller(methods, connection, read_only, on_refused)
     if not isinstance(request, list):
         response = await _answer_one(request, caller)
-        return "" if response is None else _text(response)
+        return "" if response is None else _to_json(response)
     if not request or len(request) > MAX_BATCH:
         message = f"a batch holds 1 to {MAX_BATCH} requests"
-        return json.dumps(_refusal(None, RpcError(Code.INVALID_REQUEST, message)))
+        return json.dumps(_error_response(None, RpcError(Code.INVALID_REQUEST, message)))
     responses = [await _answer_one(item, caller) for item in request]
     answered = [response for response in responses if response is not None]
-    return _text(answered) if answered else ""
+    return _to_json(answered) if answered else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,32 +160,32 @@ class _Caller:
 async def _answer_one(item: Any, caller: _Caller) -> dict[str, Any] | None:
     identity = _id_of(item)
     try:
-        method, arguments = _called(item, caller)
+        method, arguments = _resolve_call(item, caller)
         if method.wants_connection:
             arguments["connection"] = caller.connection
         result = await method.handler(**arguments)
         response = {"jsonrpc": "2.0", "result": result, "id": identity}
     except (RpcError, StoreFailed) as failure:
         error = store_failed(failure) if isinstance(failure, StoreFailed) else failure
-        response = _refusal(identity, error)
+        response = _error_response(identity, error)
         if error.code == Code.NOT_ALLOWED and caller.read_only:
             caller.on_refused()
         if error.code == Code.INVALID_REQUEST:
-            return response  # whether it wanted an answer cannot be told
+            return response  # it is not known whether the client wants an answer
     except Upgraded as error:
-        response = _refusal(identity, RpcError(Code.INTERNAL_ERROR, str(error)))
+        response = _error_response(identity, RpcError(Code.INTERNAL_ERROR, str(error)))
     except Exception:
         log.exception("%s failed: a bug of ours", item["method"])
         message = "internal error; the daemon's log has the details"
-        response = _refusal(identity, RpcError(Code.INTERNAL_ERROR, message))
+        response = _error_response(identity, RpcError(Code.INTERNAL_ERROR, message))
     return response if "id" in item else None
 
 
-def _called(item: Any, caller: _Caller) -> tuple[Method, dict[str, Any]]:
+def _resolve_call(item: Any, caller: _Caller) -> tuple[Method, dict[str, Any]]:
     """The method that a request calls, and its arguments by name. Raises RpcError."""
     name = item.get("method") if isinstance(item, dict) else None
     method = caller.methods.get(name) if isinstance(name, str) else None
-    arguments, error = _bound(item, method)
+    arguments, error = _bind_arguments(item, method)
     if isinstance(item, list) or error.get("code") == Code.INVALID_REQUEST:
         raise RpcError(Code.INVALID_REQUEST, "not a JSON-RPC 2.0 request")
     if method is None:
@@ -201,7 +201,7 @@ def _called(item: Any, caller: _Caller) -> tuple[Method, dict[str, Any]]:
     return method, _checked(method, arguments)
 
 
-def _bound(item: Any, method: Method | None) -> tuple[dict[str, Any], dict[str, Any]]:
+def _bind_arguments(item: Any, method: Method | None) -> tuple[dict[str, Any], dict[str, Any]]:
     """The arguments of a request by name, and jsonrpcserver's error object if it refuses them.
 
     It is given a function with the method's signature that only notes how it is called, and always
@@ -231,8 +231,8 @@ def _checked(method: Method, arguments: dict[str, Any]) -> dict[str, Any]:
         checked[name] = _with_integers(value, hint)
         if not _fits(checked[name], hint):
             wanted = describe(hint)
-            given = json.dumps(value)[:80]
-            message = f"{method.name}: {name} must be {wanted}, not {given}"
+            actual = json.dumps(value)[:80]
+            message = f"{method.name}: {name} must be {wanted}, not {actual}"
             raise RpcError(Code.INVALID_PARAMS, message)
     return checked
 
@@ -302,14 +302,14 @@ def _is_too_deep(value: Any) -> bool:
 
 def _too_deep() -> dict[str, Any]:
     message = f"a request can have at most {MAX_DEPTH} levels of nesting"
-    return _refusal(None, RpcError(Code.INVALID_REQUEST, message))
+    return _error_response(None, RpcError(Code.INVALID_REQUEST, message))
 
 
 def _refuse_constant(word: str) -> None:
     raise ValueError(f"{word} is not JSON")
 
 
-def _text(response: Any) -> str:
+def _to_json(response: Any) -> str:
     """Replace NaN and infinity (a loss may be either), which JSON does not have, by null."""
     try:
         return json.dumps(response, allow_nan=False)
@@ -327,10 +327,14 @@ def _finite(value: Any) -> Any:
 
 def _id_of(item: Any) -> Any:
     """A request's id, null where it cannot be told (specification, section 5)."""
-    found = item.get("id") if isinstance(item, dict) else None
-    return found if isinstance(found, (str, int, float)) and not isinstance(found, bool) else None
+    identity = item.get("id") if isinstance(item, dict) else None
+    return (
+        identity
+        if isinstance(identity, (str, int, float)) and not isinstance(identity, bool)
+        else None
+    )
 
 
-def _refusal(identity: Any, error: RpcError) -> dict[str, Any]:
-    told = {"code": error.code, "message": str(error), "data": error.data}
-    return {"jsonrpc": "2.0", "error": told, "id": identity}
+def _error_response(identity: Any, error: RpcError) -> dict[str, Any]:
+    error_object = {"code": error.code, "message": str(error), "data": error.data}
+    return {"jsonrpc": "2.0", "error": error_object, "id": identity}

@@ -1,4 +1,5 @@
-"""Tokens of single persons for the control API's TCP port. Only their hashes are stored."""
+"""Stores the *named* tokens of the control API's TCP port. Each belongs to one person, and can be
+revoked on its own. Only their hashes are stored."""
 
 from __future__ import annotations
 
@@ -28,12 +29,12 @@ class NamedToken:
 
 @dataclass(frozen=True, slots=True)
 class NamedTokens:
-    """Those of a data directory. Each method reads the file, and raises OSError."""
+    """The named tokens of a data directory. Each method reads the file, and may raise OSError."""
 
     data_dir: Path
 
     def every(self) -> list[NamedToken]:
-        """The valid ones."""
+        """Return all valid tokens."""
         file = self.data_dir / FILE
         try:
             return msgspec.json.decode(file.read_bytes(), type=list[NamedToken])
@@ -45,10 +46,10 @@ class NamedTokens:
     def find(self, secret: bytes) -> NamedToken | None:
         """The token with this secret."""
         digest = hashlib.sha256(secret).hexdigest()
-        return next((one for one in self.every() if one.sha256 == digest), None)
+        return next((token for token in self.every() if token.sha256 == digest), None)
 
     def issue(self, name: str, *, read_only: bool) -> str:
-        """The secret of a new token."""
+        """Make a new token, and return its secret."""
         secret = secrets.token_urlsafe(32)
         digest = hashlib.sha256(secret.encode()).hexdigest()
         self._write([*self.every(), NamedToken(name, digest, read_only, time.time())])
@@ -56,7 +57,7 @@ class NamedTokens:
 
     def revoke(self, name: str) -> None:
         """End a token."""
-        self._write([one for one in self.every() if one.name != name])
+        self._write([token for token in self.every() if token.name != name])
 
     def _write(self, tokens: list[NamedToken]) -> None:
         write_secret(self.data_dir / FILE, msgspec.json.encode(tokens))

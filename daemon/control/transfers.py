@@ -209,8 +209,12 @@ def disk_errors() -> Iterator[None]:
         is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
         if is_full:
             message += "; free some space (gossipctl model list, model delete)"
-        told = RpcError(Code.STORE_FAILED, message, kind="disk_full" if is_full else "store_failed")
-        raise TransferFailed({"code": told.code, "message": message, "data": told.data}) from None
+        failure = RpcError(
+            Code.STORE_FAILED, message, kind="disk_full" if is_full else "store_failed"
+        )
+        raise TransferFailed(
+            {"code": failure.code, "message": message, "data": failure.data}
+        ) from None
 
 
 def _archive(folder: Path) -> list[bytes | Path]:

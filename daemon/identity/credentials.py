@@ -1,4 +1,5 @@
-"""This peer's key and certificate and its network's authority, as files in the data directory.
+"""Stores this peer's key and certificate, and its network's certificate authority, as files in the
+data directory.
 
     identity.pem    this peer's Ed25519 key and, in a network, its certificate chain (mode 0600)
     network.crt     the certificate of the network's authority

@@ -1,11 +1,15 @@
-"""Enrolling members: invitations that were made here, and certificates for those who redeem them.
+"""Makes tickets, and gives a certificate to each new member that redeems one.
+
+A *ticket* is a secret line of text that admits a peer. An *invitation* is what this peer stores
+about a ticket that it has made. An *issuer* is a member that may make tickets; the founder is one.
+A newcomer may show its ticket to any member, which then passes the request on to the issuers.
 
 Rules kept here:
-- a secret is kept as its hash: whoever reads the database cannot redeem a ticket;
-- a use is written down before the certificate is given; the same key may ask again, should the
-  answer have been lost on the way, and uses nothing up;
-- tickets that were used up or have expired are remembered, to say so;
-- the holder of a ticket with which it could join may see the jobs first, which uses nothing up.
+- only the hash of a ticket's secret is stored, so a reader of the database cannot redeem it;
+- a use is stored before the certificate is given. The same key may ask again if the answer was
+  lost, which counts as no further use;
+- tickets that were used up or have expired are remembered, so that the refusal can say why;
+- the holder of a valid ticket may see the jobs before it joins, which counts as no use.
 """
 
 from __future__ import annotations
@@ -67,7 +71,7 @@ class SiteRegister(Protocol):
 
 
 class Registrar:
-    """One member's (`overlay.enrolment.Registrar`)."""
+    """Makes, checks and cancels this member's tickets (`overlay.enrolment.Registrar`)."""
 
     def __init__(
         self,
@@ -90,7 +94,8 @@ class Registrar:
         self._preview = preview
         self._sites = sites
         self._previews = trio.CapacityLimiter(MAX_PREVIEWS)
-        self._asking = trio.Lock()  # strangers can cause it
+        # One request to the issuers at a time, because strangers can cause them.
+        self._asking = trio.Lock()
 
     @property
     def authority(self) -> bytes:
@@ -100,7 +105,8 @@ class Registrar:
     async def invite(
         self, addresses: tuple[str, ...], *, ttl_s: float, uses: int, role: Role, site: str = ""
     ) -> tuple[str, Ticket]:
-        """A new ticket as text, and what it says. Raises InvitationRefused, StoreFailed."""
+        """Make a ticket, and return it as text and as an object. Raises InvitationRefused,
+        StoreFailed."""
         self.check(ttl_s, uses, role)
         secret = secrets.token_bytes(SECRET_BYTES)
         expires_at = int(time.time() + ttl_s)
@@ -117,9 +123,10 @@ class Registrar:
         return write_ticket(ticket), ticket
 
     async def tickets(self) -> list[tuple[Invitation, list[str]]]:
-        """The tickets that can still be used, and the ids of those who used them already."""
-        made = await self._store.in_thread(self._store.invitations, time.time())
-        return [(ticket, used) for ticket, used in made if len(used) < ticket.uses]
+        """Return the tickets that can still be used, each with the ids of the peers that used
+        it."""
+        invitations = await self._store.in_thread(self._store.invitations, time.time())
+        return [(ticket, used) for ticket, used in invitations if len(used) < ticket.uses]
 
     def site_of(self, invitation: Invitation) -> str:
         """The site for which a ticket is, or ''."""
@@ -132,7 +139,7 @@ class Registrar:
             wanted = _hash(read_ticket(text).secret) if is_ticket(text) else text
         except ValueError as error:
             raise InvitationRefused(str(error)) from None
-        ids = [made.hash for made, _ in await self.tickets() if made.hash.startswith(wanted)]
+        ids = [ticket.hash for ticket, _ in await self.tickets() if ticket.hash.startswith(wanted)]
         if len(ids) != 1 or not wanted:
             count = "no ticket" if not ids else "more than one ticket"
             raise InvitationRefused(f"{count} has this id; to list them: gossipctl tickets")
@@ -142,11 +149,11 @@ class Registrar:
         return ids[0]
 
     async def admit(self, secret: bytes, key: Ed25519PublicKey) -> Chain:
-        """A ticket's holder becomes a member. Raises Denied."""
+        """Redeem a ticket, and return the new member's certificate chain. Raises Denied."""
         newcomer = key_id(key)
         if newcomer in self._overlay.members.revocations:
             raise Denied("revoked", "this peer's key was revoked: start with a new data directory")
-        invitation = self._valid(secret)
+        invitation = self._valid_invitation(secret)
         sites = self._sites
         role = invitation.role
         if sites is not None and sites.site_of(invitation.hash):
@@ -167,7 +174,7 @@ class Registrar:
         if self._sites is not None:
             self._sites.on_changed()
 
-    def _valid(self, secret: bytes) -> Invitation:
+    def _valid_invitation(self, secret: bytes) -> Invitation:
         """The ticket with this secret, which may have been used up. Raises Denied."""
         if not self._credentials.may_enrol:
             raise Denied("role", "that member is no issuer (any more): ask for another ticket")
@@ -184,7 +191,7 @@ class Registrar:
         """The job for a ticket's holder; with `passes_on` also from the ticket's maker.
         Raises Denied."""
         try:
-            invitation = self._valid(asked.secret)
+            invitation = self._valid_invitation(asked.secret)
         except Denied as error:
             if not passes_on or error.kind not in ("unknown", "role"):
                 raise
@@ -198,6 +205,7 @@ class Registrar:
             return await self._preview(asked.job, invitation.hash[:SHOWN])
 
     async def _job_of_issuers(self, asked: Ask, accept: Accept) -> Preview:
+        """Ask the issuers to show the job to the holder of a ticket that was not made here."""
         ways = issuers(self._overlay, "member")[:MAX_ASKED]
         silent = {issuer for issuer, _ in ways}
         denied = None
@@ -227,7 +235,8 @@ class Registrar:
         raise denied or self._not_found(silent)
 
     async def ask_issuers(self, application: Apply) -> Chain:
-        """What the maker of a ticket answers, if it is another member. Raises Denied."""
+        """Pass a newcomer's request on to the issuers, and return the certificate chain from the
+        one that has made its ticket. Raises Denied."""
         ways = issuers(self._overlay, "member")[:MAX_ASKED]
         silent = {issuer for issuer, _ in ways}
         async with self._asking:
@@ -264,10 +273,10 @@ class Registrar:
         new = key_id(key)
         revocations = self._overlay.members.revocations
         is_known = self._overlay.table.get(member.peer_id) is not None
-        out = revocations.against(member, known=is_known)
+        revoked_by = revocations.against(member, known=is_known)
         # A member whose answer was lost may ask again for the same key.
-        is_repeated = out is not None and out.key == (member.peer_id, new)
-        if (out is not None and not is_repeated) or new in revocations:
+        is_repeated = revoked_by is not None and revoked_by.key == (member.peer_id, new)
+        if (revoked_by is not None and not is_repeated) or new in revocations:
             raise Denied("revoked", "this peer was revoked")
         if not self._credentials.may_enrol:
             raise Denied("role", "that member is no issuer")
@@ -276,12 +285,12 @@ class Registrar:
         site = member.site
         if member.role == "issuer" and not site and self._sites is not None:
             site = self._sites.site_for_issuer(member.peer_id)
-        made = self._certify(key, member.role, site, is_relay=member.is_relay)
+        new_chain = self._certify(key, member.role, site, is_relay=member.is_relay)
         if new != member.peer_id:
             names_it = revocation is not None and revocation.key == (member.peer_id, new)
             if revocation is None or not names_it or not await self._exclude(revocation):
                 raise Denied("malformed", "a new key needs a revocation of the old id naming it")
-        return made
+        return new_chain
 
     def _certify(
         self, key: Ed25519PublicKey, role: Role, site: str, *, is_relay: bool = False
@@ -293,10 +302,10 @@ class Registrar:
 
     def check(self, ttl_s: float, uses: int, role: str) -> None:
         """Raises InvitationRefused if this peer makes no such ticket."""
-        mine = self._credentials
-        if mine.peer_id in self._overlay.members.revocations:
+        credentials = self._credentials
+        if credentials.peer_id in self._overlay.members.revocations:
             raise InvitationRefused("this peer was excluded from the network")
-        if not mine.may_enrol and mine.deputy_key is not None:
+        if not credentials.may_enrol and credentials.deputy_key is not None:
             raise InvitationRefused(
                 Message(
                     "the founder invites others",
@@ -306,7 +315,7 @@ class Registrar:
                     ),
                 )
             )
-        if not mine.may_enrol:
+        if not credentials.may_enrol:
             raise InvitationRefused(
                 Message(
                     "this peer is no issuer: ask the founder, or a member whose role is issuer"
@@ -316,7 +325,7 @@ class Registrar:
             )
         if role not in ("member", "issuer"):
             raise InvitationRefused(f"{role!r} is no role: member or issuer")
-        if role == "issuer" and not mine.is_founder:
+        if role == "issuer" and not credentials.is_founder:
             raise InvitationRefused("only the network's founder appoints issuers")
         if not 1 <= ttl_s <= MAX_TTL_S:
             raise InvitationRefused("a ticket is valid for 1 second to 30 days")

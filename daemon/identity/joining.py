@@ -1,5 +1,8 @@
-"""How a starting daemon becomes a member of a network: it is a member already, it has a ticket, or
-it founds a new network.
+"""Makes a starting daemon a member of a network. There are three cases: it is a member already, it
+has a ticket, or it founds a new network.
+
+A *ticket* is a secret line of text from an *issuer*, a member that may invite others. A peer
+*redeems* it for a certificate. *Plain* links have no encryption and need no certificate.
 
 Rules kept here:
 - without a certificate there are no links, except plain links on loopback with `overlay.insecure`.
@@ -40,7 +43,7 @@ RETRY_S = 1.0
 PROXY_RETRY_S = 10.0  # each refusal is a line in the log of the site's IT
 AWAY_RETRY_S = 5.0  # this may go on for days, within a relay's limits for one address
 ANOTHER = "use another --data-dir"
-# What a running peer needs whose certificate has expired.
+# The advice for a running peer whose certificate has expired.
 NEW_TICKET = "ask an issuer for a ticket (gossipctl invite), then: gossipctl join TICKET"
 
 
@@ -54,7 +57,7 @@ async def join_network(config: Config, store: Store, credentials: Credentials, t
     if credentials.chain and credentials.certified.is_relay:
         raise CannotJoin(f"this data directory is a relay's: run gossipd relay, or {ANOTHER}")
     if config.overlay.insecure:
-        return _plain(config, store, credentials)
+        return _plain_network_id(config, store, credentials)
     tickets = [read_ticket(entry) for entry in config.overlay.join if is_ticket(entry)]
     wanted = {ticket.network for ticket in tickets}
     if len(wanted) > 1:
@@ -64,7 +67,7 @@ async def join_network(config: Config, store: Store, credentials: Credentials, t
             _check_unused(store, credentials)
         await _enrol(tickets[0], store, credentials, tcp)
     elif not credentials.chain:
-        _found(config, store, credentials)
+        _found_network(config, store, credentials)
     elif credentials.peer_id in Revocations(stored_revocations(store)[0]):
         # If there is a next key, the daemon was killed during a key change and was not excluded.
         if not credentials.turn_over() and not await _rejoin(tickets, store, credentials, tcp):
@@ -121,7 +124,7 @@ async def take_ticket(
     log.info("this peer is a member of network %s", short(enrolled.network))
 
 
-def _plain(config: Config, store: Store, credentials: Credentials) -> str:
+def _plain_network_id(config: Config, store: Store, credentials: Credentials) -> str:
     if credentials.chain:
         raise CannotJoin(
             f"this data directory belongs to network {short(credentials.network)}, whose links are"
@@ -131,7 +134,7 @@ def _plain(config: Config, store: Store, credentials: Credentials) -> str:
     return network or ("" if config.overlay.join else new_id())
 
 
-def _found(config: Config, store: Store, credentials: Credentials) -> None:
+def _found_network(config: Config, store: Store, credentials: Credentials) -> None:
     if store.get("network"):
         raise CannotJoin(
             "this data directory has no certificate of its network: if its links were plain, add"
@@ -150,9 +153,9 @@ def _found(config: Config, store: Store, credentials: Credentials) -> None:
 def _check_unused(store: Store, credentials: Credentials) -> None:
     """Raises CannotJoin if this peer knows members or a job of its current network."""
     if store.members() or store.get("job_offer") or store.get("job"):
-        mine = short(credentials.network or store.get("network"))
+        own_network = short(credentials.network or store.get("network"))
         raise CannotJoin(
-            f"this data directory belongs to network {mine}, not to the ticket's: {ANOTHER}"
+            f"this data directory belongs to network {own_network}, not to the ticket's: {ANOTHER}"
         )
 
 

@@ -1,4 +1,9 @@
-"""Adding a relay to this peer's network, and the addresses at which tickets name relays."""
+"""Adds a relay to this peer's network, and lists the relays' addresses for tickets.
+
+A *relay* is a member that only joins the connections of members that cannot reach each other. A new
+relay prints a one-time *code* with its address and a secret. With that code, an issuer *adopts* the
+relay: it gives it a certificate.
+"""
 
 from __future__ import annotations
 

@@ -1,13 +1,16 @@
-"""Certificates that are renewed by themselves, and keys that are changed on demand.
+"""Renews this peer's certificate in time, and changes its key on demand.
+
+An *issuer* is a member that may certify others; the founder is one. A peer's id is derived from its
+key.
 
 Rules kept here:
-- a certificate is renewed when two thirds of its life are over, by any issuer that answers (an
-  issuer's by the founder); until that works it is tried again and again, and said;
-- it is never replaced by a worse one, whatever the issuer says: one that is not valid now, ends no
-  later, is for a lower role, or lacks this peer's site or its mark as a relay;
-- a new key is a new id: the peer is certified under it by means of its old certificate, revokes
-  the old id itself, and starts over under the new one with all that it has learnt. What an issuer
-  said of others under the old id the founder, who certifies it, says again.
+- a certificate is renewed after two thirds of its lifetime, by any issuer that answers. Only the
+  founder renews an issuer's. A failure is reported, and the renewal is tried again;
+- a certificate is never replaced by a worse one: one that is not valid now, ends no later, is for a
+  lower role, or lacks this peer's site or its mark as a relay;
+- a new key is a new id. The peer uses its old certificate to get one for the new key, revokes the
+  old id itself, and restarts under the new id with all its state. If the peer is an issuer, the
+  founder certifies it, and signs again what it had signed about others under the old id.
 """
 
 from __future__ import annotations
@@ -41,8 +44,8 @@ from overlay.wire.revocation import Revocation
 
 log = logging.getLogger("gossipd")
 
-LOOK_S = 60.0  # clocks are set, machines sleep, issuers are revoked: look at least so often
-RETRY_SHARE = 1 / 50  # of a certificate's life, between two tries
+LOOK_S = 60.0  # check at least so often: clocks are set, machines sleep, issuers are revoked
+RETRY_SHARE = 1 / 50  # of a certificate's lifetime, between two tries
 MIN_RETRY_S = 1.0
 
 
@@ -63,20 +66,20 @@ class Renewing(Protocol):
         """The member table on disk."""
 
     def use_certificate(self) -> None:
-        """Show the newer certificate to everybody."""
+        """Use the renewed certificate on new links, and announce it to all members."""
 
     def report(self, kind: str, data: dict[str, Any]) -> None:
-        """An event."""
+        """Record an event."""
 
     def is_revoked(self, peer: str) -> bool:
         """Whether a peer is out of the network for good."""
 
     def restart(self) -> None:
-        """Start over under another id."""
+        """Restart the node under another id."""
 
 
 class NotRenewed(Exception):
-    """No issuer gave a certificate; the message says what each of them said."""
+    """No issuer has given a certificate. The message has the answer of each."""
 
 
 def due_at(certified: Certified) -> float:
@@ -87,26 +90,27 @@ def due_at(certified: Certified) -> float:
 
 async def keep_certificate(node: Renewing) -> None:
     """Renew this peer's certificate in time, for ever."""
-    told = ""
+    reported = ""
     while True:
         certified = node.credentials.certified
-        is_useless = _has_lost_its_issuer(node) or _is_early(node)
+        is_useless = _has_lost_its_issuer(node) or _is_not_valid_yet(node)
         left = 0.0 if is_useless else due_at(certified) - time.time()
         if left > 0:
             await trio.sleep(min(left, LOOK_S))
             continue
         try:
             await renew(node)
-            told = ""
+            reported = ""
         except (NotRenewed, OSError) as error:
             reason = str(error)
             if time.time() >= certified.expires_at:  # then no issuer renews it
                 reason = f"this peer's certificate has expired: {NEW_TICKET}"
-            if reason != told:
-                told = reason
-                node.report("certificate.not_renewed", {"reason": told})
-        # Also when it was renewed: with clocks far apart the new one is due at once.
-        await trio.sleep(max(MIN_RETRY_S, min(LOOK_S, _life(certified) * RETRY_SHARE)))
+            if reason != reported:
+                reported = reason
+                node.report("certificate.not_renewed", {"reason": reported})
+        # Wait also after a renewal: if the clocks are far apart, the new certificate is due at
+        # once.
+        await trio.sleep(max(MIN_RETRY_S, min(LOOK_S, _lifetime_s(certified) * RETRY_SHARE)))
 
 
 async def renew(node: Renewing) -> None:
@@ -143,8 +147,8 @@ async def take_site(node: Renewing, site: str) -> None:
 
 
 async def rotate(node: Renewing) -> str:
-    """Change this peer's key; its new id. The daemon starts over under it. Raises NotRenewed,
-    OSError or StoreFailed."""
+    """Change this peer's key, and return its new id. The daemon restarts under that id. Raises
+    NotRenewed, OSError or StoreFailed."""
     credentials = node.credentials
     signer = node.signer
     assert signer is not None
@@ -166,15 +170,16 @@ async def rotate(node: Renewing) -> str:
 async def _from_an_issuer(
     node: Renewing, key: Ed25519PrivateKey, revocation: Revocation | None = None
 ) -> Chain:
-    """A certificate for this peer's key; or for another, with the `revocation` of the old id: then
-    the issuer shows first what it makes, for the old id ends with its answer."""
+    """Get a certificate for this peer's key, or for a new key with the `revocation` of the old id.
+    In the second case, each issuer is first tested with an ordinary renewal, because the old id
+    cannot be used any more after the real request."""
     reasons = []
     credentials = node.credentials
     for _, address in issuers(node.overlay, credentials.certified.role):
         try:
             if revocation is None or credentials.next_key is None:
                 chain = await _ask(node, address, credentials.key)
-                if flaw := _flaw(node, read_chain(chain), must_outlast=revocation is None):
+                if flaw := _why_worse(node, read_chain(chain), must_outlast=revocation is None):
                     reasons.append(f"{address}: gave {flaw}")
                     continue
                 if revocation is None:
@@ -189,18 +194,18 @@ async def _from_an_issuer(
 async def _ask(
     node: Renewing, address: str, key: Ed25519PrivateKey, revocation: Revocation | None = None
 ) -> Chain:
-    mine = node.credentials
+    credentials = node.credentials
     return await enrolment.renew(
         node.overlay.network,
         address,
-        chain=mine.chain,
+        chain=credentials.chain,
         key=key,
-        authority=mine.authority,
+        authority=credentials.authority,
         revocation=revocation,
     )
 
 
-def _flaw(node: Renewing, offered: Certified, *, must_outlast: bool) -> str:
+def _why_worse(node: Renewing, offered: Certified, *, must_outlast: bool) -> str:
     """What makes a valid certificate worse than the one that this peer has, or ''."""
     held = node.credentials.certified
     if ROLES.index(offered.role) > ROLES.index(held.role):
@@ -214,17 +219,19 @@ def _flaw(node: Renewing, offered: Certified, *, must_outlast: bool) -> str:
     return ""
 
 
-def _is_early(node: Renewing) -> bool:
-    """Whether this peer certified itself while its clock was ahead, for a time to come.
-    Before the network began the clock is behind for sure, and the certificate is good."""
-    mine = node.credentials
-    if not mine.is_founder:  # no issuer takes a certificate that is not valid yet
+def _is_not_valid_yet(node: Renewing) -> bool:
+    """Whether the founder certified itself while its clock was ahead, so that the certificate
+    begins in the future. If the clock shows a time before the network was founded, the clock is
+    wrong, and the certificate is good."""
+    credentials = node.credentials
+    if not credentials.is_founder:  # no issuer takes a certificate that is not valid yet
         return False
-    return founded_at(mine.authority) <= time.time() < mine.certified.begins_at
+    return founded_at(credentials.authority) <= time.time() < credentials.certified.begins_at
 
 
 def _has_lost_its_issuer(node: Renewing) -> bool:
-    """Whether who certified this peer is out: then strangers do not believe its certificate."""
+    """Whether this peer's issuer has been revoked. Members that do not know this peer yet then
+    reject its certificate."""
     return any(map(node.is_revoked, node.credentials.certified.issuers))
 
 
@@ -242,5 +249,5 @@ def issuers(overlay: Overlay, wanted: Role) -> list[tuple[str, str]]:
     return [way for rank in zip_longest(*ways) for way in rank if way]
 
 
-def _life(certified: Certified) -> float:
+def _lifetime_s(certified: Certified) -> float:
     return certified.expires_at - certified.begins_at - BACKDATED.total_seconds()

@@ -6,8 +6,8 @@ Rules kept here:
 - the router's address is announced, and others try it. If they still cannot come through, the port
   is closed again;
 - a router that starts again has forgotten the port (RFC 6886, section 3.7; RFC 6887, section 14.1)
-  and may have another address. So it is asked again every minute, which costs no more than to ask
-  since when it runs. A port that has worked and is lost is opened again soon;
+  and may have another address. So it is asked again every minute, which costs no more than asking
+  for its uptime. A port that has worked and is lost is opened again soon;
 - the port is closed when the daemon ends; a router forgets it after an hour at the latest.
 """
 
@@ -61,7 +61,8 @@ class PortMapping:
         return (f"wss://{mapping.external_host}:{mapping.external_port}",) if mapping else ()
 
     async def ask(self) -> None:
-        """Open a port for those who are invited now. Returns when the router has answered."""
+        """Open a port, because this peer is inviting others. Returns when the router has
+        answered."""
         if self._is_allowed():
             self._wanted.set()
             with trio.move_on_after(ASK_S):
@@ -82,7 +83,8 @@ class PortMapping:
             if self._tried.is_set():  # perhaps another router
                 self._tried = trio.Event()
             try:
-                # After a restart of the router, the same one: tickets and other members know it.
+                # Ask for the same port after a restart of the router: tickets and other members
+                # know it.
                 mapping = await map_port(port, external_port=external_port)
                 external_port = mapping.external_port
                 await self._hold(mapping, announce)
@@ -93,7 +95,7 @@ class PortMapping:
             if wait_s == AGAIN_S:
                 self._wanted = trio.Event()
             self._tried.set()
-            await _while(partial(_is_router, router), wait_s)
+            await _wait_while(partial(_is_current_router, router), wait_s)
 
     async def _hold(self, mapping: Mapping, announce: Callable[[], None]) -> None:
         """Announce a port, and renew it as long as others come through. Raises NotMapped."""
@@ -152,12 +154,12 @@ def _is_public(host: str) -> bool:
         return False
 
 
-def _is_router(address: str) -> bool:
+def _is_current_router(address: str) -> bool:
     """Whether this machine is still in the network of that router."""
     return default_router() == address
 
 
-async def _while(holds: Callable[[], bool], limit_s: float) -> None:
+async def _wait_while(holds: Callable[[], bool], limit_s: float) -> None:
     """Wait while a condition holds, until the limit at the latest."""
     for _ in range(int(limit_s / CHECK_S)):
         if not holds():

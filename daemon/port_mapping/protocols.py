@@ -93,7 +93,7 @@ async def unmap_port(mapping: Mapping) -> None:
 
 
 async def _map_by_pcp(wanted: Mapping) -> Mapping:
-    """RFC 6887, sections 7 and 11."""
+    """Map a port by PCP (RFC 6887, sections 7 and 11)."""
     nonce = wanted.nonce or secrets.token_bytes(12)
     with trio.socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as router:
         await router.connect((_router(), PORT))
@@ -114,7 +114,7 @@ async def _map_by_pcp(wanted: Mapping) -> Mapping:
 
 
 async def _map_by_natpmp(wanted: Mapping) -> Mapping:
-    """RFC 6886, sections 3.2 and 3.3."""
+    """Map a port by NAT-PMP (RFC 6886, sections 3.2 and 3.3)."""
     with trio.socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as router:
         await router.connect((_router(), PORT))
         answer = await _ask(router, b"\0\0", lambda data: data[1:2] == b"\x80")
@@ -137,7 +137,7 @@ def _check_natpmp(answer: bytes, size: int) -> None:
 
 
 async def _map_by_upnp(wanted: Mapping) -> Mapping:
-    """UPnP Internet Gateway Device, by a thread that may take some seconds."""
+    """Map a port by UPnP (Internet Gateway Device), in a thread that may take some seconds."""
     try:
         import miniupnpc
     except ImportError:
@@ -157,17 +157,18 @@ async def _map_by_upnp(wanted: Mapping) -> Mapping:
 
 
 def _forward(client: Any, wanted: Mapping) -> Mapping:
-    """Forward a port, or no longer. Raises NotMapped."""
+    """Forward a port, or stop that if the wanted lifetime is 0. Raises NotMapped."""
     port = wanted.external_port
     try:
         held = client.getspecificportmapping(port, "TCP") or ("", 0, "", False, 0)
-        is_held = held[:2] == (client.lanaddr, wanted.port)
+        held_host, held_port, *_ = held
+        is_held = held_host == client.lanaddr and held_port == wanted.port
         if not wanted.lifetime_s:
             if is_held:
                 client.deleteportmapping(port, "TCP")
             return wanted
         host = client.externalipaddress()
-        if not is_held or 0 < held[4] < wanted.lifetime_s / 2:  # 0: it lasts for ever
+        if not is_held or 0 < held[4] < wanted.lifetime_s / 2:  # its lease; 0 lasts for ever
             port = _add_port(client, wanted)
     except Exception as error:  # miniupnpc raises plain exceptions
         raise NotMapped(f"the router refuses: {error}") from None

@@ -1,4 +1,8 @@
-"""The composition root of a relay, which waits for a network and then serves it, in turns.
+"""Runs a relay: a member that trains nothing, and only joins the connections of members that cannot
+reach each other. This is its composition root.
+
+A relay alternates between two states. First it shows a one-time *code*, with which an issuer can
+add it to a network. Then it serves that network.
 
 Rules kept here:
 - a relay without a valid certificate shows a code (`overlay.links.adoption`): at its first start,

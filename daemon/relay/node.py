@@ -1,6 +1,7 @@
-"""A relay while it is a member: the program above its overlay, which does next to nothing.
+"""Defines the node of a relay while it is a member. A relay has no jobs, so most methods do
+nothing.
 
-Members of today send a relay nothing about jobs. Older ones do, and it drops that unread.
+Members of this release send a relay nothing about jobs. Older ones do, and it drops that unread.
 """
 
 from __future__ import annotations

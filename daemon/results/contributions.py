@@ -1,7 +1,10 @@
-"""Whose records are in a run's model, and whose are not: what status, report and export say.
+"""Tells whose records are in a run's model, and whose are not, for the status, the report and
+exports.
 
-All of it comes from the run's record (`daemon.job.record.statements`). A member is said to be left
-out only if the record has no gap that could hide it.
+The source is the run's `Record`: the *statements* that sites have signed about their part in the
+run (`daemon.job.record.statements`). A *gap* is a reason why that may be incomplete. A member is
+said to be left out only if no gap could hide it. The *tally* is this peer's own count of its rounds
+and records.
 """
 
 from __future__ import annotations
@@ -46,17 +49,17 @@ def not_in_model(job: LocalJob, record: Record) -> list[str]:
 
 def contributions(job: LocalJob, record: Record) -> Contributions:
     """A record for the control API, with what only this site knows under `own`."""
-    found = record.to_json()
+    described = record.to_json()
     tally = _tally(job, record.run)
     is_current = record.run == job.run
     progress = job.local.progress
     own = tally or Tally()
     if is_older := tally is None and (not is_current or bool(progress.position.round)):
-        found["gaps"] = [GAPS[OLDER]]
+        described["gaps"] = [GAPS[OLDER]]
     is_loaded = is_current and progress.is_ready and own.data_digest
     is_known = tally is not None or (bool(record.signed) and not is_older)
     return {
-        **found,
+        **described,
         "is_complete": is_known and not unrecorded(record.gaps),
         "not_in_model": not_in_model(job, record),
         "own": {
@@ -92,12 +95,12 @@ def _tally(job: LocalJob, run: str) -> Tally | None:
 
 
 def _is_named(job: LocalJob, peer: str, parts: list[Part]) -> bool:
-    """Whether a member is one of these parts, or its site, or has changed its key since."""
+    """Whether one of these parts belongs to a member: by its id, its former key, or its site."""
     members = job.local.overlay.members
     site = site_of(known.chain) if (known := members.get(peer)) is not None else ""
     for part in parts:
-        ended = members.revocations.get(part.peer)
-        if peer in (part.peer, ended and ended.successor):
+        revocation = members.revocations.get(part.peer)
+        if peer in (part.peer, revocation and revocation.successor):
             return True
         if part.is_certified and part.name == site:
             return True

@@ -1,12 +1,12 @@
-"""The record of each run: who took part, with which versions, and what happened. A report needs it
-when the run has ended, and nothing else keeps it.
+"""Stores the history of each run: who took part, with which versions, and what happened. A report
+needs this *record* when the run has ended, and nothing else keeps it.
 
 Rules kept here:
 - the record is in the store, by the run's name. It is written when it changes, and rounds are
   looked at every LOOK_S seconds at most;
 - equal events are counted, and beyond KEPT different ones the oldest is forgotten, so that weeks of
   training take kilobytes;
-- of other members it has what they tell all: name, rough number of records, why they do not train.
+- of other members it has only public facts: name, rough number of records, why they do not train.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ LOOK_S = 5.0
 KEPT = 200
 MAX_MEMBERS = 1000  # overflow rule: further ones are not named
 # Events that a reader of the results should know. Rounds are in the metrics.
-TOLD = (
+RECORDED_EVENTS = (
     "member.joined", "member.left", "member.dead", "member.returned", "member.revoked",
     "member.expired", "peer.refused", "peer.suspicious", "peer.blocked", "peer.unblocked",
     "peer.incompatible", "robust.too_small", "train.warning", "train.failed", "train.retry",
@@ -48,8 +48,8 @@ TOLD = (
     "circle.approved",
 )  # fmt: skip
 ENDS = ("train.finished", "train.finished_alone")
-# What else makes two events different: a warning of another kind is another one.
-TELLS_APART = ("peer", "kind", "cause", "state", "order")
+# Two events of one kind count as equal if they agree in these keys of their data.
+DISTINGUISHING_KEYS = ("peer", "kind", "cause", "state", "order")
 
 
 class MarkedEvent(RecordedEvent, total=False):
@@ -70,7 +70,7 @@ async def keep_record(job: LocalJob, application: Application) -> None:
             now = trio.current_time()
             is_due = event.kind.startswith("train.") and now - looked_at >= LOOK_S
             is_result = event.kind == "site.results"
-            if not progress.run or not (is_due or is_result or event.kind in TOLD):
+            if not progress.run or not (is_due or is_result or event.kind in RECORDED_EVENTS):
                 continue
             if progress.run != run:
                 run = progress.run
@@ -78,13 +78,13 @@ async def keep_record(job: LocalJob, application: Application) -> None:
                 record = read_record(job.local.store, run)
             before = json.dumps(record)
             looked_at = now
-            _note_myself(record, job)
+            _note_own_state(record, job)
             _note_members(record, job)
             sites, total = application.site_figures(job)
             record |= {"sites": sites, "total": total}
             # The next run may have begun since its predecessor has reported its end.
             is_of_earlier_run = event.kind in ENDS and not progress.is_ready
-            if event.kind in TOLD and not is_of_earlier_run:
+            if event.kind in RECORDED_EVENTS and not is_of_earlier_run:
                 _note_event(record, event, job)
             # A write that fails reports a full disk again, so the next other event writes this one.
             if (text := json.dumps(record)) != before and event.kind != "disk.full":
@@ -115,7 +115,7 @@ def _marked_events(record: RunHistory) -> list[MarkedEvent]:
     return cast("list[MarkedEvent]", record["events"])
 
 
-def _note_myself(record: RunHistory, job: LocalJob) -> None:
+def _note_own_state(record: RunHistory, job: LocalJob) -> None:
     progress = job.local.progress
     record.setdefault("began_at", time.time())
     if progress.is_ready:
@@ -139,18 +139,18 @@ def _note_myself(record: RunHistory, job: LocalJob) -> None:
 
 @functools.cache
 def _versions() -> dict[str, str]:
-    """Of what computes the results."""
-    found = {"gossipd": VERSION, "protocol": str(PROTOCOL_VERSION)}
+    """Return the versions of the software that computes the results."""
+    versions = {"gossipd": VERSION, "protocol": str(PROTOCOL_VERSION)}
     for library in ("torch", "torchvision", "opacus"):
         try:
-            found[library] = version(library)
+            versions[library] = version(library)
         except PackageNotFoundError:
             continue
-    return found | {"python": platform.python_version(), "system": platform.platform()}
+    return versions | {"python": platform.python_version(), "system": platform.platform()}
 
 
 def _note_members(record: RunHistory, job: LocalJob) -> None:
-    """Neighbours that trained this run, and members that told why they do not."""
+    """Record the neighbours that trained this run, and the members that said why they do not."""
     local = job.local
     members = record["members"]
     run = local.progress.run
@@ -170,7 +170,7 @@ def _note_event(record: RunHistory, event: Event, job: LocalJob) -> None:
     data = {key: value for key, value in event.data.items() if value not in (None, "", [])}
     if peer := data.get("peer"):
         data["name"] = job.local.sites.ever_of(peer) or data.get("name") or job.local.name_of(peer)
-    mark = [event.kind, *(data.get(key) for key in TELLS_APART)]
+    mark = [event.kind, *(data.get(key) for key in DISTINGUISHING_KEYS)]
     events = _marked_events(record)
     for known in events:
         if known["mark"] == mark:

@@ -1,5 +1,8 @@
 """Describes the runs of a job's training scripts, so that their owner can compare them.
 
+Each submission of a job gets a new *version*. A *row* of the table is one run, which may have gone
+on over several versions. Its *outcome* is stored when it has finished.
+
 All of it comes from the table of runs (`daemon.job.state.run_table`). No checkpoint is opened
 and no job is checked, so that hundreds of runs take milliseconds.
 """
@@ -144,7 +147,8 @@ def rounds_of(
 
 
 def _merges_after_end(store: JobStore, run: str, outcome: Outcome | None) -> list[dict[str, Any]]:
-    """Peers that start a finished run again repeat its merge, perhaps with another evaluation."""
+    """Return the stored merges that came after the run's end. Peers that start a finished run again
+    repeat its merge, perhaps with another evaluation."""
     if outcome is None:
         return []
     rounds = store.rounds(run, since=outcome.round, limit=MAX_MERGES)

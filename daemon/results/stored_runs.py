@@ -1,4 +1,5 @@
-"""The runs that this peer has stored: their jobs, and their models without a learner.
+"""Finds the runs that this peer has stored, and exports or evaluates their models without a running
+learner.
 
 A checkpoint is read by `learner.saved_model`, one process at a time: it needs the library
 torch, and the learner may be training another job, or there is none.
@@ -37,7 +38,7 @@ COLUMNS_S = 5.0
 
 
 class StoredRuns:
-    """Those of one job."""
+    """The stored runs of one job."""
 
     def __init__(self, job: LocalJob) -> None:
         self._job = job
@@ -119,16 +120,16 @@ class StoredRuns:
                 f"run {saved.run} brings code, which this peer's owner refuses; if you trust it,"
                 ' set learner.code = "ask"'
             )
-        found = await self._ask(saved)
+        evaluation = await self._ask(saved)
         store = self._job.local.store
-        fingerprint = found.pop("fingerprint")
+        fingerprint = evaluation.pop("fingerprint")
         tally = read_tally(store, saved.run)
         if tally is not None and tally.data_digest:
-            found["has_same_data"] = data_digest(store, fingerprint) == tally.data_digest
-        return cast("ModelEvaluation", found)
+            evaluation["has_same_data"] = data_digest(store, fingerprint) == tally.data_digest
+        return cast("ModelEvaluation", evaluation)
 
     def _job_of(self, saved: SavedRun) -> Job:
-        """Checkpoints of the first release do not have their job. Raises RpcError."""
+        """Return a saved run's job. Checkpoints of the first release lack it. Raises RpcError."""
         if (job := saved.job) is not None:
             return job
         if (posted := self._job.posted) is not None and posted.run == saved.run:
@@ -164,7 +165,8 @@ class StoredRuns:
         return await self._run(question, reach_of(config, job, saved.folder))
 
     async def _run(self, question: Question[Answer], reach: Reach | None) -> Answer:
-        """Another job may be training, so this has a learner's priority. Raises RpcError."""
+        """Answer a question in a child process. Another job may be training, so the process has a
+        learner's low priority. Raises RpcError."""
         async with self._job.checkpoint_reader:
             try:
                 return await ask(question, reach=reach, nice=self._job.config.learner.nice)

@@ -5,8 +5,8 @@ damaged database leaves it whole.
 
 Rules kept here:
 - an entry is on the disk when `append` returns. Processes take turns by a lock on the file;
-- HEAD names the newest entry, so that a removed end is noticed too. It is written second, so after
-  a crash or in a backup the log may be ahead of it;
+- the file HEAD names the newest entry, so a removed end is noticed too. It is written second, so
+  after a crash or in a backup the log may be ahead of it;
 - a new entry follows HEAD if the log does not, so it never hides damage.
 """
 
@@ -49,11 +49,11 @@ def user(uid: int | None = None) -> str:
 
 def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str, Any]) -> int:
     """Add an entry, and return its number. Raises OSError."""
-    with open(_opened(data_dir / FILE), "r+b") as file, locked(file.fileno()):
+    with open(_open_for_writing(data_dir / FILE), "r+b") as file, locked(file.fileno()):
         file.seek(max(0, file.seek(0, os.SEEK_END) - TAIL_BYTES))
         *lines, torn = file.read().split(b"\n")
-        number, previous = _head(data_dir)
-        if lines and (last := _entry(lines[-1])) and last["number"] > number:
+        number, previous = _read_head(data_dir)
+        if lines and (last := _parse_entry(lines[-1])) and last["number"] > number:
             if not number:
                 details = {**details, NO_HEAD: True}
             number = last["number"]
@@ -69,11 +69,14 @@ def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str
             "previous": previous,
         }
         entry["hash"] = _hash(entry)
-        file.truncate(file.seek(-len(torn), os.SEEK_END))  # its action has not taken place
+        # Remove a half-written entry: its action has not taken place.
+        file.truncate(file.seek(-len(torn), os.SEEK_END))
         file.write(json.dumps(entry).encode() + b"\n")
         file.flush()
         sync_file(file.fileno())
-        with open(_opened(data_dir / HEAD), "r+b") as head:  # in place, which a full disk allows
+        with open(
+            _open_for_writing(data_dir / HEAD), "r+b"
+        ) as head:  # in place, which a full disk allows
             head.write(f"{number + 1:12} {entry['hash']}\n".encode())
             head.truncate()
             if not number:  # an old one does no harm after a crash, but a missing one does
@@ -96,7 +99,7 @@ def about_run(data_dir: Path, run: str) -> list[Entry]:
     entries = []
     with contextlib.suppress(FileNotFoundError), (data_dir / FILE).open("rb") as file:
         for line in file:
-            entry = _entry(line) if run.encode() in line and line.endswith(b"\n") else None
+            entry = _parse_entry(line) if run.encode() in line and line.endswith(b"\n") else None
             if entry is not None and str(entry["job"]).endswith(f" {run}"):
                 entries.append(entry)
     return entries
@@ -116,14 +119,14 @@ def read(data_dir: Path) -> tuple[list[Entry], list[str]]:
     try:
         with (data_dir / FILE).open("rb") as file, locked(file.fileno(), shared=True):
             lines = file.read().split(b"\n")[:-1]
-            head = _head(data_dir)
+            head = _read_head(data_dir)
     except FileNotFoundError:
         lines = []
-        head = _head(data_dir)
+        head = _read_head(data_dir)
     entries: list[Entry] = []
     problems = []
     for at, line in enumerate(lines, 1):
-        if (entry := _entry(line)) is None:
+        if (entry := _parse_entry(line)) is None:
             problems.append(f"line {at} is no entry")
             continue
         if entry["hash"] != _hash(entry):
@@ -133,20 +136,21 @@ def read(data_dir: Path) -> tuple[list[Entry], list[str]]:
         elif NO_HEAD in entry["details"]:
             problems.append(f"{HEAD} was missing, so entries before {entry['number']} may be too")
         entries.append(entry)
-    if head[0] and not lines:
-        problems.append(f"{FILE} is missing or empty; it had {head[0]} entries")
-    elif head[0] and not any((one["number"], one["hash"]) == head for one in entries):
-        problems.append(f"entry {head[0]}, the newest, was removed or changed")
-    elif entries and not head[0]:
+    head_number, _ = head
+    if head_number and not lines:
+        problems.append(f"{FILE} is missing or empty; it had {head_number} entries")
+    elif head_number and not any((entry["number"], entry["hash"]) == head for entry in entries):
+        problems.append(f"entry {head_number}, the newest, was removed or changed")
+    elif entries and not head_number:
         problems.append(f"{HEAD} is missing, so the newest entries may have been removed")
     return entries, problems
 
 
-def _opened(path: Path) -> int:
+def _open_for_writing(path: Path) -> int:
     return open_no_link(path, os.O_RDWR | os.O_CREAT)
 
 
-def _head(data_dir: Path) -> tuple[int, str]:
+def _read_head(data_dir: Path) -> tuple[int, str]:
     try:
         number, digest = (data_dir / HEAD).read_text(encoding="utf-8").split()
         return int(number), digest
@@ -154,11 +158,11 @@ def _head(data_dir: Path) -> tuple[int, str]:
         return 0, ""
 
 
-def _entry(line: bytes) -> Entry | None:
+def _parse_entry(line: bytes) -> Entry | None:
     with contextlib.suppress(ValueError, RecursionError):
         match json.loads(line):
-            case {"number": int(), "hash": str(), "details": dict()} as found if {*found} >= KEYS:
-                return dict(found)
+            case {"number": int(), "hash": str(), "details": dict()} as entry if {*entry} >= KEYS:
+                return dict(entry)
     return None
 
 

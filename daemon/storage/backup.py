@@ -1,4 +1,4 @@
-"""Copies of a data directory for another disk, and their way back.
+"""Writes a backup (a *copy*) of a data directory as a tar file, and restores one.
 
 Rules kept here:
 - a copy can be made while the daemon runs: the database is copied by SQLite, and checkpoints never
@@ -121,8 +121,8 @@ class _Member(tarfile.TarInfo):
         if not self.isreg() and self.size > MAX_HEADER_BYTES:
             limit = amount(MAX_HEADER_BYTES)
             raise tarfile.TarError(f"a header has {amount(self.size)}, and the limit is {limit}")
-        found: tarfile.TarInfo = super()._proc_member(tar)  # type: ignore[misc]
-        return found
+        member: tarfile.TarInfo = super()._proc_member(tar)  # type: ignore[misc]
+        return member
 
 
 def restore(file: Path, data_dir: Path) -> Restored:
@@ -161,10 +161,12 @@ def _unpack_database(tar: tarfile.TarFile, member: tarfile.TarInfo, path: Path) 
 
 
 def _check_sizes(tar: tarfile.TarFile, file: Path, data_dir: Path) -> None:
-    """Each file's size is known before its contents are read. Raises BackupFailed."""
+    """Refuse an archive that expands too much, or does not fit the disk. This reads only the files'
+    sizes, not their contents. Raises BackupFailed."""
     size = file.stat().st_size
     free = shutil.disk_usage(data_dir).free
-    needed = counted = 0
+    needed = 0
+    counted = 0
     for member in tar:
         needed += max(member.size, 0)
         counted += max(member.size, FILE_BYTES)

@@ -1,4 +1,4 @@
-"""One SQLite file (WAL) that several threads use, on a disk that may be full or damaged.
+"""Wraps one SQLite file (WAL) that several threads use, on a disk that may be full or damaged.
 
 Rules kept here:
 - each write is one transaction, and survives `kill -9` when it has returned;

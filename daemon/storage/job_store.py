@@ -1,4 +1,4 @@
-"""The store as one job uses it.
+"""Gives each job its own view of the daemon's store, so that the keys of jobs do not collide.
 
 The network's first job uses the `Store` itself. An added job has a prefix before its keys. Rounds,
 private steps and what was sent are stored by the name of their run, so they need none.
@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class JobStore(Protocol):
-    """See `Store`."""
+    """The methods of `Store` that a job uses."""
 
     async def in_thread(self, call: Callable[..., T], *args: Any) -> T: ...
     def get(self, key: str, default: str = "") -> str: ...

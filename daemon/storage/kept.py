@@ -1,4 +1,5 @@
-"""The way back to the version before: what it needs of a data directory that is converted.
+"""Keeps a *copy* of a data directory before an upgrade converts it, and returns to that copy for
+`gossipd downgrade`.
 
 Rules kept here:
 - the copy is complete before the conversion begins, and stays until the owner deletes it;
@@ -46,15 +47,15 @@ class Copy:
 
     def size_bytes(self) -> int:
         """What deleting it would free."""
-        found = [path.stat() for path in self.folder.rglob("*") if path.is_file()]
-        return sum(status.st_size for status in found if status.st_nlink == 1)
+        statuses = [path.stat() for path in self.folder.rglob("*") if path.is_file()]
+        return sum(status.st_size for status in statuses if status.st_nlink == 1)
 
 
 def kept_copies(data_dir: Path) -> list[Copy]:
     """The kept copies, the newest version first."""
     named = [(_NAME.fullmatch(path.name), path) for path in data_dir.glob(f"{DATABASE}.*")]
-    found = [Copy(int(match[1]), path) for match, path in named if match]
-    return sorted(found, key=lambda copy: -copy.version)
+    copies = [Copy(int(match[1]), path) for match, path in named if match]
+    return sorted(copies, key=lambda copy: -copy.version)
 
 
 def keep(data_dir: Path, version: int) -> Copy:

@@ -42,7 +42,7 @@ def locked(data_dir: Path) -> Iterator[None]:
             check_writable(data_dir)  # the lock may be writable where the directory is not
             descriptor = open_private(data_dir / "lock", os.O_RDWR | os.O_CREAT)
             stack.callback(os.close, descriptor)
-            _after_readers(stack, descriptor, data_dir)
+            _lock_after_readers(stack, descriptor, data_dir)
             os.ftruncate(descriptor, 0)
             os.write(descriptor, f"{os.getpid()}\n".encode())
         except BlockingIOError:
@@ -83,7 +83,7 @@ def _open_to_read(data_dir: Path) -> int | None:
         return None
 
 
-def _after_readers(stack: ExitStack, descriptor: int, data_dir: Path) -> None:
+def _lock_after_readers(stack: ExitStack, descriptor: int, data_dir: Path) -> None:
     """Take the exclusive lock. Raises BlockingIOError if a daemon has it, and AlreadyRunning if
     readers take too long."""
     until = time.monotonic() + READERS_S

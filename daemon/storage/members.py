@@ -1,14 +1,17 @@
-"""The member table on disk, so that a restarted daemon finds its network by itself.
+"""Stores the member table, so that a restarted daemon finds its network by itself.
+
+A *former* member has been absent for so long that the member table no longer lists it. It is still
+remembered and dialled.
 
 Rules kept here:
-- only what changed is written: an idle daemon does not touch the disk;
-- a member whose certificate is not valid by this machine's clock is no member now, and stays on the
-  disk: the clock may be wrong, as before the network has set it. Until then it is a former member,
-  and is dialled: another issuer may have renewed its certificate;
+- only changes are written, so an idle daemon does not touch the disk;
+- a member whose certificate is not valid by this machine's clock counts as a former member, but its
+  row stays: the clock may be wrong, as before NTP has set it. It is still dialled, because another
+  issuer may have renewed its certificate;
 - former members are stored apart, with the time of their absence. Their signatures are not checked
   again, because there may be thousands;
-- a full disk costs nothing but the newest changes, which are written when there is room again;
-- a row that cannot be read is left out, never fatal.
+- on a full disk, the newest changes wait until there is room again;
+- a row that cannot be read is skipped, and is never fatal.
 """
 
 from __future__ import annotations
@@ -39,8 +42,8 @@ log = logging.getLogger("gossipd")
 
 @dataclass(frozen=True, slots=True)
 class _Waiting:
-    """A member whose certificate is valid between two times (Unix seconds), of which this machine's
-    clock shows none."""
+    """A member whose certificate is not valid now by this machine's clock. It is valid between
+    these two times, in Unix seconds."""
 
     member: Member
     begins_at: float
@@ -56,8 +59,9 @@ class MemberKeeper:
         self._saved_former: dict[str, Member] = {}
         self._waiting: dict[str, _Waiting] = {}
         self._revoked: dict[str, Revocation] = {}
-        self._words: dict[str, str] = {}
-        self._version = (-1, "")  # the table's, and the network, when all was written last
+        self._saved_values: dict[str, str] = {}
+        # The table's version and the network's id at the last complete save.
+        self._version = (-1, "")
 
     def revoked(self, sign_again: Callable[[Revocation], Revocation] | None) -> list[Revocation]:
         """The stored revocations that still count.
@@ -65,33 +69,33 @@ class MemberKeeper:
         Up to protocol version 6, issuers could revoke members that others had certified. The
         founder signs their revocations again (`sign_again`, None at all other members).
         """
-        found, by_issuers = stored_revocations(self._store)
-        self._revoked = {_key(revocation): revocation for revocation in found}
+        revocations, by_issuers = stored_revocations(self._store)
+        self._revoked = {_key(revocation): revocation for revocation in revocations}
         for revocation in by_issuers:
             if sign_again is not None:
-                found.append(sign_again(revocation))
+                revocations.append(sign_again(revocation))
             else:
                 log.warning(
                     "the revocation of %s by an issuer does not count any more until the founder's"
                     " daemon has run with this version",
                     short(revocation.peer_id),
                 )
-        return found
+        return revocations
 
     async def remember_revocations(
         self, revocations: Iterable[Revocation], ended: Iterable[str] = ()
     ) -> None:
         """Store revocations (before others hear of them), and delete those with the keys `ended`.
         Raises StoreFailed."""
-        told = {_key(r): r for r in revocations}
+        by_key = {_key(r): r for r in revocations}
         ended = list(ended)
-        rows = [(key, CONTROL.encode(Revoked((r,)))) for key, r in told.items()]
+        rows = [(key, CONTROL.encode(Revoked((r,)))) for key, r in by_key.items()]
         await self._store.in_thread(self._store.put_revocations, rows, ended)
-        self._revoked = {k: r for k, r in self._revoked.items() if k not in ended} | told
+        self._revoked = {k: r for k, r in self._revoked.items() if k not in ended} | by_key
 
     def remembered(self, signer: Signer | None) -> list[Member]:
-        """The other members of the last life, as far as `signer` believes their records now; the
-        others may come in by `returned`."""
+        """Return the other members from before the restart whose records `signer` accepts now. The
+        rest may be added later, by `returned`."""
         members = []
         for row in self._store.members():
             try:
@@ -99,7 +103,7 @@ class MemberKeeper:
             except (KeyError, TypeError, ValueError) as error:
                 log.warning("a remembered member cannot be read: %s", error)
         self._saved = {member.record.peer_id: member for member in members}
-        return [m for m in members if signer is None or self._is_believed(m, signer)]
+        return [m for m in members if signer is None or self._has_valid_record(m, signer)]
 
     def former(self) -> list[Absent]:
         """The stored former members, and the members that `remembered` has left out because their
@@ -125,15 +129,15 @@ class MemberKeeper:
         return former
 
     def returned(self, signer: Signer) -> list[Member]:
-        """Members of the last life whose certificates were not valid before, and are now that the
-        clock was set."""
+        """Return the stored members whose certificates were not valid before, and are valid now
+        because the clock was set."""
         now = time.time()
-        found = [w.member for w in self._waiting.values() if w.begins_at <= now < w.expires_at]
-        for member in found:
+        valid = [w.member for w in self._waiting.values() if w.begins_at <= now < w.expires_at]
+        for member in valid:
             del self._waiting[member.record.peer_id]
-        return [member for member in found if self._is_believed(member, signer)]
+        return [member for member in valid if self._has_valid_record(member, signer)]
 
-    def _is_believed(self, member: Member, signer: Signer) -> bool:
+    def _has_valid_record(self, member: Member, signer: Signer) -> bool:
         record = member.record
         try:
             if signer.knows(record):
@@ -141,8 +145,10 @@ class MemberKeeper:
         except Forged as error:
             log.warning("a remembered member is left out: %s", error)
         else:
-            made = read_chain(record.chain)
-            self._waiting[record.peer_id] = _Waiting(member, made.begins_at, made.expires_at)
+            certified = read_chain(record.chain)
+            self._waiting[record.peer_id] = _Waiting(
+                member, certified.begins_at, certified.expires_at
+            )
         return False
 
     async def save(self, table: Membership, network_id: str) -> None:
@@ -150,18 +156,22 @@ class MemberKeeper:
         if (table.version, network_id) == self._version:
             return
         version = table.version
-        now = {m.record.peer_id: m for m in table.members() if m.record.peer_id != table.me.peer_id}
-        self._waiting = {peer: w for peer, w in self._waiting.items() if peer not in now}
-        now |= {peer: waiting.member for peer, waiting in self._waiting.items()}
+        current = {
+            m.record.peer_id: m for m in table.members() if m.record.peer_id != table.me.peer_id
+        }
+        self._waiting = {peer: w for peer, w in self._waiting.items() if peer not in current}
+        current |= {peer: waiting.member for peer, waiting in self._waiting.items()}
         changed = [
-            (peer, _row(member)) for peer, member in now.items() if self._saved.get(peer) != member
+            (peer, _row(member))
+            for peer, member in current.items()
+            if self._saved.get(peer) != member
         ]
-        gone = [peer for peer in self._saved if peer not in now]
-        words = {"incarnation": str(table.me.incarnation), "network": network_id}
+        gone = [peer for peer in self._saved if peer not in current]
+        values = {"incarnation": str(table.me.incarnation), "network": network_id}
         try:
-            if words != self._words:
-                await self._store.in_thread(self._store.put, words)
-                self._words = words
+            if values != self._saved_values:
+                await self._store.in_thread(self._store.put, values)
+                self._saved_values = values
             held = {_key(revocation): revocation for revocation in table.revocations.all()}
             new = [r for key, r in held.items() if self._revoked.get(key) != r]
             ended = self._revoked.keys() - held.keys()
@@ -170,7 +180,7 @@ class MemberKeeper:
             await self._save_former(table)  # first, so that a crash loses no member
             if changed or gone:
                 await self._store.in_thread(self._store.put_members, changed, gone)
-                self._saved = now
+                self._saved = current
             self._version = (version, network_id)
         except StoreFailed:
             pass  # reported by Store.tell
@@ -194,19 +204,19 @@ class MemberKeeper:
 
 def stored_revocations(store: Store) -> tuple[list[Revocation], list[Revocation]]:
     """The revocations in a store, and those by issuers in the form of protocol version 6."""
-    found: list[Revocation] = []
+    revocations: list[Revocation] = []
     by_issuers: list[Revocation] = []
     for data in store.revocations():
         try:
-            found += CONTROL.decode(data).revocations
+            revocations += CONTROL.decode(data).revocations
         except (WireError, AttributeError):
             try:
                 _, [[*fields, subject]] = msgspec.msgpack.decode(data)
                 old = msgspec.convert(fields, Revocation)
-                (by_issuers if subject else found).append(old)
+                (by_issuers if subject else revocations).append(old)
             except (ValueError, TypeError) as error:
                 log.warning("a stored revocation cannot be read: %s", error)
-    return found, by_issuers
+    return revocations, by_issuers
 
 
 def _key(revocation: Revocation) -> str:
@@ -220,11 +230,11 @@ def _row(member: Member) -> dict[str, Any]:
 
 
 def _member(row: dict[str, Any]) -> Member:
-    """The reverse. Raises KeyError, TypeError or ValueError."""
+    """Convert the result of `_row` back to a member. Raises KeyError, TypeError or ValueError."""
     fields = dict(row)
     state = State(fields.pop("state"))
     addresses = tuple(fields.pop("addresses"))
-    chain = tuple(base64.b64decode(one) for one in fields.pop("chain", ()))
+    chain = tuple(base64.b64decode(certificate) for certificate in fields.pop("chain", ()))
     signature = base64.b64decode(fields.pop("signature", ""))
     record = Record(**fields, addresses=addresses, chain=chain, signature=signature)
     return Member(record, state)

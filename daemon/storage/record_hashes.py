@@ -1,5 +1,6 @@
-"""Where a data directory has hashes of the owner's records. They are a copy of the data, because
-trying all likely values reverses them. So backups leave them out, and a deletion covers them.
+"""Lists and deletes the hashes of the owner's records in a data directory. These hashes are as
+sensitive as the data, because trying all likely values reverses them. So backups leave them out,
+and a deletion of the data covers them.
 
     place                            what it is for
     approved_records/                comparing a study's totals with earlier ones

@@ -32,7 +32,7 @@ from overlay.identity.ids import is_id
 
 Value = int | float | str | bytes | None
 
-# The tables, for their owner.
+# What each table holds, in words for the owner.
 CONTENT = {
     "meta": "the job and the owner's decisions",
     "members": "members",
@@ -44,7 +44,7 @@ CONTENT = {
     "sent": "the list of what was sent",
     "rounds": "metrics",
 }
-# Those that can be large. They are copied last, and their readers pass over damaged texts.
+# The tables that can be large. They are copied last, and their readers skip damaged texts.
 METRICS = ("sent", "rounds")
 LOST = "damaged"  # in the store: the tables of which the last rescue may have lost rows
 PAGE_BYTES = 4096  # SQLite's default
@@ -107,7 +107,7 @@ def rescue(path: Path, schema: str, *, version: int) -> str:
             db.execute("ATTACH ? AS damaged", (str(path),))
             (version,) = db.execute("PRAGMA damaged.user_version").fetchone()
         db.execute(f"PRAGMA main.user_version = {version:d}")
-        lost = [name for name in names if not _is_copied(db, name)]
+        lost = [name for name in names if not _copy_table(db, name)]
         with suppress(sqlite3.Error):
             db.execute("DETACH damaged")
         for name in lost:
@@ -175,11 +175,12 @@ def _small_rows(db: sqlite3.Connection, name: str) -> Iterator[tuple[int, Sequen
 
 
 def _is_sound(row: Sequence[Value]) -> bool:
-    """Whether a row's texts are texts. Damage inside a row does not disturb SQLite."""
+    """Whether a row's texts are free of damaged characters. SQLite does not notice damage inside a
+    row."""
     return not any(isinstance(value, str) and _UNSOUND.search(value) for value in row)
 
 
-def _is_copied(db: sqlite3.Connection, name: str) -> bool:
+def _copy_table(db: sqlite3.Connection, name: str) -> bool:
     """Copy a table as SQLite reads it. False if rows may be missing."""
     try:
         # Without ORDER BY, SQLite may copy rows without looking into them.
@@ -203,10 +204,10 @@ def _insert_leaves(db: sqlite3.Connection, name: str, path: Path) -> None:
     inserted one is valid; the others are left over in free pages."""
     kinds = [kind for _, _, kind, *_ in db.execute(f"PRAGMA table_info({name})")]
     insert = f"INSERT OR REPLACE INTO {name} VALUES ({', '.join('?' * len(kinds))})"
-    found = ((number, row) for number, row in _leaf_rows(path) if _is_row_of(name, kinds, row))
+    rows = ((number, row) for number, row in _leaf_rows(path) if _is_row_of(name, kinds, row))
     try:
         db.execute("BEGIN")
-        for number, row in found if name in METRICS else sorted(found, key=_number):
+        for number, row in rows if name in METRICS else sorted(rows, key=_number):
             db.execute(insert, [number if value is None else value for value in row])
         db.execute("COMMIT")
     except sqlite3.Error as error:
@@ -281,10 +282,13 @@ def _cell(pages: _Pages, page: bytes, at: int) -> tuple[int, list[Value]]:
     if size > MAX_ROW_BYTES:
         raise ValueError("damaged")
     # How much of a long row is in the leaf itself; the rest is in a chain of overflow pages.
-    most = pages.size - 35
-    least = (pages.size - 12) * 32 // 255 - 23
-    here = least + (size - least) % (pages.size - 4)
-    here = size if size <= most else here if here <= most else least
+    max_local = pages.size - 35
+    min_local = (pages.size - 12) * 32 // 255 - 23
+    here = min_local + (size - min_local) % (pages.size - 4)
+    if size <= max_local:
+        here = size
+    elif here > max_local:
+        here = min_local
     payload = bytearray(page[at : at + here])
     following = _integer(page, at + here, 4) if here < size else 0
     while len(payload) < size:

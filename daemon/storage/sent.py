@@ -1,4 +1,5 @@
-"""The record of what left this machine: which peer was given what, how much of it, and when.
+"""Logs what has left this machine: which peer was given what, how much of it, and when. The owner
+reads this log with `gossipctl privacy sent`.
 
 Rules kept here:
 - an entry is the sum of an hour, so that weeks of training take megabytes; nothing deletes entries;

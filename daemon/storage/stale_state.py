@@ -1,4 +1,5 @@
-"""The one rule for state that comes back from the past: trust nothing that may have changed since.
+"""Handles *stale* state: stored data that were restored from an earlier time. There is one rule:
+trust nothing that may have changed since.
 
 Older state comes back from a backup, from the copy that `gossipd downgrade` returns to, and from
 the remains of a damaged database. Each calls `distrust` before the database is used, and says which

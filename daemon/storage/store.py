@@ -319,7 +319,7 @@ class Store:
 
     def add_rounds(self, rounds: Iterable[Round]) -> None:
         """Store the metrics of several rounds, atomically."""
-        rows = [(one.at, one.run, one.number, json.dumps(one.metrics)) for one in rounds]
+        rows = [(entry.at, entry.run, entry.number, json.dumps(entry.metrics)) for entry in rounds]
         self._db.write(("INSERT INTO rounds (at, job, round, data) VALUES (?, ?, ?, ?)", rows))
         with suppress(StoreFailed):  # the rounds are stored, so the caller must not try again
             self._prune()

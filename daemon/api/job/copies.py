@@ -72,7 +72,7 @@ class Copies:
 
 
 def find_copies(node: Node, job: LocalJob) -> Copies:
-    """Sort the copies for an owner who withdraws from a job."""
+    """Sort the copies into those that can be deleted and those that stay."""
     drafts = [other for other in node.catalogue.jobs() if other.posted is None]
     others = [
         other
@@ -128,7 +128,8 @@ async def delete_copies(node: Node, job: LocalJob) -> list[str]:
 
 
 def _delete_hashes(node: Node, files: list[Path]) -> None:
-    """The files go last, so that a further attempt still finds something to do."""
+    """Delete the hashes. The files go last, so that a further attempt still finds something to
+    do."""
     if any(path.parent.name == record_hashes.APPROVED_RECORDS for path in files):
         data_dir = node.config.data_dir
         has_sent_totals = any(job.extension.last_group() for job in node.catalogue.jobs())

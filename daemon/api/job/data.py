@@ -1,4 +1,8 @@
-"""The control API's methods for the data of all owners: one scale for their numbers."""
+"""The control API's methods with which all owners agree on one scale for each numeric column.
+
+A column's *scale* is its typical value and its spread, by which the job standardizes it. Each owner
+may share rounded *figures* of its own data, and the job's author submits the combined scale.
+"""
 
 from __future__ import annotations
 
@@ -34,26 +38,26 @@ PRIVATE = "the job is private: nothing is sent that was computed from records"
 @method("data.figures", errors=[Code.JOB_INVALID])
 async def figures(job: LocalJob, /) -> OwnScales:
     """This owner's rounded means and spreads, beside the job's scale; nothing is sent."""
-    posted = _agreeing(job)
-    whole = await _whole(job, posted)
+    posted = _job_with_scales(job)
+    whole = await _job_with_columns(job, posted)
     config = job.config
     source = config.data.source or whole.data.source
     least = config.share.least_records
     try:
-        found: Figures = await ask(
+        own_figures: Figures = await ask(
             ColumnFigures(source, whole.to_json(), config.own_table(whole.name), least)
         )
     except ProgramFailed as error:
         raise job_invalid(str(error)[-1000:]) from None
     wanted = await _columns_of(whole)
-    jobs = {name: [wanted[name].typical, wanted[name].spread] for name in found}
+    job_scales = {name: [wanted[name].typical, wanted[name].spread] for name in own_figures}
     scaled = [name for name, column in wanted.items() if column.kind in ("number", "date")]
     return {
         "run": posted.run,
-        "figures": found,
-        "in_job": jobs,
-        "logarithms": [name for name in found if wanted[name].log_around],
-        "withheld": [name for name in scaled if name not in found],
+        "figures": own_figures,
+        "in_job": job_scales,
+        "logarithms": [name for name in own_figures if wanted[name].log_around],
+        "withheld": [name for name in scaled if name not in own_figures],
         "least": max(MIN_ROWS, least),
     }
 
@@ -66,7 +70,7 @@ async def share(
     figures: Annotated[dict[str, list[float]], "the `figures` of data.figures"],
 ) -> SharedScales:
     """Send figures that this owner has seen (`data.figures`) to the other members."""
-    if _agreeing(job).run != run:
+    if _job_with_scales(job).run != run:
         raise job_invalid("the network has another job now; look at the figures again")
     if job.board.withdrawal:
         raise job_invalid(STILL_OUT)
@@ -84,11 +88,11 @@ async def share(
 async def scales(job: LocalJob, /) -> AgreedScales:
     """The scale that the owners' figures give, beside the job's."""
     try:
-        posted = _agreeing(job)
+        posted = _job_with_scales(job)
     except RpcError:  # nothing to agree on
         return {"run": job.local.progress.run, "owners": [], "changed": {}, "logarithms": []}
-    whole = await _whole(job, posted)
-    owners = _owners(job, run := posted.run)
+    whole = await _job_with_columns(job, posted)
+    owners = _figures_by_owner(job, run := posted.run)
     before = await _columns_of(whole)
     after = agreed(before, owners.values())
     changed: dict[str, ScaleChange] = {
@@ -106,17 +110,17 @@ async def scales(job: LocalJob, /) -> AgreedScales:
 @method("data.agree", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED], audit=Audit(shows=("run",)))
 async def agree(job: LocalJob, /, run: Annotated[str, "the `run` of data.scales"]) -> SubmittedJob:
     """Submit the job again with the scale of `data.scales`. Training begins anew."""
-    posted = _agreeing(job)
+    posted = _job_with_scales(job)
     if posted.run != run:
         raise job_invalid("the network has another job now; look at the scale again")
-    whole = await _whole(job, posted)
-    owners = _owners(job, run)
+    whole = await _job_with_columns(job, posted)
+    owners = _figures_by_owner(job, run)
     table = as_table(agreed(await _columns_of(whole), owners.values()))
     new = dataclasses.replace(whole, data=dataclasses.replace(whole.data, columns=table))
     return await post(job, new)
 
 
-async def _whole(job: LocalJob, posted: PostedJob) -> Job:
+async def _job_with_columns(job: LocalJob, posted: PostedJob) -> Job:
     """The job with its columns. Raises RpcError."""
     try:
         return await job.attachments.whole(posted.job, lambda reason: None)
@@ -124,12 +128,12 @@ async def _whole(job: LocalJob, posted: PostedJob) -> Job:
         raise job_invalid(str(error)) from None
 
 
-def _owners(job: LocalJob, run: str) -> dict[str, Figures]:
-    """What the owners have sent, without what is malformed."""
+def _figures_by_owner(job: LocalJob, run: str) -> dict[str, Figures]:
+    """Return the figures that the owners have shared, without malformed ones."""
     return job.notices.read(FIGURES, run)
 
 
-def _agreeing(job: LocalJob) -> PostedJob:
+def _job_with_scales(job: LocalJob) -> PostedJob:
     """The current job. Raises RpcError if it has no scale to agree on."""
     posted = job.posted
     if posted is None or not (posted.job.data.columns or posted.job.data.attached):
@@ -140,5 +144,5 @@ def _agreeing(job: LocalJob) -> PostedJob:
 
 
 async def _columns_of(job: Job) -> dict[str, Column]:
-    """In a thread: with thousands of columns it takes a second."""
+    """Parse the job's columns in a thread, because thousands of them take a second."""
     return await trio.to_thread.run_sync(columns.read, job.data.columns)

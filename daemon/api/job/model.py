@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from daemon.job.training.run import Run
 
 LEARNER_START_S = 20.0  # less than a client waits for an answer
-NEXT_ROUND_S = 60.0  # of this peer, for a picture of the loss around its way
+NEXT_ROUND_S = 60.0  # the longest wait for this peer's next round, in `model.gather`
 NO_LAST_COMPLETE = (
     "this run has kept no such model: no owner has stopped in its course, or one has never begun."
     " gossipctl job runs names the runs that have one"
@@ -71,7 +71,7 @@ async def evaluate(job: LocalJob, /, run: RunName = "") -> ModelEvaluation:
     """Evaluate the current model, or that of a run, on this peer's held-out data.
 
     While no learner runs, the newest checkpoint is evaluated."""
-    if (saved := await _without_learner(job, run)) is not None:
+    if (saved := await _saved_run_to_read(job, run)) is not None:
         return await StoredRuns(job).evaluate(saved)
     reply: Evaluated = await _ask(job, Evaluate(), Evaluated)
     # `counted` only decides what is shared; beside `records` it would read as a second size.
@@ -160,11 +160,15 @@ async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
     has_final_learner = run == job.run and job.local.progress.is_ready
     if not (has_final_learner and job.local.progress.state.is_finished):
         await make_final(job, run)
-    if (saved := await _without_learner(job, run)) is not None:
+    if (saved := await _saved_run_to_read(job, run)) is not None:
         with _file_errors():
             return await StoredRuns(job).export(saved, target)
     if job.local.contribution.tally is None and job.local.progress.state.is_halted:
-        others = [one.run for one in await StoredRuns(job).all() if one.newest is not None]
+        others = [
+            saved_run.run
+            for saved_run in await StoredRuns(job).all()
+            if saved_run.newest is not None
+        ]
         if others:
             remedy = Remedy(
                 f"Name one of its runs ({', '.join(others)}): gossipctl model export FILE RUN",
@@ -173,17 +177,17 @@ async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
             message = Message(f"this site has no model of the current run {run}.", remedy)
             raise RpcError(Code.NOT_TRAINING, message)
     with _learner_errors(), _file_errors():
-        written = await (await _run(job)).export_model(target)
+        written = await (await _current_run(job)).export_model(target)
     return {"path": written.path, "size_bytes": written.size_bytes}
 
 
-async def _without_learner(job: LocalJob, run: str) -> SavedRun | None:
-    """The run whose checkpoint is to be read, None for a model that only a learner has. Raises
-    RpcError (unknown_run)."""
+async def _saved_run_to_read(job: LocalJob, run: str) -> SavedRun | None:
+    """Return the saved run whose checkpoint is to be read; None if a running learner has the model.
+    Raises RpcError (unknown_run)."""
     if run and run != job.run:
         return await StoredRuns(job).named(run)
     try:
-        await _run(job)
+        await _current_run(job)
     except NotTraining:
         if job.local.progress.state is not State.STARTING:
             saved = await StoredRuns(job).find(job.run)
@@ -221,7 +225,7 @@ async def gather(
         message = f"{folder!r} must be a folder that exists, and moments 1 to 100"
         raise RpcError(Code.BAD_PATH, message)
     with _learner_errors(), _file_errors():
-        run = await _run(job, NEXT_ROUND_S)
+        run = await _current_run(job, NEXT_ROUND_S)
         return await _gather(job, run, target, moments, neighbours=neighbours)
 
 
@@ -251,9 +255,9 @@ async def _gather(
                 and local.progress.state is State.TRAINING
             ):
                 await local.changed()
-    found = await run.fetch_models() if neighbours else {}
+    fetched = await run.fetch_models() if neighbours else {}
     names: dict[str, str] = {}
-    for peer, donation in found.items():
+    for peer, donation in fetched.items():
         name = local.name_of(peer)
         names[peer] = name if name not in names.values() else f"{name} {short(peer)}"
         await _write(folder / f"peer.{peer}", donation.model)
@@ -288,7 +292,7 @@ async def _gather(
     return {
         "own": own,
         "neighbours": sorted(names.values()),
-        "fetched_bytes": sum(len(donation.model) for donation in found.values()),
+        "fetched_bytes": sum(len(donation.model) for donation in fetched.values()),
         "seconds": time.monotonic() - began,
     }
 
@@ -310,7 +314,7 @@ async def import_file(
     target = await StoredRuns(job).newest(path) if is_run_name(path) else _absolute(path)
     try:
         with _learner_errors(), _file_errors():
-            imported = await (await _run(job)).import_model(str(target), name)
+            imported = await (await _current_run(job)).import_model(str(target), name)
     except RpcError as error:
         if name:  # confined code reads another copy, whose name ends like this one's
             data_dir = re.escape(str(job.config.data_dir))
@@ -328,12 +332,13 @@ async def import_file(
 
 async def _ask(job: LocalJob, command: Any, answer: Any) -> Any:
     with _learner_errors():
-        reply, _ = await (await _run(job)).ask(command, answer)
+        reply, _ = await (await _current_run(job)).ask(command, answer)
     return reply
 
 
-async def _run(job: LocalJob, patience_s: float = LEARNER_START_S) -> Run:
-    """The current run, also soon after the daemon's start. Raises NotTraining."""
+async def _current_run(job: LocalJob, patience_s: float = LEARNER_START_S) -> Run:
+    """Return the current run, and wait for it if the daemon has just started. Raises
+    NotTraining."""
     progress = job.local.progress
     with trio.move_on_after(patience_s):
         # A job that has just arrived is idle until the supervisor has read its checkpoints.

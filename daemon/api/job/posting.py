@@ -1,5 +1,10 @@
 """The control API's methods for the job itself: show, approve and submit it, and orders for all
-peers."""
+peers.
+
+A job is *posted* when it has been submitted to the network. A job may *bring code*, which the owner
+has to read before approving it. The *template* of a job for scripts is the job as its owner wrote
+it; later runs are made from it.
+"""
 
 from __future__ import annotations
 
@@ -77,11 +82,11 @@ CHECK_S = 20.0  # less than gossipctl waits
 @method("job.show", read_only=True, errors=[Code.UNKNOWN_RUN])
 async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | NoJob:
     """The network's job, or that of a `run` from model.list."""
-    job = _with_run(node, run) or job
+    job = _job_with_run(node, run) or job
     board = job.board
     await job.extension.wait_for_comparison()
     if run and (board.posted is None or run != board.posted.run):
-        return await _earlier(job, run)
+        return await _show_earlier_run(job, run)
     if (posted := board.posted) is None:
         return {"version": 0, "job": None}
     study = job.extension.approval_details(node.store)
@@ -107,7 +112,7 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
         "amendments": list(study.amendments),
         "other_group": list(study.other_group),
         "is_added": study.is_added,
-        "code": await _code(job, posted.job, board.approval.job),
+        "code": await _describe_code(job, posted.job, board.approval.job),
         "base": described(posted.job.base, job.config),
         "sums": secure_sums.described(job),
         "budget": str(of_new_run(job)),
@@ -130,19 +135,20 @@ def _written_length(job: LocalJob, template: Job) -> WrittenLength:
     }
 
 
-def _with_run(node: Node, run: str) -> LocalJob | None:
-    """The job with this current run: its name says which job a client means."""
+def _job_with_run(node: Node, run: str) -> LocalJob | None:
+    """Return the job whose current run has this name. So a run's name tells which job a client
+    means."""
     return next((job for job in node.catalogue.shown() if job.run == run), None)
 
 
-async def _earlier(job: LocalJob, run: str) -> ShownJob:
+async def _show_earlier_run(job: LocalJob, run: str) -> ShownJob:
     stored = await StoredRuns(job).job(run)
     version, _, digest = run.partition("-")
     return unposted(stored, job.config) | {
         "version": int(version),
         "digest": digest,
         "run": run,
-        "code": await _code(job, stored, None),
+        "code": await _describe_code(job, stored, None),
         "sums": secure_sums.described_run(job, run, stored),
     }
 
@@ -185,7 +191,7 @@ def unposted(settings: Job, config: Config) -> ShownJob:
     }
 
 
-async def _code(job: LocalJob, settings: Job, before: Job | None) -> BroughtCode | None:
+async def _describe_code(job: LocalJob, settings: Job, before: Job | None) -> BroughtCode | None:
     """What `show` says of the code that a job brings; None if it brings none."""
     if not settings.brings_code:
         return None
@@ -237,7 +243,7 @@ async def approve(
     """Let another member's job train on this peer's data.
 
     Approve again to change the `members`."""
-    job = _with_run(node, run) or job
+    job = _job_with_run(node, run) or job
     if (posted := job.posted) is None or posted.run != run:
         message = Message(
             f"{run!r} is not the network's job any more: look at gossipctl job show",
@@ -245,13 +251,13 @@ async def approve(
         )
         raise job_invalid(message)
     await node.application.check_approval(job, least_records)
-    named = None if unseen else _named(job, members)
+    named = None if unseen else _members_to_approve(job, members)
     if posted.job.privacy.secure_aggregation and not (
         job.board.unapproved or later or least_records
     ):
         await job.spreader.approve_members(posted, named)
         return {"run": run, "approved": True}
-    if (brought := await _code(job, posted.job, None)) is not None:
+    if (brought := await _describe_code(job, posted.job, None)) is not None:
         if brought["text"] is None:
             raise refused("no neighbour has given the job's code yet; try again in a minute")
         if len(code) < MIN_HASH or not brought["hash"].startswith(code):
@@ -275,7 +281,7 @@ async def approve(
     return answer
 
 
-def _named(job: LocalJob, members: list[str] | None) -> frozenset[str]:
+def _members_to_approve(job: LocalJob, members: list[str] | None) -> frozenset[str]:
     """The members that an approval names. Raises RpcError."""
     shown = job.approval_keeper.shown()
     if members is None:
@@ -329,7 +335,8 @@ async def submit(
 
 
 def _correct_template(job: LocalJob, template: Job) -> SubmittedJob:
-    """Raises RpcError unless the current job is this peer's, from an earlier release."""
+    """Replace the template of the current job. Raises RpcError unless this peer has submitted that
+    job with an earlier release."""
     posted = job.posted
     if posted is None or posted.run != job.board.own_run or not job.templates.is_assumed():
         raise job_invalid(NO_TEMPLATE)
@@ -405,8 +412,8 @@ async def _own_approval(job: LocalJob, *, waits: bool) -> str:
 
 
 def check_company(job: LocalJob, settings: Job) -> None:
-    """Raises RpcError if a job with secure aggregation leaves its smallest group to members that
-    are too few. Older members are named when the job is posted."""
+    """Raise RpcError if a job with secure aggregation sets no `min_peers`, and too few members can
+    train it. Members of older releases count here; they are named when the job is posted."""
     if not settings.privacy.secure_aggregation or settings.training.min_peers > 1:
         return
     keeper = job.approval_keeper
@@ -452,14 +459,14 @@ async def _check_code(config: Config, job: Job) -> None:
     peers."""
     names = [name for name in job.local_names(own_data=True) if is_code_reference(name)]
     if names:
-        await _try(CheckCode(names))
+        await _check_import(CheckCode(names))
     if job.brings_code:
         with TemporaryDirectory(prefix="gossipd-") as folder:
             question = CheckCode([job.model.name], job.model.code)
-            await _try(question, reach_of(config, job, Path(folder)))
+            await _check_import(question, reach_of(config, job, Path(folder)))
 
 
-async def _try(question: CheckCode, reach: Reach | None = None) -> None:
+async def _check_import(question: CheckCode, reach: Reach | None = None) -> None:
     """Raises RpcError if the code cannot be imported. Code that takes too long passes."""
     with trio.move_on_after(CHECK_S):
         try:

@@ -119,12 +119,13 @@ async def confirm(
     run = "" if posted is None else posted.run
     by_run = await store.in_thread(declared, store)
     by_run[run] = by_run.get(run, 0.0) + epsilon
-    for one in node.catalogue.jobs() if epsilon else ():  # any approval's budget may be used up
-        if one.board.approval.run:
-            by_run.setdefault(one.board.approval.run, 0.0)
+    if epsilon:  # any approval's budget may be used up
+        for known_job in node.catalogue.jobs():
+            if known_job.board.approval.run:
+                by_run.setdefault(known_job.board.approval.run, 0.0)
     await store.in_thread(store.put, {DECLARED: json.dumps(by_run), EPSILON_UNKNOWN: ""})
-    for one in node.catalogue.jobs():
-        one.replan()
+    for known_job in node.catalogue.jobs():
+        known_job.replan()
     node.report("privacy.confirmed", {"epsilon": epsilon, "run": run})
     return {"declared": sum(by_run.values())}
 

@@ -133,7 +133,7 @@ async def delete(
 
 
 async def _names(job: LocalJob) -> dict[str, tuple[int, str]]:
-    """The numbers and names that job.runs shows, by version."""
+    """Return the row number and the name that job.runs shows for each version of the job."""
     store = job.local.store
     return await store.in_thread(names_by_version, store) if has_table(job) else {}
 

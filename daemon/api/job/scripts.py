@@ -1,4 +1,8 @@
-"""The control API's methods by which a training script finds its run (`daemon.job.scripts`)."""
+"""The control API's methods by which a training script finds its run (`daemon.job.scripts`).
+
+An *experiment* is all runs with one *config*, the values of `gossipd.config`. The script at the
+job's submitter *leads*, and chooses these values. A *missed* run has ended without this peer.
+"""
 
 from __future__ import annotations
 
@@ -86,7 +90,7 @@ async def find_run(
     if answer.action is Action.WAIT and answer.version:
         answer = _with_missed_run(job, request, answer)
     elif answer.is_finished and answer.version != job.run:
-        answer = await _unless_final(job, answer)
+        answer = await _require_final_model(job, answer)
     # Scripts of 0.5.0 expect all keys of the length.
     complete = None if answer.job is None else replace(answer.job, length_keys=None)
     return {
@@ -101,7 +105,7 @@ async def find_run(
     }
 
 
-async def _unless_final(job: LocalJob, finished: Answer) -> Answer:
+async def _require_final_model(job: LocalJob, finished: Answer) -> Answer:
     """Keep a script from an earlier run's model that is not final. While it waits, it fetches the
     model; partners give only those of the current experiment."""
     if await is_final(job, finished.version):
@@ -164,7 +168,7 @@ async def expect(
 
 
 def _check(name: str, config: dict[str, Any]) -> None:
-    """Raises RpcError."""
+    """Raise RpcError unless a run can have this name and config."""
     if reason := why_no_text(name):
         raise job_invalid(f"the run's name {reason}")
     if reason := why_no_config(config):

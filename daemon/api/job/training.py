@@ -96,7 +96,7 @@ def progress_of(job: LocalJob) -> TrainProgress:
 
 
 def shares(job: LocalJob) -> dict[str, SiteShare]:
-    """How much each site counts, the largest first."""
+    """Return each site's weight in the model, the largest first."""
     sizes = job.local.sizes
     posted = job.posted
     record = job.record.current()
