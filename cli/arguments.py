@@ -1,4 +1,4 @@
-"""What the command lines of both programs share."""
+"""Helpers for argparse that both programs, gossipd and gossipctl, share."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def add_data_dir(command: argparse.ArgumentParser) -> None:
 
 
 def data_dir_of(arguments: argparse.Namespace) -> Path:
-    """The directory that they name. Raises SchemaError."""
+    """Return the data directory that the flags of `add_data_dir` name. Raises SchemaError."""
     from daemon.config.loading import load_config  # imported here, as --help should not wait
 
     flags = {} if arguments.data_dir is None else {"node.data_dir": arguments.data_dir}

@@ -1,4 +1,5 @@
-"""A daemon in the background (`gossipd.daemon_process`), which may end with its parent.
+"""The entry point of a daemon that runs in the background (`gossipd.daemon_process`). It may be
+told to end with its parent process.
 
 Standard input has a JSON object with the `flags` of `gossipd start`, the control `socket`, and the
 process id of the `parent` (null if it does not watch that). The argument is the data directory,

@@ -1,4 +1,4 @@
-"""The first name of `gossipd.client`, for programs that import it."""
+"""An alias of `gossipd.client`, for programs that import it under its earlier name."""
 
 from gossipd.client import (
     NOT_ALLOWED,

@@ -25,10 +25,10 @@ def main(argv: list[str] | None = None) -> int:
     return signals.run_until_output_closes(lambda: _run(sys.argv[1:] if argv is None else argv))
 
 
-def _run(given: Sequence[str]) -> int:
-    known = parser(() if is_completing() else given)
+def _run(words: Sequence[str]) -> int:
+    known = parser(() if is_completing() else words)
     complete(known)
-    arguments = known.parse_args(given)
+    arguments = known.parse_args(words)
     try:
         run: Run = arguments.run
         run(_target(arguments), arguments)
@@ -45,8 +45,8 @@ def _run(given: Sequence[str]) -> int:
     return 0
 
 
-def parser(given: Sequence[str] = ()) -> argparse.ArgumentParser:
-    """The command line parser: for what is `given` only, if it names a command."""
+def parser(words: Sequence[str] = ()) -> argparse.ArgumentParser:
+    """Build the command line parser. If `words` name a command, only that command is declared."""
     top = ProgramParser(
         prog="gossipctl",
         description="Control a running gossipd daemon.",
@@ -71,7 +71,7 @@ def parser(given: Sequence[str] = ()) -> argparse.ArgumentParser:
         "--job", metavar="NAME", help="the job that the command is about, if the network has"
         " several; default: the one that this peer trains ($GOSSIPD_JOB)",
     )  # fmt: skip
-    declare_commands(GOSSIPCTL, Commands(top), given)
+    declare_commands(GOSSIPCTL, Commands(top), words)
     return top
 
 

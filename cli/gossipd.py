@@ -18,13 +18,13 @@ from gossipd.printable import escape_output
 def main(argv: list[str] | None = None) -> int:
     """Run the program. Returns its exit code."""
     accept_all_text()
-    given = sys.argv[1:] if argv is None else argv
-    if given[:1] == ["lab"]:
-        _become_lab(given[1:])
+    words = sys.argv[1:] if argv is None else argv
+    if words[:1] == ["lab"]:
+        _become_lab(words[1:])
         return 0
-    known = parser(() if is_completing() else given[:1])
+    known = parser(() if is_completing() else words[:1])
     complete(known)
-    arguments = known.parse_args(given, argparse.Namespace(words=given))
+    arguments = known.parse_args(words, argparse.Namespace(words=words))
     escape_output()
 
     from learner.schema import SchemaError  # after --help, which should not wait for it
@@ -37,14 +37,14 @@ def main(argv: list[str] | None = None) -> int:
         return 2
 
 
-def parser(given: Sequence[str] = ()) -> argparse.ArgumentParser:
-    """The command line parser: for what is `given` only, if it names a command."""
+def parser(words: Sequence[str] = ()) -> argparse.ArgumentParser:
+    """Build the command line parser. If `words` name a command, only that command is declared."""
     top = argparse.ArgumentParser(
         prog="gossipd", description="Train PyTorch models together without a server."
     )
     top.add_argument("--version", action=ShowVersion)
     commands = top.add_subparsers(metavar="COMMAND", required=True)
-    declare_commands(GOSSIPD, commands, given)
+    declare_commands(GOSSIPD, commands, words)
     # Only for the list of commands. `main` passes the arguments on, because argparse would handle
     # --help itself.
     commands.add_parser(

@@ -1,4 +1,4 @@
-"""The first name of `cli.local.daemons`, for programs that import it."""
+"""An alias of `cli.local.daemons`, for programs that import it by its earlier name."""
 
 from cli.local.daemons import (
     LocalPeer,

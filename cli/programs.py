@@ -33,13 +33,15 @@ def ask_about(folder: Path, question: Question[Answer]) -> Answer:
     learner. The code that a job brings along is confined. Raises ControlError, also if this machine
     confines it less than the daemon's, for which it was approved."""
     about = json.loads((folder / "about.json").read_text(encoding="utf-8"))
-    found = about.get("reach")
+    limits = about.get("reach")
     here = not_prevented()
-    if found and (more := [gap for gap in here if gap not in about.get("not_prevented", here)]):
+    if limits and (more := [gap for gap in here if gap not in about.get("not_prevented", here)]):
         raise ControlError(
             REFUSED,
             f"the job brings code, and this machine cannot keep it from {' and '.join(more)};"
             " run this command on the daemon's machine",
         )
-    reach = None if found is None else Reach(**{key: tuple(value) for key, value in found.items()})
+    reach = (
+        None if limits is None else Reach(**{key: tuple(value) for key, value in limits.items()})
+    )
     return ask(question, reach=reach, nice=programs.LOWEST_PRIORITY)

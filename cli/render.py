@@ -1,4 +1,4 @@
-"""The first name of `cli.tables`, for programs that import it."""
+"""An alias of `cli.tables`, for programs that import it by its earlier name."""
 
 from cli.tables import DASH, clock, number, pairs, percent, size, table
 from gossipd.quantities import duration

@@ -1,4 +1,4 @@
-"""What is written to terminals only: colours, and the time that something takes."""
+"""Output for terminals only: colours, and the elapsed time of a slow step."""
 
 from __future__ import annotations
 

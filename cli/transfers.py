@@ -219,10 +219,10 @@ def _export_by_path(target: Target, path: Path, params: dict[str, Any]) -> Expor
 
 
 def _version_of(path: Path) -> tuple[int, int, int] | None:
-    """What changes when a file is written; None if there is no file."""
+    """Return the fields of `stat` that change when a file is written; None if there is no file."""
     with suppress(OSError):
-        found = path.stat()
-        return found.st_ino, found.st_ctime_ns, found.st_size
+        metadata = path.stat()
+        return metadata.st_ino, metadata.st_ctime_ns, metadata.st_size
     return None
 
 

@@ -37,12 +37,14 @@ def also_without_daemon(run: Run) -> Run:
         if (data_dir := local_data_dir(target, arguments)) is None:
             return run(target, arguments)
         with ExitStack() as stack:
-            if not _hold(data_dir, target, stack):
+            if not _lock_unless_daemon_answers(data_dir, target, stack):
                 try:
                     return run(target, arguments)
                 except ControlError as error:
                     # After `gossipctl stop`, the daemon may end during the command.
-                    if error.exit_code != UNREACHABLE or not _hold(data_dir, target, stack):
+                    if error.exit_code != UNREACHABLE or not _lock_unless_daemon_answers(
+                        data_dir, target, stack
+                    ):
                         raise
             print(f"gossipctl: no daemon runs; reading {data_dir}", file=sys.stderr)
             socket = stack.enter_context(open_reader_process(data_dir))
@@ -54,7 +56,8 @@ def also_without_daemon(run: Run) -> Run:
 
 
 def local_data_dir(target: Target, arguments: argparse.Namespace) -> Path | None:
-    """The data directory of the daemon that is meant, None if it is not known to be here."""
+    """Return the data directory of the target's daemon; None if it is not known to be on this
+    machine."""
     folder = data_dir_of(arguments.data_dir)
     is_named = arguments.data_dir or (os.environ.get("GOSSIPD_DATA_DIR") and not arguments.socket)
     has_socket = target.socket_path.absolute() == folder.absolute() / "control.sock"
@@ -62,9 +65,9 @@ def local_data_dir(target: Target, arguments: argparse.Namespace) -> Path | None
     return folder.absolute() if is_meant and os.path.isfile(folder / "state.db") else None
 
 
-def _hold(data_dir: Path, target: Target, stack: ExitStack) -> bool:
-    """Keep daemons from the directory until the stack ends; False if one answers. Raises
-    ControlError."""
+def _lock_unless_daemon_answers(data_dir: Path, target: Target, stack: ExitStack) -> bool:
+    """Lock the directory against daemons until the stack ends. Returns False if a daemon answers.
+    Raises ControlError."""
     from daemon.storage.lock import AlreadyRunning, reading  # imported here: --help does not wait
 
     until = time.monotonic() + min(HOLDER_S, target.timeout_s)

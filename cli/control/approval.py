@@ -1,4 +1,9 @@
-"""Ask in a terminal whether the owner approves a job; `daemon.advice.consent` has the words."""
+"""Asks in a terminal whether the owner approves a job, and sends the approval.
+
+`daemon.advice.consent` has the texts. An `answer` is that of the API's method `job.show`. An
+approval can also cover *later* versions of the job, name the members that *count* in secure
+aggregation, and lower the *threshold*: the fewest records on which a shared figure may rest.
+"""
 
 from __future__ import annotations
 
@@ -68,27 +73,27 @@ def approve(target: Target, arguments: Arguments) -> None:
     if not (waits_for_owner(answer) or least_records or extends_approval):
         if is_full and not arguments.json:
             print(
-                _terms(target, answer | {"changes": None, "amendments": []}, is_full=True),
+                _approval_text(target, answer | {"changes": None, "amendments": []}, is_full=True),
                 end="\n\n",
             )
-        waits = "the job needs no approval"
+        note = "the job needs no approval"
         if later:
-            waits += ", so --later has changed nothing; give it with the next approval"
+            note += ", so --later has changed nothing; give it with the next approval"
         if answer.get("outside"):
-            waits = "this peer is not a site of this closed study; ask its founder to add it"
-        present(lambda: answer, lambda _: waits, arguments)
+            note = "this peer is not a site of this closed study; ask its founder to add it"
+        present(lambda: answer, lambda _: note, arguments)
         return
     is_unasked = getattr(arguments, "yes", False) or getattr(arguments, "code", None)
     if is_unasked and (change := answer.get("data_change")):
         print(f"ATTENTION: {printable(change['text'])}", file=sys.stderr)
-    ask = {"run": answer["run"], **shown_members(answer), **shown_data(answer)}
+    params = {"run": answer["run"], **shown_members(answer), **shown_data(answer)}
     request = answer.get("lower_threshold")
     if least_records:
-        ask["least_records"] = least_records
+        params["least_records"] = least_records
         if request and is_unasked:
             print(f"ATTENTION: {printable(request['text'])}", file=sys.stderr)
     if code := getattr(arguments, "code", None):
-        ask["code"] = code
+        params["code"] = code
     elif not getattr(arguments, "yes", False):
         brought = answer.get("code") if answer["unapproved"] else None
         if not sys.stdin.isatty():
@@ -104,22 +109,25 @@ def approve(target: Target, arguments: Arguments) -> None:
             stays = text_with_job(what_stays(answer), target.job)
             raise ControlError(REFUSED, f"not approved; {stays}")
         later = later or reply in LATER
-        ask |= what_was_read(answer)
+        params |= what_was_read(answer)
         if not least_records:
-            ask |= ask_about_threshold(answer, input)
-    ask |= {"later": True} if later else {}
+            params |= ask_about_threshold(answer, input)
+    if later:
+        params["later"] = True
     sums = answer.get("sums")
     names = [printable(member["name"]) for member in sums["members"]] if sums else []
     done = f"approved; these members count: {', '.join(names)}" if names else "approved"
-    if request and "least_records" in ask:
+    if request and "least_records" in params:
         done += f"; the threshold {request['asked']} holds if all owners approve it"
     elif request and answer["unapproved"]:
         done += f"; your site keeps its threshold of {request['own']}"
     if later and is_unasked and (growth := on_growth(answer)):
         print(f"ATTENTION: This also approves later versions. {growth}", file=sys.stderr)
     present(
-        lambda: call(target, "job.approve", ask),
-        lambda found: done + (f"\nATTENTION: {found['warning']}" if "warning" in found else ""),
+        lambda: call(target, "job.approve", params),
+        lambda approval: (
+            done + (f"\nATTENTION: {approval['warning']}" if "warning" in approval else "")
+        ),
         arguments,
     )
     if with_further_change(target, answer):
@@ -149,7 +157,7 @@ def _with_members(answer: ShownJob, chosen: str) -> ShownJob:
     """The answer of `job.show` with only the members of `--members`. Raises ControlError."""
     if not (sums := answer.get("sums")):
         raise ControlError(USAGE, "--members is for jobs with privacy.secure_aggregation")
-    found = {one["peer"]: one for one in sums["members"] if one["self"]}
+    selected = {member["peer"]: member for member in sums["members"] if member["self"]}
     shown = {member["peer"]: member for member in sums["members"]}
     # The daemon shows a site's name only for the member that is certified for it.
     known = MemberNames(KnownMember(peer, member["name"]) for peer, member in shown.items())
@@ -160,13 +168,13 @@ def _with_members(answer: ShownJob, chosen: str) -> ShownJob:
             choices = ", ".join(member["name"] for member in shown.values())
             reason = str(error) if error.candidates else f"{word!r} is not one of: {choices}"
             raise ControlError(USAGE, f"--members: {reason}") from None
-        found[peer] = shown[peer]
-    if len(found) < sums["smallest"]:
+        selected[peer] = shown[peer]
+    if len(selected) < sums["smallest"]:
         needed = f"the job needs {sums['smallest']}, you included"
-        raise ControlError(USAGE, f"--members: these are {len(found)}, and {needed}")
-    names = ", ".join(f"{one['name']} ({peer[:SHORT]})" for peer, one in found.items())
+        raise ControlError(USAGE, f"--members: these are {len(selected)}, and {needed}")
+    names = ", ".join(f"{member['name']} ({peer[:SHORT]})" for peer, member in selected.items())
     only = sums.copy()
-    only["members"] = [*found.values()]
+    only["members"] = [*selected.values()]
     only["question"] = f"Only these members will count: {names}."
     return {**answer, "sums": only}
 
@@ -213,8 +221,8 @@ def ask_about_threshold(answer: ShownJob, read: Callable[[str], str]) -> dict[st
 def question(target: Target, answer: ShownJob, *, is_full: bool = False) -> str:
     """The text that asks the owner to approve the job of an answer of `job.show`."""
     if not answer["unapproved"] and waits_for_owner(answer):
-        return f"{pairs(_hidden(printable_answer(answer['sums'])))}\n\n{MEMBERS}"
-    text = _terms(target, answer, is_full=is_full)
+        return f"{pairs(_secure_sum_lines(printable_answer(answer['sums'])))}\n\n{MEMBERS}"
+    text = _approval_text(target, answer, is_full=is_full)
     if brought := answer.get("code"):
         _text_of(brought)  # it may not have arrived
         text = f"{printable_lines(code_to_read(brought))}\n\n{text}"
@@ -223,7 +231,7 @@ def question(target: Target, answer: ShownJob, *, is_full: bool = False) -> str:
     return f"{text}\n\n{QUESTION}"
 
 
-def _terms(target: Target, answer: ShownJob, *, is_full: bool) -> str:
+def _approval_text(target: Target, answer: ShownJob, *, is_full: bool) -> str:
     shown = printable_answer(answer)
     if is_full:
         return f"{in_short(shown)}\n\n{consent(shown, call(target, 'node.status'))}"
@@ -240,9 +248,11 @@ def in_short(answer: ShownJob) -> str:
 def consent(answer: ShownJob, status: NodeStatus) -> str:
     """Format all details of what the owner of the data is asked to approve."""
     parts = terms(answer, len(status["neighbours"])).values()
-    return pairs([*(line for part in parts for line in part), *_hidden(answer.get("sums"))])
+    return pairs(
+        [*(line for part in parts for line in part), *_secure_sum_lines(answer.get("sums"))]
+    )
 
 
-def _hidden(sums: SecureSums | None) -> list[tuple[str, str]]:
+def _secure_sum_lines(sums: SecureSums | None) -> list[tuple[str, str]]:
     """What secure aggregation hides, and among whom it would."""
     return secure_sums(sums and sums | {"whom": sums["question"]})

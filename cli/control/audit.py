@@ -1,4 +1,5 @@
-"""Who did what, and who may: gossipctl audit and token."""
+"""The commands `gossipctl audit`, which shows and checks the audit log, and `gossipctl token`,
+which manages the control API's named tokens."""
 
 from __future__ import annotations
 
@@ -14,7 +15,7 @@ from gossipd.client import REFUSED, USAGE, ControlError, Target
 if TYPE_CHECKING:
     from gossipd.api.tokens import IssuedToken, ListedToken
 
-# What an officer looks for, in words. Other actions have the name of their method.
+# Plain words for the actions that an auditor looks for. Others are shown by their method's name.
 WORDS = {
     "job.approve": "approved the job",
     "job.submit": "submitted a job",
@@ -83,32 +84,37 @@ def _audit(target: Target, arguments: Arguments) -> None:
         entries, problems = audit.read(data_dir)
     except OSError as error:
         raise ControlError(REFUSED, f"cannot read the audit log: {error}") from None
-    if arguments.has is not None and all(one["hash"] != arguments.has for one in entries):
+    if arguments.has is not None and all(entry["hash"] != arguments.has for entry in entries):
         problems.append("no entry has the given hash")
     if arguments.json:
-        sys.stdout.writelines(json.dumps(one) + "\n" for one in entries)
+        sys.stdout.writelines(json.dumps(entry) + "\n" for entry in entries)
     elif entries:
         print(text(entries, _entries, arguments))
     if problems:
-        found = "; ".join(problems[:10])
+        listed = "; ".join(problems[:10])
         raise ControlError(
-            REFUSED, f"the audit log is not whole: {found}. Compare it with a backup"
+            REFUSED, f"the audit log is not whole: {listed}. Compare it with a backup"
         )
-    said = f"the chain is whole, up to {entries[-1]['hash']}" if entries else "there is no entry"
-    print(said, file=sys.stderr)
+    verdict = f"the chain is whole, up to {entries[-1]['hash']}" if entries else "there is no entry"
+    print(verdict, file=sys.stderr)
 
 
 def _entries(entries: list[dict[str, Any]]) -> str:
     rows = []
-    failed = {str(one["details"].get("entry")) for one in entries if one["action"] == "failed"}
-    for one in entries:
-        action = str(one["action"])
+    failed = {
+        str(entry["details"].get("entry")) for entry in entries if entry["action"] == "failed"
+    }
+    for entry in entries:
+        action = str(entry["action"])
         what = f"{WORDS[action]} ({action})" if action in WORDS else action
-        if str(one["number"]) in failed:
+        if str(entry["number"]) in failed:
             what = f"tried {action}, which failed"
-        given = (pair for pair in one["details"].items() if pair[1] or action == "settings")
-        details = ", ".join(f"{key}={value}" for key, value in given)
-        rows.append((one["number"], one["time"], one["who"], what, one["job"], details))
+        details = ", ".join(
+            f"{key}={value}"
+            for key, value in entry["details"].items()
+            if value or action == "settings"
+        )
+        rows.append((entry["number"], entry["time"], entry["who"], what, entry["job"], details))
     return table(("ENTRY", "WHEN", "WHO", "WHAT", "JOB", "DETAILS"), rows)
 
 
@@ -120,7 +126,11 @@ def _token(answer: IssuedToken) -> str:
 
 def _tokens(tokens: list[ListedToken]) -> str:
     rows = [
-        (one["name"], "read" if one["read_only"] else "do everything", moment(one["issued_at"]))
-        for one in tokens
+        (
+            token["name"],
+            "read" if token["read_only"] else "do everything",
+            moment(token["issued_at"]),
+        )
+        for token in tokens
     ]
     return table(("NAME", "MAY", "ISSUED"), rows) if rows else "there is no named token"

@@ -1,4 +1,4 @@
-"""Several jobs in one network: job list, add, join, leave and remove."""
+"""The commands for a network with several jobs: job list, add, join, leave and remove."""
 
 from __future__ import annotations
 
@@ -52,14 +52,13 @@ def add_actions(group: Commands) -> None:
 
 
 def _terms(arguments: Arguments) -> dict[str, Any]:
-    """What the owner says of this peer's part."""
+    """Return the parameters that say how this peer takes part: its data, script and priority."""
     from learner.job.data_sources import source_of  # imported here: few commands need it
 
     data = source_of(arguments.data)
     kind, colon, path = data.partition(":")
-    if (
-        colon and "." not in kind and not Path(data).drive
-    ):  # the daemon has another working directory
+    # The daemon has another working directory, so the path must be absolute.
+    if colon and "." not in kind and not Path(data).drive:
         data = f"{kind}:{Path(path).expanduser().absolute()}"
     return {"data": data, "script": arguments.train, "priority": arguments.priority}
 

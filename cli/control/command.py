@@ -1,4 +1,8 @@
-"""What all commands of gossipctl share: how they are declared, and how they print an answer."""
+"""Declares the commands of gossipctl, and prints their answers.
+
+A command is a function that gets a `Target`, which says how to reach the daemon, and the parsed
+arguments. A *view* is a function that turns an answer of the control API into readable text.
+"""
 
 from __future__ import annotations
 
@@ -89,12 +93,12 @@ def _period(text: str) -> float:
 
 
 def shows(method: str, view: View[Any], *parameters: str, doing: str = "waiting") -> Run:
-    """A command that calls a method and prints the answer. `parameters` are those of the method
-    that are arguments of the command, by the same names; that of `takes_run` is added."""
+    """Make a command that calls a method, and prints the answer with `view`. `parameters` name the
+    command's arguments that are passed to the method. The RUN of `takes_run` is passed too."""
 
     def run(target: Target, arguments: Arguments) -> None:
-        given = {name: getattr(arguments, name) for name in parameters} | chosen_run(arguments)
-        present(lambda: call(target, method, given), view, arguments, doing=doing)
+        params = {name: getattr(arguments, name) for name in parameters} | chosen_run(arguments)
+        present(lambda: call(target, method, params), view, arguments, doing=doing)
 
     return run_names.finding_run(run)
 
@@ -132,12 +136,12 @@ def text(
 
 
 def plain(answer: Any) -> str:
-    """An answer without a form of its own: one line per field."""
+    """The default view: one line for each field of the answer."""
     if isinstance(answer, dict):
         return pairs([(key.replace("_", " "), short(value)) for key, value in answer.items()])
     return str(answer)
 
 
 def short(value: Any) -> Any:
-    """A value with fewer digits, if it is a fraction."""
+    """Round a float for display, and return any other value as it is."""
     return number(value) if isinstance(value, float) else value

@@ -37,8 +37,8 @@ def dot(answer: Topology) -> str:
     for peer in sorted(answer["names"]):
         label = json.dumps(_label(answer, peer), ensure_ascii=False)
         lines.append(f"  {json.dumps(peer)} [label={label}];")
-    for one, other, weight in answer["edges_list"]:
-        edge = f"{json.dumps(one)} {arrow} {json.dumps(other)}"
+    for source, target, weight in answer["edges_list"]:
+        edge = f"{json.dumps(source)} {arrow} {json.dumps(target)}"
         lines.append(f"  {edge} [weight={weight:.6g}, tooltip={json.dumps(f'{weight:.4g}')}];")
     return "\n".join([*lines, "}"])
 

@@ -1,4 +1,4 @@
-"""What has happened: `gossipctl events`."""
+"""The command `gossipctl events`, which shows or follows the daemon's events."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ def _events(target: Target, arguments: Arguments) -> None:
         return
     from gossipd.events import follow  # imported here: it takes 50 ms
 
-    for found in follow(target, prefix=arguments.prefix, since=arguments.since):
-        print(text(found, event, arguments), flush=True)
+    for new_event in follow(target, prefix=arguments.prefix, since=arguments.since):
+        print(text(new_event, event, arguments), flush=True)
 
 
 def _list_events(target: Target, arguments: Arguments) -> EventList:

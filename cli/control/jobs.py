@@ -1,5 +1,8 @@
-"""The network's job: job show, submit, approve, pause, stop and resume; and one scale for the
-numbers in its columns: data share and agree."""
+"""The commands about the network's job: job show, submit, approve, pause, stop and resume.
+
+Also data share and data agree, with which the owners agree on one *scale* (a typical value and a
+spread) for each numeric column.
+"""
 
 from __future__ import annotations
 
@@ -159,27 +162,27 @@ def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
 
 
 def _share(target: Target, arguments: Arguments) -> None:
-    found = call(target, "data.figures")
-    if not found["figures"]:
-        least = found.get("least", 200)  # the limit of older daemons
+    scales_answer = call(target, "data.figures")
+    if not scales_answer["figures"]:
+        least = scales_answer.get("least", 200)  # the limit of older daemons
         message = f"no column has numbers in {least} rows (or groups) or more; nothing is sent"
         raise ControlError(REFUSED, message)
     reach = "Pooled, they go into the job, which also members outside a closed study get."
     question = "Send these rounded figures to the other members?"
-    _confirm(f"{figures(found)}\n\n{reach}", question, arguments)
-    params = {"run": found["run"], "figures": found["figures"]}
+    _confirm(f"{figures(scales_answer)}\n\n{reach}", question, arguments)
+    params = {"run": scales_answer["run"], "figures": scales_answer["figures"]}
     present(lambda: call(target, "data.share", params), lambda _: "sent", arguments)
 
 
 def _agree(target: Target, arguments: Arguments) -> None:
-    found = call(target, "data.scales")
-    if not found["changed"]:
-        what = "the job has this scale already" if found["owners"] else (
+    agreement = call(target, "data.scales")
+    if not agreement["changed"]:
+        what = "the job has this scale already" if agreement["owners"] else (
             "no owner has sent figures yet: gossipctl data share"
         )  # fmt: skip
         raise ControlError(REFUSED, what)
-    _confirm(scales(found), "Submit the job with this scale? Training begins anew.", arguments)
-    run = {"run": found["run"]}
+    _confirm(scales(agreement), "Submit the job with this scale? Training begins anew.", arguments)
+    run = {"run": agreement["run"]}
     present(lambda: call(target, "data.agree", run), lambda _: "submitted", arguments)
 
 
@@ -196,22 +199,22 @@ def _confirm(text: str, question: str, arguments: Arguments) -> None:
 
 def figures(answer: OwnScales) -> str:
     """An owner's figures beside the job's."""
-    found = printable_answer(answer)
-    rows = [(_column(name, found), _scale(own), _scale(found["in_job"][name]))
-            for name, own in found["figures"].items()]  # fmt: skip
+    shown = printable_answer(answer)
+    rows = [(_column(name, shown), _scale(own), _scale(shown["in_job"][name]))
+            for name, own in shown["figures"].items()]  # fmt: skip
     text = table(("COLUMN", "YOURS", "THE JOB'S"), rows)
-    if withheld := found.get("withheld"):
-        few = f"fewer than {found['least']} rows (or groups) have numbers"
+    if withheld := shown.get("withheld"):
+        few = f"fewer than {shown['least']} rows (or groups) have numbers"
         text += f"\n\nWithheld, because {few}: {', '.join(withheld)}"
     return text
 
 
 def scales(answer: AgreedScales) -> str:
     """The job's scale and the agreed one."""
-    found = printable_answer(answer)
-    rows = [(_column(name, found), _scale(both["job"]), _scale(both["agreed"]))
-            for name, both in found["changed"].items()]  # fmt: skip
-    head = f"Figures of {len(found['owners'])} owners:"
+    shown = printable_answer(answer)
+    rows = [(_column(name, shown), _scale(both["job"]), _scale(both["agreed"]))
+            for name, both in shown["changed"].items()]  # fmt: skip
+    head = f"Figures of {len(shown['owners'])} owners:"
     return f"{head}\n{table(('COLUMN', 'NOW', 'AGREED'), rows)}"
 
 
@@ -220,4 +223,5 @@ def _column(name: str, answer: OwnScales | AgreedScales) -> str:
 
 
 def _scale(pair: Sequence[float]) -> str:
-    return f"{number(pair[0])} ± {number(pair[1])}"
+    typical, spread = pair
+    return f"{number(typical)} ± {number(spread)}"

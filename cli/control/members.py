@@ -1,4 +1,5 @@
-"""Who is in the network, and who exchanges models with whom: members and topology."""
+"""The commands `gossipctl members`, which lists the network's members, and `gossipctl topology`,
+which shows who exchanges models with whom."""
 
 from __future__ import annotations
 
@@ -99,10 +100,11 @@ def members(answer: list[ListedMember]) -> str:
 
 
 def _versions(answer: list[ListedMember]) -> list[str]:
-    """A line for each version of gossipd, with its members. None for a daemon that does not say."""
+    """Return a line for each version of gossipd, with its members; none if the daemon does not
+    say."""
     names: dict[str | None, list[str]] = {}
     for member in answer:
-        if "version" in member and member["role"] != "relay":  # which tells none
+        if "version" in member and member["role"] != "relay":  # a relay announces no version
             names.setdefault(member["version"], []).append(member["name"] or member["peer"][:SHORT])
     return [
         textwrap.fill(
@@ -117,7 +119,7 @@ def _versions(answer: list[ListedMember]) -> list[str]:
 
 
 def role(member: ListedMember | NodeInfo) -> str | None:
-    """A member's role; a founder that was a deputy before is a founder only."""
+    """Name a member's role. A founder that was a deputy before is shown only as a founder."""
     is_deputy = member.get("deputy") and member["role"] != "founder"
     return f"{member['role']}, deputy" if is_deputy else member["role"]
 
@@ -137,7 +139,7 @@ def _name(member: ListedMember) -> str:
 
 
 def _trains(member: ListedMember) -> str:
-    """With the part of a shared data set."""
+    """Say whether a member trains, or else which part of a shared data set it trains on."""
     older = "yes" if member["learner"] else "no"  # older daemons do not say more
     trains = str(member.get("trains", older))
     return trains if trains != "yes" or member["part"] is None else f"part {member['part']}"

@@ -1,4 +1,4 @@
-"""The metrics of runs for other programs: CSV, TensorBoard and MLflow."""
+"""Exports the metrics of runs for other programs: as CSV, for TensorBoard, and to MLflow."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class MissingLibrary(Exception):
 @dataclass(slots=True)
 class History:
     """A run and its rounds. `run` is its id, or '' for the current one. The `label` tells it apart
-    from the other chosen runs. It is not `described` if `gossipctl job runs` lacks it."""
+    from the other chosen runs. `described` is its entry in `gossipctl job runs`, if it has one."""
 
     run: str
     label: str

@@ -84,7 +84,8 @@ def _is_one_run(arguments: Arguments) -> bool:
 
 
 def _run_parameter(run: str) -> dict[str, str]:
-    """Daemons of the first releases do not know it."""
+    """Return the parameter `run` only if there is one: daemons of the first releases do not know
+    it."""
     return {"run": run} if run else {}
 
 
@@ -169,11 +170,11 @@ def _seconds(seconds: float | None) -> str | None:
 
 
 def _reported(row: StoredRound) -> str:
-    """A script's figures and the main metrics: a line has no room for all."""
-    found = row.get("reported") or {}
-    if "log_loss" in found:
-        found = {name: v for name, v in found.items() if name == "auroc" or name not in METRICS}
-    return reported({"reported": found})
+    """Format a script's own metrics and the main ones. A line has no room for all."""
+    figures = row.get("reported") or {}
+    if "log_loss" in figures:
+        figures = {name: v for name, v in figures.items() if name == "auroc" or name not in METRICS}
+    return reported({"reported": figures})
 
 
 def _mixed(row: StoredRound) -> str:

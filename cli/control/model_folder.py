@@ -23,7 +23,7 @@ ADAPTER = "adapter_config.json"
 
 
 def is_folder(named: str) -> bool:
-    """Whether the user means a folder. A new name without a slash has always been a file."""
+    """Whether the user means a folder: one that exists, or a name that ends with a slash."""
     return named.endswith(("/", os.sep)) or Path(named).is_dir()
 
 
@@ -48,7 +48,8 @@ def export_folder(target: Target, folder: Path, *, overwrite: bool, **params: An
 
 
 def _move(arrived: Path, folder: Path, *, overwrite: bool) -> list[str]:
-    """Returns the names of the files that were replaced. Raises OSError, ControlError."""
+    """Move the files that have arrived into the folder. Returns the names of those that were
+    replaced. Raises OSError, ControlError."""
     names = sorted(path.name for path in arrived.iterdir() if path.name != RESULT)
     there = [name for name in names if os.path.lexists(folder / name)]
     if inner := [name for name in there if (folder / name).is_dir()]:

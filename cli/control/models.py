@@ -1,4 +1,4 @@
-"""Models: model evaluate, export, import, list and delete."""
+"""The commands `gossipctl model evaluate`, `export`, `import`, `list` and `delete`."""
 
 from __future__ import annotations
 
@@ -34,6 +34,7 @@ from cli.subjects import study_function
 from cli.tables import moment, size, table
 from cli.transfers import export_model, import_model, write_errors
 from cli.without_daemon import also_without_daemon
+from daemon.job.life import State
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, USAGE, ControlError, Target, call
 from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES
 from gossipd.tasks import metrics
@@ -124,7 +125,9 @@ def add_commands(commands: Commands) -> None:
 
 
 def _evaluate(target: Target, arguments: Arguments) -> None:
-    shows("model.evaluate", evaluated, doing="evaluating")(_patient(target, arguments), arguments)
+    shows("model.evaluate", evaluated, doing="evaluating")(
+        _with_long_timeout(target, arguments), arguments
+    )
 
 
 def evaluated(answer: ModelEvaluation) -> str:
@@ -150,15 +153,16 @@ def evaluated(answer: ModelEvaluation) -> str:
 
 def _export(target: Target, arguments: Arguments) -> None:
     # The models of --home and --alone are trained beside a daemon.
-    (_write if arguments.own else also_without_daemon(_write))(target, arguments)
+    command = _write_model if arguments.own else also_without_daemon(_write_model)
+    command(target, arguments)
 
 
 @finding_run
-def _write(target: Target, arguments: Arguments) -> None:
+def _write_model(target: Target, arguments: Arguments) -> None:
     wanted = ({"best": True} if arguments.best else {}) | chosen_run(arguments)
     if arguments.last_complete:
         wanted["last_complete"] = True
-    patient = _patient(target, arguments)
+    patient = _with_long_timeout(target, arguments)
     file = Path(arguments.file)
     if arguments.own and chosen_run(arguments):
         raise ControlError(REFUSED, "--home and --alone are for the current run; leave out RUN")
@@ -244,8 +248,8 @@ def say_if_unfinished(target: Target, arguments: Arguments) -> None:
         return
     with suppress(ControlError):  # the answer itself is complete
         train = call(target, "train.status")
-        if train["rounds"] and not train["state"].startswith("finished"):
-            first = "start the script again, and " if train["state"] == "no script" else ""
+        if train["rounds"] and train["state"] not in (State.FINISHED, State.FINISHED_ALONE):
+            first = "start the script again, and " if train["state"] == State.NO_SCRIPT else ""
             print(
                 f"gossipctl: training is not finished (round {train['round']} of"
                 f" {train['rounds']}); for the final model, {first}do this again when it is",
@@ -253,8 +257,9 @@ def say_if_unfinished(target: Target, arguments: Arguments) -> None:
             )
 
 
-def _patient(target: Target, arguments: Arguments) -> Target:
-    """An earlier run's model is loaded first, which may take minutes on a busy machine."""
+def _with_long_timeout(target: Target, arguments: Arguments) -> Target:
+    """Allow the longest timeout for an earlier run, unless the user has set one. Its model has to
+    be loaded first, which may take minutes on a busy machine."""
     is_bounded = arguments.timeout is not None or not chosen_run(arguments)
     return target if is_bounded else target._replace(timeout_s=MAX_TIMEOUT_S)
 

@@ -1,4 +1,5 @@
-"""This peer's membership in a network: join, invite, revoke, rotate and leave."""
+"""The commands about this peer's membership in a network: join, invite, tickets, revoke, deputy,
+takeover, rotate and leave."""
 
 from __future__ import annotations
 

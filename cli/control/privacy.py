@@ -1,5 +1,9 @@
-"""What neighbours can learn about this peer's records: privacy, and privacy sent, plan, confirm and
-reset."""
+"""The command `gossipctl privacy`, which shows what neighbours can learn about this peer's records,
+and its actions sent, plan, confirm and reset.
+
+The *meter* is a membership inference attack that a peer runs on its own messages. ε is the privacy
+budget of differential privacy.
+"""
 
 from __future__ import annotations
 
@@ -121,20 +125,26 @@ def _show(target: Target, arguments: Arguments) -> None:
 
 def _with_spent(answer: PrivacyStatus) -> SpentPrivacy:
     """Add the ε that the job and all jobs have spent. Raises ControlError."""
-    taken = [(one["run"], one["noise"], one["rate"], one["steps"]) for one in answer["taken"]]
+    of_all_runs = []
+    of_this_run = []
+    for taken in answer["taken"]:
+        steps = (taken["noise"], taken["rate"], taken["steps"])
+        of_all_runs.append(steps)
+        if taken["run"] == answer["run"]:
+            of_this_run.append(steps)
     spent = 0.0
     spent_by_job = 0.0
-    if taken:
-        mine = [row[1:] for row in taken if row[0] == answer["run"]]
+    if of_all_runs:
         of_job = answer["job"] or answer["owner"]
         spent, spent_by_job = epsilons(
-            ([row[1:] for row in taken], answer["owner"]["delta"]), (mine, of_job["delta"])
+            (of_all_runs, answer["owner"]["delta"]), (of_this_run, of_job["delta"])
         )
     return {**answer, "spent": spent, "spent_by_job": spent_by_job}
 
 
 def epsilons(*parts: tuple[list[tuple[float, float, int]], float]) -> list[float]:
-    """See `SpentEpsilon`: torch and opacus are not loaded here. Raises ControlError."""
+    """Compute ε for each list of (noise, sampling rate, steps) at its δ. A child process does that
+    (`SpentEpsilon`), so that gossipctl loads neither torch nor opacus. Raises ControlError."""
     from cli.programs import ask  # imported here: few commands need them
     from learner.questions import SpentEpsilon
 
@@ -269,9 +279,9 @@ def _plan(target: Target, arguments: Arguments) -> None:
         ("batch-size", math.inf, "1 or more"),
         ("steps", math.inf, "1 or more"),
     ):
-        given = getattr(arguments, name.replace("-", "_"))
-        if given is not None and not 0 < given < above:
-            raise ControlError(USAGE, f"--{name} must be {right}, not {given}")
+        value = getattr(arguments, name.replace("-", "_"))
+        if value is not None and not 0 < value < above:
+            raise ControlError(USAGE, f"--{name} must be {right}, not {value}")
     present(lambda: _afford(target, arguments), plan, arguments, doing="computing")
 
 

@@ -1,4 +1,4 @@
-"""Which run a user's word means, and what runs are called where several are shown.
+"""Resolves what a user types for a run, and makes short labels that tell several runs apart.
 
 A word is a run's id, its number in `gossipctl job runs`, or its name. An id goes to the daemon as
 it is, so it needs no list, and works with the daemons of all releases.
@@ -78,7 +78,7 @@ def run_id(target: Target, word: str) -> str:
 
 
 def finding_run(command: Command) -> Command:
-    """A command whose RUN (`command.takes_run`) is an id by the time it runs."""
+    """Wrap a command, so that its argument RUN (`command.takes_run`) is resolved to an id first."""
 
     @functools.wraps(command)
     def with_id(target: Target, arguments: argparse.Namespace) -> None:

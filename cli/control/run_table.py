@@ -1,4 +1,8 @@
-"""The tables in which `gossipctl job runs` compares the runs of scripts, and one run's owners."""
+"""Formats the tables of `gossipctl job runs`: one that compares the runs of training scripts, and
+one with the owners that took part in a run.
+
+A run is *incomplete* if an owner was missing from some of its rounds.
+"""
 
 from __future__ import annotations
 

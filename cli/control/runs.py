@@ -1,4 +1,5 @@
-"""A job's runs: job runs, job begin and job repeat, and what the status says of the roster."""
+"""The commands `gossipctl job runs`, `job begin` and `job repeat`. This also formats the *roster*,
+a study's list of sites, for the status."""
 
 from __future__ import annotations
 
@@ -123,7 +124,7 @@ def begun(answer: BegunStudy) -> str:
     first = f"version {answer['version']} begins without {', '.join(answer['without'])}"
     again = f"it goes on with only {len(answer['sites'])} sites, so their owners approve it again"
     lines = [first, again] if answer["asks_again"] else [first]
-    return "\n".join([*lines, *_next(answer)])
+    return "\n".join([*lines, *_next_steps(answer)])
 
 
 def repeated(answer: RepeatedJob) -> str:
@@ -138,10 +139,10 @@ def repeated(answer: RepeatedJob) -> str:
     if is_enough and (away := ",".join(answer["away"])):
         again = "gossipctl job repeat --continue" if answer["continues"] else "gossipctl job repeat"
         lines.append(f"away: {away}; to drop them: {again} --without {shell.quote(away)}")
-    return "\n".join([*lines, *_next(answer)])
+    return "\n".join([*lines, *_next_steps(answer)])
 
 
-def _next(answer: ResubmittedJob) -> list[str]:
+def _next_steps(answer: ResubmittedJob) -> list[str]:
     whom = ", ".join(answer["sites"]) or f"{answer['min_peers']} peers"
     waits = answer["sites"] or answer["min_peers"] > 1
     lines = [f"it waits until {whom} are ready; see: gossipctl status"] if waits else []
@@ -155,11 +156,11 @@ def _next(answer: ResubmittedJob) -> list[str]:
     return lines
 
 
-def roster(found: Roster | None) -> list[tuple[str, str]]:
+def roster(study_roster: Roster | None) -> list[tuple[str, str]]:
     """The lines of a status: the sites that are ready, and each other one with its reason."""
-    if not found:
+    if not study_roster:
         return []
-    sites = found["sites"]
+    sites = study_roster["sites"]
     ready = ", ".join(site["name"] for site in sites if site["state"] == "ready")
     rows = [("sites ready", ready)] if ready else []
     for site in sites:
@@ -169,7 +170,7 @@ def roster(found: Roster | None) -> list[tuple[str, str]]:
         if site["detail"]:
             text += f" ({site['detail']})"
         rows.append(("missing" if site["expected"] else "begins without", text))
-    for other in found.get("others", ()):
+    for other in study_roster.get("others", ()):
         state = "trains too" if other["state"] == "ready" else other["state"]
         rows.append(("not on the roster", f"{other['name']}: {state}"))
     return rows

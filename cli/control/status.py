@@ -1,4 +1,4 @@
-"""The daemon as a whole: status and doctor."""
+"""The commands `gossipctl status` and `gossipctl doctor`, which describe the daemon as a whole."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 PLAIN = "  (PLAIN: neither encrypted nor authenticated)"
 SIGNS = {"ok": "ok", "note": "note", "problem": "PROBLEM"}
-# What the answers of the first release lack.
+# Defaults for the keys that the answers of the first release lack.
 LATER: dict[str, Any] = {
     "headline": None, "reach": None, "passed_on": None, "duplicate": "", "clock": {"problem": ""},
     "connections": {}, "checkpoint_bytes": 0, "other_jobs": [],
@@ -56,15 +56,15 @@ def add_commands(commands: Commands) -> None:
 
 
 def _doctor(target: Target, arguments: Arguments) -> None:
-    found: list[DoctorFinding] = []
+    last_findings: list[DoctorFinding] = []
 
     def ask() -> Diagnosis:
         answer = call(target, "node.doctor")
-        found[:] = answer.get("findings", [])
+        last_findings[:] = answer.get("findings", [])
         return answer
 
     present(ask, findings, arguments)
-    if any(finding["state"] == "problem" for finding in found):
+    if any(finding["state"] == "problem" for finding in last_findings):
         sys.exit(1)
 
 
@@ -115,7 +115,8 @@ def status(answer: NodeStatus) -> str:
 
 
 def _base(base: BaseArrival | None) -> str | None:
-    """The line of the training says how far it has come."""
+    """Describe the job's pretrained model. The line `training` says how far its download has
+    come."""
     if base is None:
         return None
     where = f"from {base['source']}" if base["is_here"] else "not here yet"
@@ -141,11 +142,11 @@ def _others(names: list[str]) -> str | None:
     return f"{', '.join(names)}; see: gossipctl job list" if names else None
 
 
-def _headline(found: StatusHeadline | None) -> str:
-    if found is None:
+def _headline(headline: StatusHeadline | None) -> str:
+    if headline is None:
         return ""
-    sentence = painted(found["sentence"], found["tone"])
-    return "\n".join(text for text in (sentence, found["advice"]) if text)
+    sentence = painted(headline["sentence"], headline["tone"])
+    return "\n".join(text for text in (sentence, headline["advice"]) if text)
 
 
 def _connections(by_peer: dict[str, Connection]) -> str:
@@ -153,12 +154,12 @@ def _connections(by_peer: dict[str, Connection]) -> str:
     rows = [
         (
             peer[:SHORT],
-            "?" if found["round_trip_s"] is None else f"{1000 * found['round_trip_s']:.1f} ms",
-            _speed(found["received_bytes_s"]),
-            _speed(found["sent_bytes_s"]),
+            "?" if link["round_trip_s"] is None else f"{1000 * link['round_trip_s']:.1f} ms",
+            _speed(link["received_bytes_s"]),
+            _speed(link["sent_bytes_s"]),
         )
-        for peer, found in by_peer.items()
-        if found["received_bytes_s"] or found["sent_bytes_s"]
+        for peer, link in by_peer.items()
+        if link["received_bytes_s"] or link["sent_bytes_s"]
     ]
     return table(("NEIGHBOUR", "ROUND TRIP", "FROM THERE", "TO THERE"), rows) if rows else ""
 
@@ -176,11 +177,11 @@ def _links(answer: NodeStatus) -> str:
     return f"{len(answer['neighbours'])}" + (f" ({missing} missing)" if missing else "")
 
 
-def _passed_on(found: RelayedTraffic | None) -> str | None:
-    """What leads through this peer between others."""
-    if not found or not found["bytes"]:
+def _passed_on(relayed: RelayedTraffic | None) -> str | None:
+    """Describe the traffic that this peer relays between others."""
+    if not relayed or not relayed["bytes"]:
         return None
-    return f"{found['connections']} connections between others, {size(found['bytes'])} so far"
+    return f"{relayed['connections']} connections between others, {size(relayed['bytes'])} so far"
 
 
 def _role(answer: NodeStatus) -> str | None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from cli.control.command import SHORT, Commands, plain, shows, takes_run
 from cli.control.runs import roster
 from cli.tables import DASH, number, pairs, percent, size, table
+from daemon.job.life import State
 from gossipd.api.releases import has_key, with_defaults
 from gossipd.quantities import counted, plan_in_words
 from gossipd.tasks.metrics import METRICS, shown, title_of
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
         Waiting,
     )
 
-# What the answers of the first release lack.
+# Defaults for the keys that the answers of the first release lack.
 LATER: dict[str, Any] = {
     "warnings": (), "earlier_rounds": 0, "step": 0, "steps": 0, "test_loss": None, "reported": None,
     "merged": None, "best": None, "preparation": None,
@@ -187,7 +188,7 @@ def _last(train: TrainProgress) -> list[tuple[str, Any]]:
     last = train["last"]
     before = percent(train["accuracy_before"])
     after = percent(train["accuracy_after"])
-    is_mixing = train["state"] == "training" and before and after
+    is_mixing = train["state"] == State.TRAINING and before and after
     own = {name: v for name, v in (train["reported"] or {}).items() if name not in METRICS}
     return [
         ("last model", f"round {last['round']}: {last['text']}" if last else None),
@@ -209,25 +210,26 @@ def _last_of_older_daemon(train: TrainProgress) -> list[tuple[str, Any]]:
 def _all_figures(train: TrainProgress) -> str:
     """A table of the last and the best model, each beside the constant answer on its records."""
     columns: list[tuple[str, Mapping[str, float | None], ModelFigures]] = []
-    for which, found in (("last", train.get("last")), ("best", train.get("best"))):
-        if found and found.get("constant"):
-            columns.append((f"{which.upper()} MODEL", found["figures"], found))
-            columns.append(("CONSTANT", found["constant"], found))
+    for which, model in (("last", train.get("last")), ("best", train.get("best"))):
+        if model and model.get("constant"):
+            columns.append((f"{which.upper()} MODEL", model["figures"], model))
+            columns.append(("CONSTANT", model["constant"], model))
     if not columns:
         return ""
-    first = columns[0][2]
-    names = dict.fromkeys([first["main"], *(name for _, of, _ in columns[::2] for name in of)])
+    _, _, first = columns[0]
+    model_names = (name for _, figures, _ in columns[::2] for name in figures)
+    names = dict.fromkeys([first["main"], *model_names])
     rows: list[list[str | None]] = []
     for name in names:
         values = [figures.get(name) for _, figures, _ in columns]
         cells = [None if value is None else shown(name, value, first["unit"]) for value in values]
         rows.append([title_of(name, first["event"]), *cells])
-    rows.append(["held-out records", *(_records(found) for _, _, found in columns)])
+    rows.append(["held-out records", *(_records(model) for _, _, model in columns)])
     return table(("FIGURE", *(title for title, _, _ in columns)), rows)
 
 
-def _records(found: ModelFigures) -> str:
-    return f"{found['records']} ({'half' if found['chosen_on'] == OTHER else 'all'})"
+def _records(model: ModelFigures) -> str:
+    return f"{model['records']} ({'half' if model['chosen_on'] == OTHER else 'all'})"
 
 
 def reported(figures: RoundFigures) -> str:
@@ -242,7 +244,7 @@ def _staleness(rounds: float | None) -> str | None:
 def _round(train: TrainProgress) -> str:
     earlier = train["earlier_rounds"]
     before = f" (after {earlier} of earlier runs)" if earlier else ""
-    working = train["state"] in ("training", "paused") and train["steps"]
+    working = train["state"] in (State.TRAINING, State.PAUSED) and train["steps"]
     within = f", batch {train['step']} of {train['steps']}" if working else ""
     return f"{train['round']} of {train['rounds']}{before}{within}"
 
@@ -271,12 +273,12 @@ def _merge(train: TrainProgress) -> str | None:
     return f"averaged with {merged['models']} models of other peers after the last round"
 
 
-def _influence(found: Influence | None) -> str:
+def _influence(influence: Influence | None) -> str:
     """What a neighbour's model does to this peer's loss on held-out data."""
-    if found is None or found["gain"] is None or not found["error"]:
+    if influence is None or influence["gain"] is None or not influence["error"]:
         return ""
-    change = f"{100 * found['gain']:+.1f} ± {100 * found['error']:.1f} %"
-    return f"{INFLUENCE.get(found['verdict'], found['verdict'])}: {change}"
+    change = f"{100 * influence['gain']:+.1f} ± {100 * influence['error']:.1f} %"
+    return f"{INFLUENCE.get(influence['verdict'], influence['verdict'])}: {change}"
 
 
 def _problems(trust: TrustCounts) -> list[tuple[str, str]]:

@@ -20,26 +20,15 @@ from typing import TYPE_CHECKING
 
 from cli.control.command import Arguments, Commands
 from cli.printable import printable_lines
+from daemon.job.life import State
 from gossipd.client import REFUSED, TIMED_OUT, UNREACHABLE, ControlError, NotFound, Target, call
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 
 if TYPE_CHECKING:
     from gossipd.api.node import NodeStatus
 
-STATES = (
-    "off",
-    "idle",
-    "starting",
-    "bootstrapping",
-    "waiting",
-    "training",
-    "paused",
-    "stopped",
-    "finished",
-    "finished alone",
-    "failed",
-    "no script",
-)
+STATES = tuple(state.value for state in State)
+FINISHED = (State.FINISHED, State.FINISHED_ALONE)
 POLL_S = 0.2  # little delay for a script, and little work for the daemon
 # An obstacle must last this long. A job that was just submitted elsewhere arrives meanwhile, and a
 # learner that has failed once is tried again.
@@ -153,7 +142,7 @@ def _unmet(target: Target, status: NodeStatus, arguments: Arguments) -> list[Unm
     if arguments.round and train["round"] < arguments.round:
         obstacle = _end_of_training(status)
         # Before it trains, a script may still plan another number of rounds.
-        if train["state"] == "training" and 0 < train["rounds"] < arguments.round:
+        if train["state"] == State.TRAINING and 0 < train["rounds"] < arguments.round:
             obstacle = Message(
                 f"the job has {train['rounds']} rounds", Remedy("use --state finished", page="")
             )
@@ -173,7 +162,7 @@ def _missing_answer(target: Target, status: NodeStatus) -> Unmet | None:
     if results["state"] in ("none", "failed"):
         return Unmet("the answer", Message(results["reason"]))
     text = f"the answer ({results['reason']})"
-    if status["train"]["state"].startswith("finished"):  # the totals follow the training
+    if status["train"]["state"] in FINISHED:  # the totals follow the training
         return Unmet(text, _revocation(status))
     return Unmet(text, _end_of_training(status))
 
@@ -185,11 +174,11 @@ def _end_of_training(status: NodeStatus) -> Message:
             "this peer takes no part in the job", Remedy("see: gossipctl job show", page="")
         )
     match status["train"]["state"]:
-        case "off":
+        case State.OFF:
             return Message("this daemon has no learner for the job", "wait at a peer that trains")
-        case "failed":
+        case State.FAILED:
             return Message("training has failed", Remedy("see: gossipctl doctor", page=""))
-        case "finished" | "finished alone":
+        case State.FINISHED | State.FINISHED_ALONE:
             return Message(
                 "the run has ended", Remedy("to wait for another one, add --keep-waiting", page="")
             )

@@ -1,4 +1,4 @@
-"""Saying no to a job: job decline and job withdraw."""
+"""`gossipctl job decline` and `job withdraw`: refuse a job, or end its approval."""
 
 from __future__ import annotations
 

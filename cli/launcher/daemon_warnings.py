@@ -1,4 +1,4 @@
-"""A daemon's warnings as sentences, from its events and from its log file."""
+"""Turn a daemon's warnings into sentences. They come from its events and from its log file."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from gossipd.api.events import WARNINGS
 from gossipd.daemon_process import LogWarning
 
 EVENT_LOGGER = "gossipd.session"  # see `daemon.events`
-# Their reasons need no introduction.
+# The reason in these events is a whole sentence, so it is shown alone.
 SELF_EXPLAINING = ("train.warning", "clock.wrong", "robust.too_small", "circle.lacks")
 
 
@@ -30,8 +30,10 @@ def warning_of(kind: str, data: Mapping[str, Any], name: str = "") -> str:
 
 
 def logged_warnings(warnings: Iterable[LogWarning], *, with_events: bool) -> list[str]:
-    """Put the warnings of a log in words. The control API has more about events, so they are only
-    wanted when that does not answer."""
+    """Put the warnings of a log in words.
+
+    Events are included only `with_events`: the control API has more details about them, so the log
+    is needed only when the API does not answer."""
     sentences = []
     for warning in warnings:
         if warning.logger != EVENT_LOGGER:

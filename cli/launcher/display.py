@@ -1,4 +1,6 @@
-"""What a launcher writes to the standard error output: lines that stay, and the progress.
+"""Write the messages and the progress of a launcher to the standard error output.
+
+A *launcher* is a command that starts a daemon and a training script, such as `gossipd run`.
 
 A terminal has the progress in its last row. Any other output gets a plain line now and then. All
 text is escaped here, since names and reasons come from other peers.
@@ -39,7 +41,7 @@ class Progress:
     wait: str = ""
 
     def text(self, *, with_bar: bool) -> str:
-        """Return it in one line."""
+        """Format the progress as one line."""
         words = [f"{self.run}:"] if self.run else []
         if with_bar and self.share is not None:
             filled = "#" * int(BAR_WIDTH * min(self.share, 1.0))

@@ -1,5 +1,9 @@
 """Run the script of `gossipd run` in the foreground, and handle the signals of a scheduler.
 
+The *launcher* is the process of `gossipd run`. The *marker* is a file that the launcher creates to
+tell the script that it is preempted. The *witness* is an idle child process: if a signal kills it,
+that signal was sent to all processes of the job, and so to the script.
+
 Kubernetes signals only the launcher, and Slurm with cgroups only the batch shell. Slurm without
 them and systemd signal all processes of the job. Windows has no such signals.
 
@@ -139,10 +143,10 @@ def _pass_signals_on(script: subprocess.Popen[bytes], marker: Path, launcher: La
                 signals.remove(signal.SIGINT)
                 launcher.interrupts.append(signal.SIGINT)
             elif handled < len(signals):
-                has_got = _has_got(script, signals[handled], witness)
+                has_received = _has_received(script, signals[handled], witness)
                 # No earlier, or the script would finish before its handler has run.
                 _mark(marker, launcher.display)
-                if not has_got:
+                if not has_received:
                     script.send_signal(signals[handled])
                 handled += 1
 
@@ -174,7 +178,7 @@ def _witness() -> Iterator[subprocess.Popen[bytes]]:
         witness.kill()
 
 
-def _has_got(
+def _has_received(
     script: subprocess.Popen[bytes], number: int, witness: subprocess.Popen[bytes]
 ) -> bool:
     """Check whether a signal has reached the script without this program."""

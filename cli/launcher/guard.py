@@ -1,5 +1,7 @@
 """Clean up after a launcher that is killed: end its scripts, and give the terminal its row back.
 
+The *launcher* is the process of `gossipd run`.
+
 The guard is a small process in its own session, so it survives SIGKILL to the launcher's group. It
 reads a pipe from the launcher. A launcher that ends in order kills the guard first.
 

@@ -1,11 +1,19 @@
-"""Tell an owner who has pressed Ctrl-C what becomes of the run: it ends only at this peer."""
+"""After Ctrl-C, tell the owner that the run has ended only at this peer, and how to rejoin it."""
 
 from __future__ import annotations
 
+from daemon.job.life import State
 from gossipd.client import ControlError
 from gossipd.daemon import Daemon
 
-UNDER_WAY = ("starting", "bootstrapping", "waiting", "training", "paused", "no script")  # states
+UNDER_WAY = (
+    State.STARTING,
+    State.BOOTSTRAPPING,
+    State.WAITING,
+    State.TRAINING,
+    State.PAUSED,
+    State.NO_SCRIPT,
+)
 
 
 def after_interrupt(daemon: Daemon, *, is_fresh: bool, keeps_daemon: bool) -> str:

@@ -1,4 +1,6 @@
-"""Tie the daemon of `gossipd run` to its launcher, with two locks in the data directory.
+"""Stop the daemon of `gossipd run` when the *launcher*, the process of that command, has ended.
+
+This uses two locks in the data directory. An *orphan* is a daemon whose launcher was killed.
 
 The launcher holds one lock, and its daemon the other. The system frees a lock however its process
 ends. So the daemon saves and stops as soon as it gets the launcher's lock. And the next launcher

@@ -14,6 +14,7 @@ from cli.launcher.daemon_warnings import logged_warnings, warning_of
 from cli.launcher.display import Display, Progress
 from cli.launcher.partners import Partners
 from cli.tables import number, size
+from daemon.job.life import State
 from gossipd.api.events import WARNINGS, Event
 from gossipd.api.training import TimeUse, TrainStatus
 from gossipd.client import UNREACHABLE, ControlError, Target
@@ -28,8 +29,8 @@ CALL_TIMEOUT_S = 5.0  # the launcher's end waits for a call
 MAX_EVENTS = 5000  # more than a daemon keeps of all frequent kinds
 MISSED_EVENTS = "some of the daemon's events may be missing here; its log has all warnings"
 DEPARTURES = ("member.dead", "member.left", "member.revoked")
-ABSENT_STATES = ("off", "idle", "stopped", "failed", "no script", "paused")
-RUN_BOUNDARIES = ("starting", "finished", "finished alone")  # states
+ABSENT_STATES = (State.OFF, State.IDLE, State.STOPPED, State.FAILED, State.NO_SCRIPT, State.PAUSED)
+RUN_BOUNDARIES = (State.STARTING, State.FINISHED, State.FINISHED_ALONE)
 
 
 @contextlib.contextmanager
@@ -57,7 +58,7 @@ def watching(target: Target, display: Display, log: DaemonLog | None) -> Iterato
 
 
 class Watcher:
-    """What is known of one daemon's training."""
+    """Polls one daemon, and shows what has changed in its training."""
 
     def __init__(self, daemon: Daemon, display: Display, log: DaemonLog | None) -> None:
         self._daemon = daemon
@@ -127,20 +128,20 @@ class Watcher:
                 self._display.say(f"{self._name_of(peer)} takes part from round {data['round']}")
 
     def _show_departures(self, status: TrainStatus) -> None:
-        is_under_way = status["state"] in ("training", "waiting")
+        is_under_way = status["state"] in (State.TRAINING, State.WAITING)
         if not is_under_way or status["round"] >= status["rounds"]:
             return
         neighbours = status["neighbour_states"]
         absent = {peer for peer in neighbours if neighbours[peer]["state"] in ABSENT_STATES}
         absent |= self._departed - set(neighbours)
-        is_waiting = status["state"] == "waiting"
+        is_waiting = status["state"] == State.WAITING
         for peer, last_round in self._partners.remove(absent, is_waiting=is_waiting).items():
             self._display.say(f"{self._name_of(peer)} takes no part after round {last_round}")
 
     def _show_limits(self, status: TrainStatus) -> None:
         """Say once what slows the run down. Its last lines come from the script."""
         time_use = status.get("time")  # older daemons lack the key
-        if not time_use or status["state"] != "training" or status["merged"] is not None:
+        if not time_use or status["state"] != State.TRAINING or status["merged"] is not None:
             return
         too_slow = time_use["too_slow"]
         if too_slow and too_slow not in self._advised:
@@ -173,7 +174,7 @@ class Watcher:
 def progress_of(status: TrainStatus, run: str, *, is_slow: bool) -> Progress:
     """Pick from a daemon's status what a person who waits for the run wants to know. Partners that
     a round waits for are named only if it `is_slow`."""
-    is_training = status["state"] == "training"
+    is_training = status["state"] == State.TRAINING
     wait = _wait_of(status) if is_slow or not is_training else ""
     if not status["rounds"] or not (status["round"] or is_training):
         return Progress(run, wait=wait)
@@ -188,7 +189,8 @@ def progress_of(status: TrainStatus, run: str, *, is_slow: bool) -> Progress:
 
 
 def _time_figures(time_use: TimeUse, *, is_brief: bool) -> list[str]:
-    """The most important comes first, because a terminal's row may be too short for all."""
+    """Format how the time is used. The most important figure comes first, because a terminal's row
+    may be too short for all."""
     if time_use["steps_share"] is None:
         return []
     figures = [f"{100 * time_use['steps_share']:.0f} % in steps"]
@@ -205,11 +207,11 @@ def _time_figures(time_use: TimeUse, *, is_brief: bool) -> list[str]:
 
 def _wait_of(status: TrainStatus) -> str:
     state = status["state"]
-    if state == "training":
+    if state == State.TRAINING:
         names = status["waiting"]["now"]
         return f"waiting for {', '.join(names)}" if names else ""
-    if state == "no script":  # its reason says how to start one
+    if state == State.NO_SCRIPT:  # its reason says how to start one
         return "waiting for the script to call gossipd.attach"
-    if state == "idle" and status["job"] is None:
+    if state == State.IDLE and status["job"] is None:
         return "waiting for the network's job"
     return f"{state}: {status['reason']}" if status["reason"] else state

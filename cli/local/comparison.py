@@ -1,4 +1,6 @@
-"""`gossipd local --compare`: run a script's four ways in the laboratory, and show the progress.
+"""`gossipd local --compare`: train a script in four ways, and show the progress.
+
+The *ways* are: each owner alone, FedAvg, gossipd, and on the pooled data.
 
 The laboratory has a process of its own, because it loads PyTorch.
 """

@@ -1,4 +1,7 @@
-"""The result of `gossipd local --compare`: as JSON, as a table and as a picture."""
+"""Format the result of `gossipd local --compare` as JSON, as a table and as a picture.
+
+A *way* is one method of training: each owner alone, FedAvg, gossipd, or on the pooled data.
+"""
 
 from __future__ import annotations
 
@@ -52,14 +55,17 @@ def summarize(request: Request, results: Sequence[Result]) -> Summary:
     for result in results:
         by_way.setdefault(result.way, []).append(result)
     failures = {result.way: result.failure for result in results if result.failure}
-    whole = {way: runs for way, runs in by_way.items() if way not in failures}
+    succeeded = {way: runs for way, runs in by_way.items() if way not in failures}
     first = results[0]
     gossip = by_way.get("gossipd", [first])[0]
     notes = list(dict.fromkeys(note for result in results for note in result.notes))
-    repeated = [runs for runs in whole.values() if len(runs) > 1]
+    repeated = [runs for runs in succeeded.values() if len(runs) > 1]
     if repeated and all(run.metrics == runs[0].metrics for runs in repeated for run in runs):
         notes.append(SAME_FOR_ALL_SEEDS)
-    if len({max(run.steps) for runs in whole.values() for run in runs if run.way == "alone"}) > 1:
+    if (
+        len({max(run.steps) for runs in succeeded.values() for run in runs if run.way == "alone"})
+        > 1
+    ):
         notes.append(UNEQUAL_SEEDS)
     return {
         "script": request.file,
@@ -69,10 +75,12 @@ def summarize(request: Request, results: Sequence[Result]) -> Summary:
         "local_steps": first.local_steps,
         "algorithm": gossip.algorithm,
         "main_metric": next((result.main_metric for result in results if result.metrics), ""),
-        "comparison": {way: _means(run.metrics for run in whole.get(way, [])) for way in by_way},
-        "spread": {way: _spreads(run.metrics for run in runs) for way, runs in whole.items()},
+        "comparison": {
+            way: _means(run.metrics for run in succeeded.get(way, [])) for way in by_way
+        },
+        "spread": {way: _spreads(run.metrics for run in runs) for way, runs in succeeded.items()},
         "bytes_sent": {
-            way: statistics.fmean(run.bytes_sent for run in runs) for way, runs in whole.items()
+            way: statistics.fmean(run.bytes_sent for run in runs) for way, runs in succeeded.items()
         },
         "failures": failures,
         "uplink_mbit": request.uplink_mbit or None,
@@ -80,10 +88,10 @@ def summarize(request: Request, results: Sequence[Result]) -> Summary:
         "plan": {key: value for key, value in gossip.plan.items() if key != "auto"},
         "estimated_s": {
             way: statistics.fmean(run.estimated_s or 0.0 for run in runs)
-            for way, runs in whole.items()
+            for way, runs in succeeded.items()
             if request.uplink_mbit
         },
-        "curves": {way: _curve(runs) for way, runs in whole.items()},
+        "curves": {way: _curve(runs) for way, runs in succeeded.items()},
         "notes": notes,
     }
 
@@ -124,7 +132,7 @@ def _shown_metrics(summary: Summary) -> list[str]:
 
 
 def report(summary: Summary) -> str:
-    """Return a row for each way, and what the rows are of."""
+    """Format a table with a row for each way, and an explanation below it."""
     names = _shown_metrics(summary)
     head = ["WAY", *map(printable, names), "SENT"]
     if summary["uplink_mbit"]:
@@ -166,8 +174,8 @@ def _explanation(summary: Summary) -> list[str]:
         means += f", ± the standard deviation over {len(summary['seeds'])} seeds"
     lines = [f"{means}. SENT is one owner's upload."]
     if "gossipd" in summary["comparison"]:
-        each = counted(summary["local_steps"], unit)
-        lines.append(f"A round has {each}. gossipd's algorithm is {summary['algorithm']}.")
+        round_length = counted(summary["local_steps"], unit)
+        lines.append(f"A round has {round_length}. gossipd's algorithm is {summary['algorithm']}.")
     if summary["uplink_mbit"]:
         lines.append(
             f"TIME is an estimate for uplinks of {summary['uplink_mbit']:g} Mbit/s, and {unit}s of"

@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from daemon.job.life import State
 from gossipd.client import ControlError, Target, call
 from gossipd.daemon_process import Lifetime, start_daemon
 from gossipd.launch import python_arguments
@@ -80,11 +81,11 @@ class LocalPeer:
         return call(self.target, method, params)
 
     def call_about(self, job: str, method: str, **params: Any) -> Any:
-        """The same about another job than the one that it trains. Raises ControlError."""
+        """Call a method about another job than the one that it trains. Raises ControlError."""
         return call(self.target._replace(job=job), method, params)
 
     def approve(self) -> None:
-        """Approve the job that it gets, for a user who knows it. Raises ControlError,
+        """Wait for the job, and approve it on behalf of a user who knows it. Raises ControlError,
         TimeoutError."""
         wait_until(lambda: self.call("job.show")["job"] is not None, JOB_S, "the job is there")
         shown = self.call("job.show")
@@ -93,8 +94,8 @@ class LocalPeer:
             self.call("job.approve", run=shown["run"], code=code)
 
     def ask(self, method: str, **params: Any) -> Any:
-        """The same, or None if the daemon does not answer. Raises PeerFailed if its process has
-        ended."""
+        """Like `call`, but return None if the daemon does not answer. Raises PeerFailed if its
+        process has ended."""
         try:
             return self.call(method, **params)
         except ControlError:
@@ -189,7 +190,7 @@ def wait_until(
 
 def is_finished(train: Mapping[str, Any]) -> bool:
     """Whether the training in an answer of `train.status` is finished, with others or alone."""
-    return str(train.get("state")).startswith("finished")
+    return train.get("state") in (State.FINISHED, State.FINISHED_ALONE)
 
 
 def distance_of_exports(paths: Sequence[Path]) -> float | None:

@@ -30,6 +30,7 @@ from cli.local.daemons import (
 from cli.local.progress import Progress
 from cli.tables import percent
 from cli.terminal import elapsed
+from daemon.job.life import State
 from gossipd.client import ControlError
 from gossipd.launch import module_command
 from gossipd.system.files import remove_tree
@@ -87,8 +88,8 @@ class Peer:
     @property
     def train(self) -> TrainProgress:
         """Its training status."""
-        found: TrainProgress = self.status.get("train", {})
-        return found
+        progress: TrainProgress = self.status.get("train", {})
+        return progress
 
     @property
     def round(self) -> int:
@@ -216,7 +217,7 @@ class Demo:
             self._progress.show([peer.train for peer in self._peers])
             if done():
                 return
-            failed = [p for p in self._peers if p.train.get("state") == "failed"]
+            failed = [p for p in self._peers if p.train.get("state") == State.FAILED]
             if failed:
                 raise DemoFailed(f"{failed[0].name}: {failed[0].train['reason']}")
             if time.monotonic() - self._began > LIMIT_S:
@@ -273,8 +274,9 @@ class Demo:
 
 
 def _entry(newcomer: Peer, histories: dict[str, list[dict[str, Any]]]) -> dict[str, Any]:
-    """With which accuracy the new peer started, and how much its first round cost its
-    neighbours. That cost is None if the training ended before any had mixed its model."""
+    """Measure the accuracy with which the new peer started, and how much accuracy its neighbours
+    lost in its first round. That loss is None if the training ended before any of them had mixed
+    its model."""
     events = newcomer.daemon.events("train.bootstrapped")
     if not events:
         raise DemoFailed("the new peer did not start from its neighbours' models")

@@ -1,4 +1,4 @@
-"""What `gossipd demo` shows while it runs: its steps, and how far training has come.
+"""Show the steps of `gossipd demo`, and how far its training has come.
 
 A terminal gets one line with a bar, which is drawn again in place below the steps. Any other
 output gets a plain line for each quarter of the rounds, however long they take.

@@ -1,4 +1,4 @@
-"""The result of `gossipd local` as a table and as a picture."""
+"""Format the result of `gossipd local` as a table and as a picture."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from cli.tables import number, percent, size, table
+from daemon.job.life import State
 from gossipd.client import USAGE, ControlError
 from learner.metadata.model_figures import OTHER
 
@@ -17,7 +18,7 @@ FIGURES = {"accuracy": "accuracy", "test_loss": "loss"}  # by their keys in a su
 
 def report(summary: dict[str, Any]) -> str:
     """One line per peer, then a summary."""
-    summary, notes = _without_choosing(summary)
+    summary, notes = _with_unbiased_figures(summary)
     head = ("PEER", "ROUND", "LOSS", "ACCURACY", "TEST LOSS", "DISTANCE", "MISSED", "SENT",
             "OWN WEIGHT", "WEIGHTS")  # fmt: skip
     rows = [
@@ -46,20 +47,20 @@ def report(summary: dict[str, Any]) -> str:
     if summary["consensus_distance"] is not None:
         words.append(f"consensus distance {summary['consensus_distance']:.1e}")
     words.append(f"{summary['seconds']:.0f} s in total")
-    alone = [peer["name"] for peer in summary["peers"] if peer["state"] == "finished alone"]
+    alone = [peer["name"] for peer in summary["peers"] if peer["state"] == State.FINISHED_ALONE]
     if alone and len(rows) > 1:
         words.append(f"ALONE at the end, without partners to mix with: {', '.join(alone)}")
-    doubts = [
+    shortfalls = [
         f"{peer['name']}: {peer['shortfall']}"
         for peer in summary["peers"]
         if peer.get("shortfall") and not peer["lies"]
     ]
-    return "\n".join([table(head, rows), "", ", ".join(words), *notes, *doubts])
+    return "\n".join([table(head, rows), "", ", ".join(words), *notes, *shortfalls])
 
 
-def _without_choosing(summary: dict[str, Any]) -> tuple[dict[str, Any], list[str]]:
-    """If patience has chosen the last models, the summary with their figures on the records that
-    did not choose them, and a line that says so."""
+def _with_unbiased_figures(summary: dict[str, Any]) -> tuple[dict[str, Any], list[str]]:
+    """If early stopping (`patience`) has chosen the last models, replace their figures by those on
+    the records that it did not use. Returns the summary, and a note that says so."""
     lasts = [peer.get("last") or {} for peer in summary["peers"]]
     if not any(last.get("chosen_on") == OTHER for last in lasts):
         return summary, []

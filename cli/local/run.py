@@ -41,6 +41,7 @@ from cli.local.daemons import (
 from cli.local.report import draw, report
 from cli.local.scripts import RunningScript, Script, running_scripts
 from cli.tables import number, percent
+from daemon.job.life import State
 from gossipd.client import TIMED_OUT, USAGE, ControlError
 from gossipd.installing import install_command
 from gossipd.printable import printable, unescaped
@@ -110,7 +111,7 @@ class Peer:
         self.now = answer["current"]
         # `now` has the figures after the merge.
         self.history += [row for row in answer["history"] if row.get("merged") is None]
-        if self.now["state"] == "failed":
+        if self.now["state"] == State.FAILED:
             raise PeerFailed(f"{self.name}: {self.now['reason']}")
 
     def last(self, key: str) -> Any:
@@ -140,11 +141,9 @@ def run_local(
 ) -> int:
     """Run a job and print the results. Returns the exit code (5: not finished within the limit).
 
-    `data_dir` is the folder with torchvision data sets (default: the current one); `script` is
-    what each peer runs, for a job that needs one. With an
-    `attack`, the last `liars` peers are malicious. Raises SchemaError if the job does not fit the
-    number of peers.
-    """
+    `data_dir` is the folder with torchvision data sets (default: the current one). `script` is what
+    each peer runs, for a job that needs one. With an `attack`, the last `liars` peers are
+    malicious. Raises SchemaError if the job does not fit the number of peers."""
     if job.trains_script and not script:
         hint = "write --train 'python train.py'"
         raise SchemaError([Problem("command line", "--train", "the job needs a script", hint)])
@@ -278,17 +277,17 @@ def start(plan: Plan, folder: Path, stack: ExitStack, *, data_dir: str) -> list[
     shared = ["--config", str(config), "--profile", "local"]
     shared += ["--datasets", str(Path(data_dir).absolute())]
 
-    def one(index: int, *flags: str) -> Peer:
+    def start_peer(index: int, *flags: str) -> Peer:
         part = ["--part", f"{index + 1}/{plan.parts}"] if plan.parts else []
         # Not the peer's name, because the path of a Unix socket must be short.
         home = folder / str(index)
         daemon = local_peer(plan.names[index], home, [*shared, *part, *lie(plan, index), *flags])
         return Peer(stack.enter_context(daemon), plan.lies(index))
 
-    first = one(0)
+    first = start_peer(0)
     with ThreadPoolExecutor(STARTERS) as pool:
         join = ("--join", first.daemon.ticket)
-        others = [pool.submit(one, index, *join) for index in range(1, len(plan.names))]
+        others = [pool.submit(start_peer, index, *join) for index in range(1, len(plan.names))]
     peers = [first, *(future.result() for future in others)]
     wait_until(lambda: all_there(peers), 30 + len(peers), "all daemons know each other")
     first.daemon.call("job.submit", job=as_submitted(plan.job))
@@ -356,9 +355,9 @@ def _await_scripts(
         have_ended = [script.has_ended() for script in scripts]
         trainings = [peer.daemon.ask("train.status") or {} for peer in peers]
         for script, training, has_ended in zip(scripts, trainings, have_ended, strict=True):
-            if training.get("state") == "failed":
+            if training.get("state") == State.FAILED:
                 raise PeerFailed(f"{script.name}: {training['reason']}")
-            if has_ended and training.get("state") == "no script":
+            if has_ended and training.get("state") == State.NO_SCRIPT:
                 finding = f"the script of {script.name} has ended, but its peer waits for one"
                 hint = "it must call gossipd.attach for each run (gossipd manual scripts)"
                 raise PeerFailed(f"{finding}; {hint}")
@@ -431,11 +430,11 @@ def summarise(
         "consensus_distance": distance,
         "training_s": max((row["at"] for row in rows), default=0.0) - began,
         "seconds": seconds,
-        "peers": [_facts(peer, names) for peer in peers],
+        "peers": [_peer_summary(peer, names) for peer in peers],
     }
 
 
-def _facts(peer: Peer, names: dict[str, str]) -> dict[str, Any]:
+def _peer_summary(peer: Peer, names: dict[str, str]) -> dict[str, Any]:
     weights = peer.last("weights") or {}
     return {
         "name": peer.name,

@@ -22,6 +22,7 @@ from pathlib import Path
 from cli.local.daemons import LocalPeer, interrupt_on_sigterm, is_finished, local_peer, wait_until
 from cli.printable import printable_lines
 from cli.tables import size
+from daemon.job.life import State
 from daemon.version import VERSION
 from gossipd.client import data_dir_of
 from gossipd.system import channels, files, folders, local_connections, machine, private, processes
@@ -173,7 +174,7 @@ def _two_daemons(folder: Path) -> None:
 
 def _has_finished(peer: LocalPeer) -> bool:
     status = peer.call("train.status")
-    if status["state"] == "failed":
+    if status["state"] == State.FAILED:
         raise TrialFailed(status["reason"])
     return is_finished(status)
 

@@ -25,6 +25,7 @@ from cli.control.approval import (
 from cli.printable import printable_lines
 from daemon.advice.consent import shown_data, waits_for_owner, what_was_read
 from daemon.advice.consent_summary import ADDED
+from daemon.job.life import State
 from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target, call
 from gossipd.events import follow
 from gossipd.system.signals import fail_reads_in_background
@@ -44,10 +45,10 @@ def watch_jobs(target: Target, *, approves: bool, asks: bool) -> None:
         fail_reads_in_background()
     for watch in (_watch_job, _watch_members):
         arguments = watch, target, approves, asks
-        threading.Thread(target=_until_the_end, args=arguments, daemon=True).start()
+        threading.Thread(target=_run_until_daemon_ends, args=arguments, daemon=True).start()
 
 
-def _until_the_end(watch: Callable[..., None], *arguments: object) -> None:
+def _run_until_daemon_ends(watch: Callable[..., None], *arguments: object) -> None:
     try:
         watch(*arguments)
     except ControlError as error:
@@ -57,7 +58,7 @@ def _until_the_end(watch: Callable[..., None], *arguments: object) -> None:
 
 def _watch_job(target: Target, approves: bool, asks: bool) -> None:
     for event in follow(target, prefix="train.state", since=0):
-        if event["kind"] != "gap" and event["data"]["state"] != "stopped":
+        if event["kind"] != "gap" and event["data"]["state"] != State.STOPPED:
             continue
         with TERMINAL:
             answer = call(target, "job.show")
@@ -87,8 +88,10 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
 
 
 def _watch_members(target: Target, approves: bool, asks: bool) -> None:
-    """`approves` holds for the first job, and only while too few members count for any sum, as
-    when a founder starts with a job. So a restart with the same flags adds no member."""
+    """Ask about members that secure aggregation needs.
+
+    `approves` holds for the first job, and only while too few members count for any sum, as when a
+    founder starts with a job. So a restart with the same flags adds no member."""
     runs: list[str] = []
     for _ in follow(target, prefix="circle.lacks", since=0):
         with TERMINAL:
@@ -108,7 +111,7 @@ def _watch_members(target: Target, approves: bool, asks: bool) -> None:
 
 def _approve_unasked(target: Target, answer: ShownJob) -> None:
     """Approve for `--approve`, which covers a change of the data as a standing approval does."""
-    arguments = _unseen(answer) | shown_data(answer)
+    arguments = _unseen_members(answer) | shown_data(answer)
     if answer.get("is_added"):
         print(f"ATTENTION: {ADDED}", flush=True)
     if change := answer.get("data_change"):
@@ -121,7 +124,7 @@ def _approve_unasked(target: Target, answer: ShownJob) -> None:
     _approve(target, answer, arguments)
 
 
-def _unseen(answer: ShownJob) -> dict[str, Any]:
+def _unseen_members(answer: ShownJob) -> dict[str, Any]:
     """The arguments of `job.approve` for an owner who has not been shown the members."""
     return {"unseen": True} if answer.get("sums") else {}
 
@@ -143,7 +146,7 @@ def _approve(target: Target, answer: ShownJob, more: dict[str, Any]) -> None:
     except ControlError as error:
         if error.exit_code != REFUSED:
             raise
-        print("the network has another job now")  # about which there is an event
+        print("the network has another job now")  # an event for the new job follows
 
 
 def _answer(text: str) -> str:

@@ -79,12 +79,12 @@ def _reporting(run: Callable[[argparse.Namespace, Path], str]) -> Any:
         from daemon.storage.lock import AlreadyRunning, Unusable
         from daemon.storage.store import StoreFailed
 
-        kept = (BackupFailed, StoreFailed, AlreadyRunning, Unusable, NothingKept)
+        known_errors = (BackupFailed, StoreFailed, AlreadyRunning, Unusable, NothingKept)
 
         data_dir = data_dir_of(arguments)
         try:
             print(run(arguments, data_dir))
-        except (*kept, OSError, sqlite3.Error) as error:
+        except (*known_errors, OSError, sqlite3.Error) as error:
             print(f"gossipd: {error}", file=sys.stderr)
             return 1
         return 0
@@ -96,8 +96,10 @@ def _back_up(arguments: argparse.Namespace, data_dir: Path) -> str:
     from daemon.storage.backup import back_up
 
     with elapsed("copying"):
-        taken = back_up(data_dir, arguments.file)
-    return f"{arguments.file}: {size(taken)}. It contains this peer's private key: keep it safe."
+        size_bytes = back_up(data_dir, arguments.file)
+    return (
+        f"{arguments.file}: {size(size_bytes)}. It contains this peer's private key: keep it safe."
+    )
 
 
 def _restore(arguments: argparse.Namespace, data_dir: Path) -> str:

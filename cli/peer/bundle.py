@@ -61,8 +61,8 @@ def _bundle(arguments: argparse.Namespace) -> int:
         reason = error if isinstance(error, OSError) else "see the lines above"
         sys.exit(f"gossipd: the folder was not made: {reason}")
     wheels = [*folder.glob("wheels/*")]
-    print(f"{folder}: {len(wheels)} wheels, {size(sum(one.stat().st_size for one in wheels))}")
-    if any(one.name.startswith("nvidia_") for one in wheels):
+    print(f"{folder}: {len(wheels)} wheels, {size(sum(wheel.stat().st_size for wheel in wheels))}")
+    if any(wheel.name.startswith("nvidia_") for wheel in wheels):
         print(CUDA)
     print(f"To install: sh {folder / 'install.sh'}")
     print(f"Send the SHA-256 of its file SHA256SUMS by another way: {digest}")
@@ -70,8 +70,10 @@ def _bundle(arguments: argparse.Namespace) -> int:
 
 
 def _fill(folder: Path, package: str) -> str:
-    """With this environment's build of PyTorch, so that all sites have the same. Returns the hash
-    that stands for the whole folder. Raises CalledProcessError, OSError."""
+    """Collect the wheels and write the other files of the bundle. It gets this environment's build
+    of PyTorch, so that all sites have the same.
+
+    Returns the hash that stands for the whole folder. Raises CalledProcessError, OSError."""
     import hashlib  # imported here: --help should not wait for them
     import subprocess
     from importlib import metadata
@@ -97,7 +99,7 @@ def _fill(folder: Path, package: str) -> str:
     complete_cyclonedx(folder / "components.cdx.json", folder.glob("wheels/*.whl"))
     script = INSTALL.format(python="{}.{}".format(*sys.version_info))
     (folder / "install.sh").write_text(script, encoding="utf-8")
-    files = sorted(one for one in folder.rglob("*") if one.is_file())
-    sums = "".join(f"{sha256(one)}  {one.relative_to(folder)}\n" for one in files)
+    files = sorted(path for path in folder.rglob("*") if path.is_file())
+    sums = "".join(f"{sha256(path)}  {path.relative_to(folder)}\n" for path in files)
     (folder / "SHA256SUMS").write_text(sums, encoding="utf-8")
     return sha256(folder / "SHA256SUMS")

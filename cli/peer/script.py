@@ -26,13 +26,14 @@ from cli.launcher.leaving import after_interrupt
 from cli.launcher.watching import watching
 from cli.peer.script_daemon import Interrupted, running_daemon
 from cli.peer.script_job import submit_job
+from daemon.job.life import State
 from gossipd.client import ControlError, Target, connection_errors
 from gossipd.daemon import Daemon
 from gossipd.script.config_values import FRESH, SET
 from learner.job.settings import Job
 
 # States in which a daemon still takes part in the job, and how often they are looked at.
-MIXING = ("bootstrapping", "training", "waiting", "paused")
+MIXING = (State.BOOTSTRAPPING, State.TRAINING, State.WAITING, State.PAUSED)
 POLL_S = 0.3
 QUIET_POLLS = 5
 
@@ -113,8 +114,10 @@ def _expecting_script(target: Target) -> Iterator[None]:
 
 
 def _end_totals(daemon: Daemon, signals: list[int], display: Display, *, waits: bool) -> bool:
-    """Say that the script needs no more totals. A daemon that would end `waits` until the other
-    sites have theirs, or a signal. Returns whether the job has nothing else to do."""
+    """Tell the daemon that the script needs no more totals. With `waits`, wait until the other
+    sites have theirs, or until a signal: the daemon is about to end.
+
+    Returns whether the job has nothing else to do."""
     asked = {}
     try:
         asked = (daemon.call("job.show")["job"] or {}).get("statistics", {})
@@ -133,7 +136,7 @@ def _end_totals(daemon: Daemon, signals: list[int], display: Display, *, waits: 
 
 def _let_others_finish(daemon: Daemon, signals: list[int], display: Display) -> None:
     """The script may have ended before the job: wait until this is finished, or a signal."""
-    said: set[str] = set()
+    printed_waits: set[str] = set()
     with contextlib.suppress(ControlError):
         for polls in itertools.count():
             status = daemon.call("train.status")
@@ -143,9 +146,10 @@ def _let_others_finish(daemon: Daemon, signals: list[int], display: Display) -> 
                 display.say(
                     "the others still train, and this peer's last model is mixed; Ctrl-C leaves"
                 )
-            # No script says it any more. Each round waits a little, which needs no line.
-            wait = status.get("script_wait") if status["state"] != "training" else ""
-            if wait and polls >= QUIET_POLLS and wait not in said:
-                said.add(wait)
+            # The script has ended, so it no longer prints what the peer waits for. The short wait
+            # of each round needs no line.
+            wait = status.get("script_wait") if status["state"] != State.TRAINING else ""
+            if wait and polls >= QUIET_POLLS and wait not in printed_waits:
+                printed_waits.add(wait)
                 display.say(f"waiting: {wait}")
             time.sleep(POLL_S)

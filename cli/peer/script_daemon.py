@@ -61,18 +61,20 @@ def running_daemon(
 
     Raises Interrupted, ControlError, and SchemaError for a wrong configuration."""
     with contextlib.ExitStack() as stack:
-        daemon_or_folder = _await_turn(arguments, signals, display, stack)
+        daemon_or_folder = _await_daemon_or_folder(arguments, signals, display, stack)
         if isinstance(daemon_or_folder, Path):
             yield stack.enter_context(_new_daemon(arguments, daemon_or_folder, signals, display))
             return
-        if given := [name for name in ONLY_AT_START if getattr(arguments, name)]:
+        if start_flags := [name for name in ONLY_AT_START if getattr(arguments, name)]:
             hint = "use gossipctl join, or another --data-dir"
-            message = f"a daemon runs already, which cannot take --{given[0]} any more; {hint}"
+            message = (
+                f"a daemon runs already, which cannot take --{start_flags[0]} any more; {hint}"
+            )
             raise ControlError(USAGE, message)
         yield ScriptDaemon(daemon_or_folder)
 
 
-def _await_turn(
+def _await_daemon_or_folder(
     arguments: argparse.Namespace, signals: list[int], display: Display, stack: contextlib.ExitStack
 ) -> Daemon | Path:
     """Return a daemon that stays, or the data directory in which this launcher may start one."""
@@ -130,9 +132,10 @@ def _new_daemon(
     # A daemon that joins posts its job only if the network has none.
     joins_with_job = ("job",) if arguments.join else ()
     for name in ("data_dir", *ONLY_AT_START, *joins_with_job):
-        given = getattr(arguments, name)
-        for value in given if isinstance(given, list) else [given]:
-            flags += [] if value is None else [f"--{name.replace('_', '-')}={value}"]
+        argument = getattr(arguments, name)
+        for value in argument if isinstance(argument, list) else [argument]:
+            if value is not None:
+                flags.append(f"--{name.replace('_', '-')}={value}")
     early_events: list[str] = []
 
     def on_waiting(warnings: list[LogWarning]) -> None:

@@ -1,4 +1,9 @@
-"""Submit the job for the script of `gossipd run`, unless the network has that job already."""
+"""Submit the job for the script of `gossipd run`, unless the network has that job already.
+
+The *template* is the job as its owner submitted it. A script then *plans* what the template leaves
+open, such as the length of the run. So the network's job may differ from the file that it was made
+from.
+"""
 
 from __future__ import annotations
 
@@ -53,21 +58,22 @@ def _may_be_file_of(shown: ShownJob, job: Job) -> bool:
             return True
     if _is_planned_from_template(shown):
         return False
-    return _is_current(_as_planned(job, shown), _posted(shown), shown.get("chosen_keys", []))
+    return _is_current(_as_planned(job, shown), _network_job(shown), shown.get("chosen_keys", []))
 
 
-def _posted(shown: ShownJob) -> Job:
+def _network_job(shown: ShownJob) -> Job:
     return job_from_table(shown["job"], source="the network's job", is_posted=True)
 
 
 def _is_planned_from_template(shown: ShownJob) -> bool:
     """Whether the current run is of an experiment of this peer."""
-    return bool(shown.get("template") and _posted(shown).experiment.number)
+    return bool(shown.get("template") and _network_job(shown).experiment.number)
 
 
 def _as_planned(job: Job, shown: ShownJob) -> Job:
-    """Return `job` with what a script has planned for the current job, unless it is written."""
-    current = _posted(shown)
+    """Return `job` with the keys that a script has planned for the current job. Keys that `job`
+    sets itself stay."""
+    current = _network_job(shown)
     job = with_length_of(job, current, open_length_keys(job))
     weighting = current.algorithm.weighting  # a client of Flower sets it
     is_written = job.algorithm_keys is None or WEIGHTING in job.algorithm_keys

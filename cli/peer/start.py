@@ -172,7 +172,8 @@ def _read_settings(arguments: argparse.Namespace) -> tuple[Start, Job | None]:
     from learner.schema import Problem, SchemaError
 
     problems: list[Problem] = []
-    start = job = None
+    start = None
+    job = None
     if arguments.data and (missing := missing_path(arguments.data)):
         problems.append(Problem("command line", "--data", missing, "check the path"))
     try:

@@ -132,10 +132,10 @@ def side_by_side(proposal: Proposal) -> Iterator[str]:
         match for at, match in enumerate(proposal.matches) if at < SHOWN_COLUMNS or _changes(match)
     ]
     width = min(30, max(len(text) for match in shown for text in (match.column, match.heading)))
-    for one in shown:
-        yield f"job    {one.column:{width}}  {one.meaning}"
-        yield f" yours {one.heading or '?':{width}}  {one.own_meaning}".rstrip()
-        if changes := _changes(one):
+    for pair in shown:
+        yield f"job    {pair.column:{width}}  {pair.meaning}"
+        yield f" yours {pair.heading or '?':{width}}  {pair.own_meaning}".rstrip()
+        if changes := _changes(pair):
             yield f"       proposed: {', '.join(changes)}"
     if more := len(proposal.matches) - len(shown):
         yield f"and {more} more columns"

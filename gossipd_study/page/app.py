@@ -146,8 +146,10 @@ class DashboardApp:
             await self._transfers.serve(scope, receive, send, caller)
         elif scope["method"] != "GET":
             raise NotAdmitted(405, "the dashboard's page calls the websocket /rpc\n")
-        elif first == "manual" and (found := await trio.to_thread.run_sync(manual.content, rest)):
-            await reply(send, 200, *found, SAFE)
+        elif first == "manual" and (
+            document := await trio.to_thread.run_sync(manual.content, rest)
+        ):
+            await reply(send, 200, *document, SAFE)
         elif (file := _file(path)) is None:
             await reply(send, 404, "the dashboard is at /\n")
         else:

@@ -112,10 +112,10 @@ def _class_of(name: str, classes: Sequence[str], renamed: Mapping[str, str]) -> 
 
 
 def _arrays(model: Model, path: Path) -> Generator[Portion]:
-    found = archives.read(path)
-    if "x" not in found:
+    stored = archives.read(path)
+    if "x" not in stored:
         raise LearnerError("data", f"{path} has no array x")
-    x = found["x"]
+    x = stored["x"]
     task = task_named(model.facts["target"])
     if not hasattr(x, "read"):
         have_pixels = model.facts.get("have_pixels", False)
@@ -126,7 +126,7 @@ def _arrays(model: Model, path: Path) -> Generator[Portion]:
         raise LearnerError(
             "data", Message(f"{path}: x is {[*x.shape]}", f"give {wanted_records(model)}")
         )
-    y = arrays.targets(found["y"], task, str(path)) if "y" in found else None
+    y = arrays.targets(stored["y"], task, str(path)) if "y" in stored else None
     names = [*model.answers(torch.zeros(1, model.facts["outputs"]))[0]]
     for start in range(0, x.shape[0], PORTION):
         chosen = torch.arange(start, min(start + PORTION, x.shape[0]))

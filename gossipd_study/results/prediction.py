@@ -114,15 +114,15 @@ def _answer(question: Predict) -> dict[str, Any]:
 
     own = OwnTable(**question.own)
     with closing(portions(model, question.records, own, question.keep, notes)) as read:
-        found = _rows(map(for_portion, read), question.most_rows, question.descriptor)
-    if not found["rows"]:
+        reply = _rows(map(for_portion, read), question.most_rows, question.descriptor)
+    if not reply["rows"]:
         message = chained(notes).prefixed(f"{question.records}: no record can be read. ")
         raise LearnerError("data", message)
     notes += map(Message, known.notes())
     columns = model.facts.get("columns") or {}
     return {
         "target": scoring.task.name,
-        **found,
+        **reply,
         "notes": [str(note) for note in notes],
         "page_notes": [str(note.for_page()) for note in notes if note.page],
         "figures": known.figures(),

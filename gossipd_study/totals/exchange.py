@@ -120,19 +120,21 @@ class Totals:
             parts = await self._swap(SLICE, number, name, [own] * len(parts))
         return b"".join(parts)
 
-    async def _swap(self, stream: str, number: int, name: str, given: list[bytes]) -> list[bytes]:
+    async def _swap(
+        self, stream: str, number: int, name: str, outgoing: list[bytes]
+    ) -> list[bytes]:
         """Give each site its part. Returns one from each site, or only the whole total."""
         group = self._group
-        size = len(given[0])
-        for site, part in zip(group.sites, given, strict=True):
+        size = len(outgoing[0])
+        for site, part in zip(group.sites, outgoing, strict=True):
             self._open[stream, number, site] = Blob(number, name, 0, part)
         self._wake()
-        parts = {group.own: given[group.sites.index(group.own)]}
+        parts = {group.own: outgoing[group.sites.index(group.own)]}
         unfit = list[str]()
 
         async def take(site: str) -> None:
             def check(offer: Offer) -> None:
-                if offer.layout != name or offer.size_bytes not in (size, size * len(given)):
+                if offer.layout != name or offer.size_bytes not in (size, size * len(outgoing)):
                     unfit.append(site)
                     nursery.cancel_scope.cancel()
                     raise FetchFailed("it is no part of this total")

@@ -120,10 +120,10 @@ def compared(
     )
     for name, number in ((LAST, trained), (BEST, best.get("trained"))):
         comparison["models"].get(name, {})["round"] = number
-    for name, one in tuned_models.items():
-        comparison["models"][name]["picked"] = one.picked
+    for name, tuned_result in tuned_models.items():
+        comparison["models"][name]["picked"] = tuned_result.picked
         if export:
-            _export(folder / f"{name}.safetensors", name, one, own, about, comparison)
+            _export(folder / f"{name}.safetensors", name, tuned_result, own, about, comparison)
     names = own.class_names or [str(number) for number in range(own.classes)]
     return comparison | {
         "round": trained,
