@@ -80,6 +80,6 @@ def __getattr__(name: str) -> Any:
         return importlib.import_module(f"{__name__}.flower")
     if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    found = getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)
-    globals()[name] = found
-    return found
+    attribute = getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)
+    globals()[name] = attribute
+    return attribute

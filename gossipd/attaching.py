@@ -1,4 +1,8 @@
-"""`gossipd.attach`: describe a training script to its daemon's learner, and make it a `Peer`."""
+"""`gossipd.attach`: describe a training script to its daemon's learner, and make it a `Peer`.
+
+The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
+*turn* is the script's local training in one round.
+"""
 
 from __future__ import annotations
 
@@ -239,13 +243,13 @@ class _Script:
         """Describe the script as it is now: it may have unfrozen layers since the last time."""
         trained = self.trained
         model = trained.declared.model
-        uncorrected = why_not_corrected(
+        why_uncorrected = why_not_corrected(
             self.optimizers, trained.exchanged_parameters(), processes=self.ranks.count
         )
-        if not self.ranks.all(not uncorrected):
-            uncorrected = uncorrected or "another of its processes has too little memory"
+        if not self.ranks.all(not why_uncorrected):
+            why_uncorrected = why_uncorrected or "another of its processes has too little memory"
         if self.whole_turns:
-            uncorrected = self.why_turns_uncorrected
+            why_uncorrected = self.why_turns_uncorrected
         changing = trained.declared.shared() | trained.declared.personal()
         properties = properties_of(model, self.agree, self.ranks, excluded=changing)
         return Hello(
@@ -266,7 +270,7 @@ class _Script:
             evaluates=self.evaluates,
             counts_optimizer_steps=self.optimizers is not None,
             follows_clock=not self.whole_turns,
-            why_uncorrected=uncorrected,
+            why_uncorrected=why_uncorrected,
             reads_segment_names=True,
             follows_plans=not self.whole_turns and self.privately is None,
             has_nesterov_momentum=has_nesterov_momentum(self.optimizers),

@@ -93,8 +93,9 @@ class AverageFailed(ControlError):
 def average(target: Target, x: T, parameters: Mapping[str, Any]) -> Average[T]:
     """Carry out `Daemon.average`. `parameters` are those of the URL."""
     arrays = {name: _on_cpu(name, value) for name, value in _named(x).items()}
-    target = _outlasting(target, parameters["timeout"])
-    with _posted(target, urlencode(parameters, doseq=True), _file(arrays)) as (response, file):
+    target = _with_longer_timeout(target, parameters["timeout"])
+    query = urlencode(parameters, doseq=True)
+    with _post_file(target, query, _safetensors_parts(arrays)) as (response, file):
         if response.status != 200:
             raise _failure(target, response)
         with connection_errors(target):
@@ -105,7 +106,7 @@ def average(target: Target, x: T, parameters: Mapping[str, Any]) -> Average[T]:
 def last_mean(target: Target, like: T, parameters: Mapping[str, Any]) -> Average[T] | None:
     """Carry out `Daemon.last_mean`. `parameters` are those of the URL."""
     arrays = {name: _on_cpu(name, value) for name, value in _named(like).items()}
-    target = _outlasting(target, parameters["timeout"])
+    target = _with_longer_timeout(target, parameters["timeout"])
     with request(target, "GET", f"/average?{urlencode(parameters, doseq=True)}") as response:
         if response.status == 204:
             return None
@@ -120,15 +121,16 @@ def _named(x: object) -> Mapping[str, Any]:
     return x if isinstance(x, Mapping) else {SINGLE: x}
 
 
-def _outlasting(target: Target, timeout_s: float) -> Target:
-    """Leave a call's timeout to the daemon, which can say who is missing, or refuse it."""
+def _with_longer_timeout(target: Target, timeout_s: float) -> Target:
+    """Let the connection wait longer than the call's `timeout_s`. So the daemon ends the call, and
+    can say who is missing. It also refuses a wrong timeout."""
     return target._replace(timeout_s=min(MAX_TIMEOUT_S, max(0.0, timeout_s) + target.timeout_s))
 
 
 def _result(x: T, means: Mapping[str, Any], metadata: Mapping[str, str]) -> Average[T]:
     """Return the means in the form of `x`."""
-    given = _named(x)
-    means = {name: _like(value, means[name]) for name, value in given.items()}
+    originals = _named(x)
+    means = {name: _like(value, means[name]) for name, value in originals.items()}
     value: Any
     if isinstance(x, dict):
         value = copy.copy(x)  # keeps its class, and the `_metadata` of a state_dict
@@ -141,7 +143,7 @@ def _result(x: T, means: Mapping[str, Any], metadata: Mapping[str, str]) -> Aver
 
 
 @contextmanager
-def _posted(
+def _post_file(
     target: Target, query: str, file: list[Any]
 ) -> Iterator[tuple[HTTPResponse, BufferedIOBase]]:
     """Send the parts of a file. Yields the response, and where its file is read. Raises
@@ -182,7 +184,7 @@ def _failure(target: Target, response: HTTPResponse) -> ControlError:
 # The format: the length of a JSON header in 8 bytes, the header, and the tensors' bytes.
 
 
-def _file(arrays: Mapping[str, Any]) -> list[Any]:
+def _safetensors_parts(arrays: Mapping[str, Any]) -> list[Any]:
     """Return the parts of a safetensors file."""
     header = {}
     parts = []
@@ -222,14 +224,18 @@ def _read_file(
 
 def _check_layout(header: Mapping[str, Any], arrays: Mapping[str, Any]) -> None:
     """Raise AverageFailed unless a mean has the names, types and shapes of `arrays`."""
-    theirs = {name: f"{entry['dtype']}{entry['shape']}" for name, entry in header.items()}
-    ours = {name: f"{_dtype(array)}{list(array.shape)}" for name, array in arrays.items()}
-    if theirs == ours:
+    mean_layout = {name: f"{entry['dtype']}{entry['shape']}" for name, entry in header.items()}
+    own_layout = {name: f"{_dtype(array)}{list(array.shape)}" for name, array in arrays.items()}
+    if mean_layout == own_layout:
         return
-    name = min(name for name in {*theirs, *ours} if theirs.get(name) != ours.get(name))
+    name = min(
+        name
+        for name in {*mean_layout, *own_layout}
+        if mean_layout.get(name) != own_layout.get(name)
+    )
     message = (
-        f"the tensor {name[:200]!r} is {ours.get(name, 'missing')} here, and"
-        f" {theirs.get(name, 'missing')} in the mean; check the key and the model"
+        f"the tensor {name[:200]!r} is {own_layout.get(name, 'missing')} here, and"
+        f" {mean_layout.get(name, 'missing')} in the mean; check the key and the model"
     )
     raise AverageFailed(REFUSED, message, {"kind": "average_failed", "why": "shapes", "peers": []})
 
@@ -275,8 +281,8 @@ def _bytes_of(array: Any) -> memoryview:
     return memoryview(array.reshape(-1).view("uint8"))
 
 
-def _like(given: Any, mean: Any) -> Any:
-    """Return a mean on the device of what was `given`, or as a numpy scalar if that was one."""
-    if _is_tensor(given):
-        return mean.to(given.device)
-    return mean[()] if isinstance(given, sys.modules["numpy"].generic) else mean
+def _like(original: Any, mean: Any) -> Any:
+    """Return a mean on the device of the `original`, or as a numpy scalar if that was one."""
+    if _is_tensor(original):
+        return mean.to(original.device)
+    return mean[()] if isinstance(original, sys.modules["numpy"].generic) else mean

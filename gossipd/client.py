@@ -202,20 +202,22 @@ def locate(
     token_file = token_file or environ.get("GOSSIPD_TOKEN_FILE")
     ca_file = ca_file or environ.get("GOSSIPD_CA_FILE")
     named = socket_path or from_environment
-    control_socket = _anchored(named) if named else _anchored(folder) / "control.sock"
+    control_socket = _absolute_path(named) if named else _absolute_path(folder) / "control.sock"
     if not fits_socket(control_socket):  # the daemon may have a shorter way, through a link
         control_socket = Path(named or folder / "control.sock")
     return Target(
         socket_path=control_socket,
         url=url or environ.get("GOSSIPD_URL", ""),
-        token_file=_anchored(token_file) if token_file else _anchored(folder) / "control.token",
-        ca_file=_anchored(ca_file) if ca_file else None,
+        token_file=_absolute_path(token_file)
+        if token_file
+        else _absolute_path(folder) / "control.token",
+        ca_file=_absolute_path(ca_file) if ca_file else None,
         timeout_s=_timeout(environ.get("GOSSIPD_TIMEOUT") if timeout_s is None else timeout_s),
         job=environ.get("GOSSIPD_JOB", "") if job is None else job,
     )
 
 
-def _anchored(path: str | os.PathLike[str]) -> Path:
+def _absolute_path(path: str | os.PathLike[str]) -> Path:
     """Return a path that keeps its meaning when the program changes its working directory.
 
     The program may have done so already. So a relative path that does not exist is also looked for
@@ -229,18 +231,18 @@ def _anchored(path: str | os.PathLike[str]) -> Path:
         return earlier
 
 
-def data_dir_of(given: str | os.PathLike[str] | None = None) -> Path:
-    """The data directory of the daemon on this machine, unless one is `given`."""
-    if folder := given or os.environ.get("GOSSIPD_DATA_DIR"):
+def data_dir_of(data_dir: str | os.PathLike[str] | None = None) -> Path:
+    """Return `data_dir` if it is given, else the data directory of the daemon on this machine."""
+    if folder := data_dir or os.environ.get("GOSSIPD_DATA_DIR"):
         return Path(folder)
     return data_folder()
 
 
-def _timeout(given: float | str | None) -> float:
+def _timeout(seconds: float | str | None) -> float:
     try:
-        timeout_s = 30.0 if given in (None, "") else float(given)
+        timeout_s = 30.0 if seconds in (None, "") else float(seconds)
     except ValueError:
-        raise ControlError(USAGE, f"GOSSIPD_TIMEOUT={given!r} is not a number") from None
+        raise ControlError(USAGE, f"GOSSIPD_TIMEOUT={seconds!r} is not a number") from None
     if not 0 < timeout_s <= MAX_TIMEOUT_S:
         raise ControlError(USAGE, f"a timeout of {timeout_s:g} s is not possible")
     return timeout_s
@@ -254,8 +256,8 @@ def _typed_by_method(function: Callable[..., Any]) -> CallFunction[Target]:
 @_typed_by_method
 def call(target: Target, method: str, params: Params = None) -> Any:
     """The result of one method. Raises ControlError, also for an error response."""
-    asked = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params or {}}
-    return result_of(post(target, json.dumps(asked)))
+    rpc_request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params or {}}
+    return result_of(post(target, json.dumps(rpc_request)))
 
 
 def result_of(text: str) -> Any:

@@ -1,12 +1,4 @@
-"""How many cores a process may use, and so how many threads gossipd's children get.
-
-PyTorch starts a thread for each core that it sees. A container with a quota of two cores may see
-64, whose threads use up the quota while they wait for each other.
-
-Rules kept here:
-- the lowest limit counts: the affinity, and the quotas of the control group and all above it;
-- without a limit, or if the owner has set OMP_NUM_THREADS, nothing changes.
-"""
+"""Choose the number of threads of gossipd's child processes from the cores that they may use."""
 
 from __future__ import annotations
 

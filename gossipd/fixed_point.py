@@ -10,14 +10,16 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-# A digit has 56 bits, so those of 64 sites fit an int64. The first has 48, and room for a mark.
+# A digit has 56 bits, so the sum over 64 sites fits an int64. The first digit has only 48, which
+# leaves room for the mark INVALID.
 UNITS = (2.0**40, 2.0**-16, 2.0**-72)
 LARGEST = 2.0**48 * UNITS[0]
 INVALID = 1 << 56
 
 
 def digits_of(values: NDArray[np.float64]) -> NDArray[np.int64]:
-    """[3, *shape], rounded to 2e-22. A value that is not finite or beyond LARGEST is marked."""
+    """Convert floats to digits, int64 [3, *shape], rounded to 2e-22. A value that is not finite or
+    is beyond LARGEST gets INVALID as its first digit."""
     is_valid = np.abs(values) < LARGEST
     rest = np.where(is_valid, values, 0.0)
     digits = np.empty((len(UNITS), *values.shape), np.int64)
@@ -29,7 +31,7 @@ def digits_of(values: NDArray[np.float64]) -> NDArray[np.int64]:
 
 
 def floats_of(digits: NDArray[np.int64]) -> NDArray[np.float64]:
-    """The numbers that a total of digits stands for; NaN where a term was marked."""
+    """Convert a sum of digits back to floats; NaN where one of its terms was INVALID."""
     high, middle, low = digits
     total = high * UNITS[0] + middle * UNITS[1] + low * UNITS[2]
     return np.where(high < INVALID // 2, total, np.nan)

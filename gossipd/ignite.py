@@ -3,9 +3,10 @@
     SupervisedTrainer(…, train_handlers=[GossipHandler()])    # MONAI
     GossipHandler(model, optimizer).attach(trainer)           # any engine of Ignite
 
-The trainer's epochs found the run, MONAI's LrScheduleHandler follows the run, and `run()` returns
-with the network's final model (`gossipd.trainers.run`). The handler goes before all others, so what
-these validate and save after the last iteration, the last epoch or the whole run is that model.
+The trainer's epochs set the length of a run that this peer founds. MONAI's LrScheduleHandler
+follows the run, and `run()` returns with the network's final model (`gossipd.trainers.run`). This
+handler runs before all others. So they validate and save that model after the last iteration, the
+last epoch or the whole run.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ class GossipHandler:
             handlers.insert(0, handlers.pop())
 
     def _on_start(self, engine: Any) -> None:
-        """A trainer may run several times."""
+        """Reset the state, because a trainer may run several times."""
         self._has_begun = False
         self._schedules = []
 
@@ -77,13 +78,13 @@ class GossipHandler:
         self._planned = _steps(engine, self._iterations)
         self._has_begun = True
         resumed_at = _steps(engine, engine.state.iteration)
-        usual: dict[str, Any] = _sizes(engine)
+        defaults: dict[str, Any] = _sizes(engine)
         if "steps" not in self._options:
             # Segmentation is often trained for a thousand epochs, which are meant as they stand.
-            usual["steps"] = founding_steps(
+            defaults["steps"] = founding_steps(
                 self._planned, resumed_at=resumed_at, epochs=0, callback="GossipHandler"
             )
-        peer = self.peer = attach(model, optimizer, in_trainer=True, **usual | self._options)
+        peer = self.peer = attach(model, optimizer, in_trainer=True, **defaults | self._options)
         peer.step()  # from now on, exchanges wait for the losses
         if peer.is_in_job or peer.finished:
             planned = self._options.get("steps", self._planned)
@@ -112,7 +113,8 @@ class GossipHandler:
             schedule.move_to(done // engine.state.epoch_length if counts_epochs else done)
 
     def _after_iteration(self, engine: Any) -> None:
-        """If the run ends within an epoch, the handlers of that epoch's end still get called."""
+        """Count a step. If the run ends within an epoch, the handlers of that epoch's end still get
+        called."""
         assert self.peer is not None
         self.peer.step(loss=_loss(engine.state.output))
         if self.peer.round_s and self.peer.is_in_job:
@@ -130,12 +132,14 @@ class GossipHandler:
             engine.terminate()
 
     def _wait(self, engine: Any) -> None:
-        """Also if another handler, such as EarlyStopping, ends the trainer before the run."""
+        """Wait for the joint model, also if another handler, such as EarlyStopping, ends the
+        trainer before the run."""
         if self.peer is not None:
             wait_for_joint_model(self.peer)
 
     def _on_end(self, engine: Any) -> None:
-        """A trainer that is resumed after its last epoch does not begin to train."""
+        """Take the joint model. Attach first if necessary: a trainer that is resumed after its last
+        epoch does not begin to train."""
         self._begin(engine)
         self._wait(engine)
         if self.peer is not None and self.peer.finished:
@@ -154,13 +158,14 @@ class GossipHandler:
 
 
 def _handlers(engine: Any) -> dict[Any, list[Any]]:
-    """By event, each function with its arguments. Ignite documents no way to see or order them."""
+    """Return each event's handlers with their arguments. Ignite documents no way to see or order
+    them."""
     handlers: dict[Any, list[Any]] = engine._event_handlers  # noqa: SLF001
     return handlers
 
 
 def _planned_iterations(state: Any) -> int:
-    """0 if the data do not tell."""
+    """Return the number of iterations that the trainer plans; 0 if the data have no length."""
     return getattr(state, "max_iters", 0) or (state.max_epochs or 0) * (state.epoch_length or 0)
 
 

@@ -20,8 +20,8 @@ from gossipd.system.passed_memory import PassedMemory, new_memory
 
 IDLE_S = 120.0  # as long as the daemon keeps its own
 
-# Each with the timer that frees it. The thread that removes an entry owns its memory. That is one
-# step for the interpreter, so there is no lock, which a fork could copy while it is held.
+# The idle memories, by the timer that frees each. The thread that removes an entry owns its memory.
+# A removal is atomic, so there is no lock, which a fork could copy while it is held.
 _idle: dict[threading.Timer, PassedMemory] = {}
 
 

@@ -1,8 +1,8 @@
 """A Lightning Trainer as a peer: `Trainer(…, callbacks=[GossipCallback()])`.
 
-The Trainer's epochs or `max_steps` found the run, its schedulers follow the run, and `fit()`
-returns with the network's final model (`gossipd.trainers.run`). With `max_epochs=-1`, the job says
-how long the run is.
+The Trainer's epochs or `max_steps` set the length of a run that this peer founds. Its schedulers
+follow the run, and `fit()` returns with the network's final model (`gossipd.trainers.run`). With
+`max_epochs=-1`, the job says how long the run is.
 """
 
 from __future__ import annotations
@@ -24,14 +24,15 @@ BY_CLOCK = "gossipd_by_clock"  # a key in checkpoints
 
 
 def _callback_of_both_packages() -> type:
-    """Lightning is installed under two names, and each Trainer takes its own callbacks only."""
-    found = []
+    """Return a base class for the callback. Lightning is installed under two names, and each
+    Trainer takes its own callbacks only."""
+    bases = []
     for name in ("lightning.pytorch", "pytorch_lightning"):
         with contextlib.suppress(ModuleNotFoundError):
-            found.append(importlib.import_module(name).Callback)
-    if not found:
+            bases.append(importlib.import_module(name).Callback)
+    if not bases:
         raise ModuleNotFoundError(f"Lightning is missing: {install_command('lightning')}")
-    return type("Callback", tuple(dict.fromkeys(found)), {"__module__": __name__})
+    return type("Callback", tuple(dict.fromkeys(bases)), {"__module__": __name__})
 
 
 if TYPE_CHECKING:
@@ -54,7 +55,7 @@ class GossipCallback(Callback):
         self._ends_in_batch = False  # whether the last checkpoint can have the joint model
 
     def on_fit_start(self, trainer: Any, pl_module: Any) -> None:
-        """A Trainer may fit several times."""
+        """Reset the state, because a Trainer may fit several times."""
         self._has_begun = False
         self._ends_in_batch = False
         self._schedules = []
@@ -67,17 +68,21 @@ class GossipCallback(Callback):
         self._planned = _planned_steps(trainer, *limits)
         self._has_begun = True
         resumed_at = trainer.global_step // max(1, len(trainer.optimizers))
-        tokenizers = (getattr(one, "tokenizer", None) for one in (pl_module, trainer.datamodule))
-        usual: dict[str, Any] = {
+        tokenizers = (
+            getattr(owner, "tokenizer", None) for owner in (pl_module, trainer.datamodule)
+        )
+        defaults: dict[str, Any] = {
             "found_samples": len(data) if isinstance(data, Sized) else 1,
             "batch_size": batch * trainer.accumulate_grad_batches * trainer.world_size,
             "optimizer": trainer.optimizers,
-            "tokenizer": next((one for one in tokenizers if one is not None), None),
+            "tokenizer": next(
+                (tokenizer for tokenizer in tokenizers if tokenizer is not None), None
+            ),
         }
         if "steps" not in self._options and not trainer.fast_dev_run:
             epochs = self._planned / _epoch_steps(trainer)
-            usual["steps"] = founding_steps(self._planned, resumed_at=resumed_at, epochs=epochs)
-        peer = self.peer = attach(pl_module, in_trainer=True, **usual | self._options)
+            defaults["steps"] = founding_steps(self._planned, resumed_at=resumed_at, epochs=epochs)
+        peer = self.peer = attach(pl_module, in_trainer=True, **defaults | self._options)
         peer.step()  # from now on, exchanges wait for the losses
         if peer.is_in_job or peer.finished:
             remedy = "set max_steps={} and max_epochs=-1"  # the first limit ends the training
@@ -148,19 +153,21 @@ class GossipCallback(Callback):
             self.peer.report(**trainer.callback_metrics)
 
     def on_train_end(self, trainer: Any, pl_module: Any) -> None:
-        """Another callback, such as EarlyStopping, may end the Trainer before the run."""
+        """Wait for the joint model. Another callback, such as EarlyStopping, may end the Trainer
+        before the run."""
         if self.peer is None:
             return
         wait_for_joint_model(self.peer)
         savers = trainer.checkpoint_callbacks if self.peer.finished else []
-        if any(not self._ends_in_batch or not _saves_last_epoch(one) for one in savers):
+        if any(not self._ends_in_batch or not _saves_last_epoch(saver) for saver in savers):
             say(
                 "the module has the joint model, but ModelCheckpoint's files may be older ones of"
                 " this owner: call trainer.save_checkpoint(…) after fit"
             )
 
     def on_fit_end(self, trainer: Any, pl_module: Any) -> None:
-        """A Trainer that is resumed after its last epoch does not begin to train."""
+        """Attach if that has not happened: a Trainer that is resumed after its last epoch does not
+        begin to train."""
         if not self._has_begun and trainer.global_step:
             self.on_train_start(trainer, pl_module)
             self.on_train_end(trainer, pl_module)
@@ -181,7 +188,8 @@ def _epoch_steps(trainer: Any) -> float:
 
 
 def _planned_steps(trainer: Any, max_epochs: int | None, max_steps: int) -> int:
-    """`max_steps` counts the steps of all optimizers, the run those of one."""
+    """Return the optimizer steps that the Trainer plans; 0 if they have no end. `max_steps` counts
+    the steps of all optimizers, the run those of one."""
     limits = [math.inf]
     if max_steps > 0:
         limits.append(max_steps // max(1, len(trainer.optimizers)))
@@ -191,7 +199,8 @@ def _planned_steps(trainer: Any, max_epochs: int | None, max_steps: int) -> int:
 
 
 def _stop(trainer: Any) -> None:
-    """Also before `min_epochs` and `min_steps`: further steps would change the joint model."""
+    """Stop the Trainer, also before `min_epochs` and `min_steps`: further steps would change the
+    joint model."""
     trainer.should_stop = True
     trainer.fit_loop.min_epochs = 0
     trainer.fit_loop.epoch_loop.min_steps = None

@@ -1,4 +1,4 @@
-"""What gossipd tells an owner, as a value: a finding and its remedies.
+"""`Message`: a finding for the owner, with its *remedies*, which are the things that they can do.
 
 An owner reads a message in a terminal or on the page, and cannot do the same things in both. So the
 code that finds a problem writes both wordings:
@@ -23,7 +23,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Literal
 
-# How a message is shown. Quiet: nothing happens, and that is as the owner wants it.
+# How a message is shown. "quiet" means that nothing happens, as the owner wants it.
 Tone = Literal["good", "quiet", "attention"]
 
 

@@ -1,4 +1,4 @@
-"""Which part of a shared data set a script trains on, when all owners run on one machine."""
+"""Choose a script's part of a shared data set, when all owners run on one machine."""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
-"""A training script as a peer: what the script calls, and which of its steps count.
+"""Defines `Peer`, the object that a training script gets from `gossipd.attach` and calls in its
+loop. It decides which of the script's steps count.
 
-`gossipd.script.turns` exchanges the weights when a turn's steps are done.
+A *turn* is the script's local training in one round. `gossipd.script.turns` exchanges the weights
+when a turn's steps are done. The *learner* is the daemon's process that mixes the script's weights
+with those of other peers. A *private* script trains with differential privacy (`gossipd.private`).
 
 Rules kept here:
 - with the optimizer known, its steps count. Otherwise, the calls of `step` do;
@@ -134,7 +137,7 @@ class Peer:
         self._training: _Training | None = _Training(
             trained, optimizers, handover, connection, evaluations, turns, late_edits
         )
-        # These two stand in for `turns` after the peer has left.
+        # These two replace `turns` after the peer has left.
         self._final_steps = 0
         self._sees_later_steps = False
         # Whether the script has called `step` since the last optimizer step. For a private script's
@@ -180,7 +183,7 @@ class Peer:
             return False
         if loss is not None:
             turns.local.losses.add(loss)
-        # Inside a closure, or between SAM's two passes, the weights are those of a trial.
+        # Inside a closure, or between SAM's two passes, the weights are temporary.
         if training.optimizers is None or not training.optimizers.is_in_step:
             self._was_step_called = True
             if training.late_edits is not None:
@@ -261,7 +264,7 @@ class Peer:
         self._is_replaced = True
 
     def _on_left(self) -> None:
-        """Let go of the script's model, because no further turn comes."""
+        """Drop all references to the script's model, because no further turn comes."""
         if (training := self._training) is None:
             return
         self._final_steps = training.turns.steps_done
@@ -338,7 +341,7 @@ class Peer:
 
 
 class _MethodHider:
-    """Hides the methods from the compiler that a script calls in each step."""
+    """Hides the methods that a script calls in each step from `torch.compile`."""
 
     def hide(self) -> None:
         hide_methods(Peer, "step", "report")

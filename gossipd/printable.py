@@ -26,8 +26,8 @@ def printable(text: str) -> str:
 
 
 def printable_lines(text: str) -> str:
-    """The same for several lines. All lines after the first are indented, so that they do not look
-    like separate messages."""
+    """Like `printable`, for several lines. All lines after the first are indented, so that they do
+    not look like separate messages."""
     return "\n  ".join(map(printable, text.split("\n")))
 
 
@@ -54,7 +54,7 @@ class _Escaping:
         self.below = below
 
     def write(self, text: str) -> int:
-        self.below.write(BETWEEN_SPACING.sub(lambda found: printable(found[0]), text))
+        self.below.write(BETWEEN_SPACING.sub(lambda match: printable(match[0]), text))
         return len(text)
 
     def writelines(self, lines: Iterable[str]) -> None:

@@ -1,5 +1,5 @@
-"""Private training in your own script: `peer, model, optimizer, loader = attach(model, optimizer,
-loader)`, then as always. It needs opacus.
+"""Adds differential privacy (DP-SGD) to a training script: call `peer, model, optimizer, loader =
+attach(model, optimizer, loader)`, then train as usual. It needs opacus.
 
 Each record's gradient is clipped and gets noise, as the network's job says, and the daemon counts
 the steps in its ledger before they are taken (docs/privacy.md).
@@ -34,7 +34,7 @@ from gossipd.script.private_steps import PrivateSteps, PrivateTraining, UnusedBa
 from gossipd.script.protocol import Message, Refused
 from gossipd.script.step_hooks import weakly
 
-# Normal numbers that are made at a time: 16 MB.
+# How many normally distributed numbers are drawn at a time: 16 MB.
 PORTION = 1 << 21
 # The same on a GPU, where they take 8 MB with the intermediate results.
 GPU_PORTION = 1 << 18
@@ -113,7 +113,7 @@ def _has_float64(device: torch.device) -> bool:
 
 
 class RandomBatches(Sampler[list[int]]):
-    """Batches in which each of `records` is with the probability `rate`."""
+    """Poisson sampling: each of the `records` is in a batch with the probability `rate`."""
 
     def __init__(self, secret: Secret, records: int, rate: float) -> None:
         self._secret = secret
@@ -159,7 +159,8 @@ def attach(
     module.forbid_grad_accumulation()
     steps = PrivateSteps(model, private, batches.unused)
     add_opacus_noise = weakly(private.add_noise)
-    noisy: Any = weakref.proxy(private)  # which keeps the next function
+    # A weak reference, because the optimizer keeps the function below.
+    noisy: Any = weakref.proxy(private)
 
     def add_secret_noise() -> None:
         # opacus adds none. Afterwards the multiplier is the true one again, for its accountants.

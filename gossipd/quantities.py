@@ -1,4 +1,4 @@
-"""Counts, sizes, durations and plans as an owner reads them."""
+"""Formats counts, sizes, durations and exchange plans for people."""
 
 from __future__ import annotations
 

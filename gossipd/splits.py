@@ -1,4 +1,4 @@
-"""Splits of a data set that need no table for each part: from labels and a seed to the parts.
+"""Splits one data set into parts, one for each simulated peer, in IID and non-IID ways.
 
 The laboratory and the daemons use them for a job's [partition], and scripts through
 `gossipd.split`.

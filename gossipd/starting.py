@@ -123,22 +123,24 @@ def start(
     if isinstance(join, dict) or not all(tickets):
         raise ControlError(USAGE, 'join must be a ticket: daemon.call("network.invite")["ticket"]')
     options = {"listen": listen, "name": name, "job": job, "data": data, "config": config}
-    given = [f"--{key}={value}" for key, value in options.items() if value is not None]
+    start_flags = [f"--{key}={value}" for key, value in options.items() if value is not None]
     if not learner:
-        given.append("--no-learner")
-    given.extend(map(str, flags))
+        start_flags.append("--no-learner")
+    start_flags.extend(map(str, flags))
 
     folder = data_dir_of(data_dir).expanduser().absolute()
     # GOSSIPD_URL and GOSSIPD_JOB are about another daemon.
     target = locate(data_dir=folder, timeout_s=timeout_s, job="")._replace(url="")
     _wait_while_stopping(target)
-    settings = [*given, "detach=True"] if detach else given
+    settings = [*start_flags, "detach=True"] if detach else start_flags
     if is_running(target):
         return _reuse(target, settings, tickets)
 
     if previous := _children.get(folder.resolve()):
         previous.stop()  # it still runs if a cell has deleted its directory
-    process = _launch(target, [*given, *(f"--join={ticket}" for ticket in tickets)], detach=detach)
+    process = _launch(
+        target, [*start_flags, *(f"--join={ticket}" for ticket in tickets)], detach=detach
+    )
     child = _Child(process, target, settings, os.getpid())
     _children[folder.resolve()] = child
     if not detach:

@@ -21,7 +21,7 @@ PIECE = 1 << 18  # integers in one call, so that they fit into a request
 
 @dataclass
 class _Position:
-    """Of this process's next total."""
+    """The run and the number of this process's next total."""
 
     run: str = ""
     number: int = 0
@@ -49,19 +49,19 @@ def total(array: Any) -> Any:
         )
     values = np.asarray(array)
     if values.dtype.kind == "f":
-        return _of_floats(values.astype(np.float64))[()]
+        return _total_of_floats(values.astype(np.float64))[()]
     if values.dtype.kind not in "biu" or int(values.max(initial=0)) >= 2**63:
         raise ValueError("gossipd.total adds floats, and integers that fit into an int64")
-    return _of_integers(values, "integers")[()]
+    return _total_of_integers(values, "integers")[()]
 
 
-def _of_floats(values: NDArray[np.float64]) -> NDArray[np.float64]:
+def _total_of_floats(values: NDArray[np.float64]) -> NDArray[np.float64]:
     if not (np.abs(values) < LARGEST).all():
         raise ValueError("gossipd.total adds finite numbers within ±3e26; leave out missing values")
-    return floats_of(_of_integers(digits_of(values), "floats"))
+    return floats_of(_total_of_integers(digits_of(values), "floats"))
 
 
-def _of_integers(values: NDArray[Any], kind: str) -> NDArray[np.int64]:
+def _total_of_integers(values: NDArray[Any], kind: str) -> NDArray[np.int64]:
     flat = values.astype("<i8").ravel()
     label = f"{kind} {values.shape}"
     for at in range(0, max(1, flat.size), PIECE):
@@ -72,7 +72,7 @@ def _of_integers(values: NDArray[Any], kind: str) -> NDArray[np.int64]:
 def _ask(terms: bytes, label: str) -> bytes:
     daemon = connect()
     text = base64.b64encode(terms).decode()
-    said = ""
+    last_reason = ""
     while True:
         refuse_if_preempted()
         answer = daemon.call(
@@ -80,8 +80,9 @@ def _ask(terms: bytes, label: str) -> bytes:
         )
         if answer["total"] is not None:
             break
-        if answer["reason"] != said:
-            say(printable(said := answer["reason"]))
+        if answer["reason"] != last_reason:
+            last_reason = answer["reason"]
+            say(printable(last_reason))
     if not _position.run and len(answer["sites"]) == 2:
         say("with two sites, totals are not masked: each can work out the other's terms")
     _position.run = answer["run"]

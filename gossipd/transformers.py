@@ -1,8 +1,8 @@
 """Hugging Face's Trainer as a peer: `Trainer(…, callbacks=[GossipCallback()])`.
 
-The Trainer's epochs or `max_steps` found the run, its schedule follows the run, and `train()`
-returns with the network's final model (`gossipd.trainers.run`). Without a network
-(GOSSIPD_ALONE=1), the Trainer does what it would do without the callback.
+The Trainer's epochs or `max_steps` set the length of a run that this peer founds. Its schedule
+follows the run, and `train()` returns with the network's final model (`gossipd.trainers.run`).
+Without a network (GOSSIPD_ALONE=1), the Trainer does what it would do without the callback.
 
 The Trainer fixes its number of epochs before it tells a callback that training begins. So for
 rounds by the clock, its `max_steps` are raised when it is built, and put back at that beginning.
@@ -79,7 +79,7 @@ class GossipCallback(TrainerCallback):
             _return_to_own_plan(args, state, loader)
         if self._has_own_scheduler:
             scheduled_steps = state.max_steps
-        usual: dict[str, Any] = {
+        defaults: dict[str, Any] = {
             "found_samples": len(data) if isinstance(data, Sized) else 1,
             "batch_size": args.train_batch_size
             * args.gradient_accumulation_steps
@@ -89,10 +89,10 @@ class GossipCallback(TrainerCallback):
         }
         if "steps" not in self._options:
             epochs = state.num_train_epochs if isinstance(data, Sized) else 0
-            usual["steps"] = founding_steps(
+            defaults["steps"] = founding_steps(
                 state.max_steps, resumed_at=state.global_step, epochs=epochs
             )
-        peer = self.peer = attach(context["model"], in_trainer=True, **usual | self._options)
+        peer = self.peer = attach(context["model"], in_trainer=True, **defaults | self._options)
         peer.step()  # from now on, exchanges wait for the losses
         self._logged_at = self._begins_at = state.global_step
         self._loss = 0.0
@@ -121,8 +121,8 @@ class GossipCallback(TrainerCallback):
             self._schedule.follow(self.peer)
 
     def on_pre_optimizer_step(self, args: Any, state: Any, control: Any, **context: Any) -> None:
-        """The Trainer does a step even if the job was finished at the beginning. Without gradients,
-        it changes nothing."""
+        """Clear the gradients if the job is finished. The Trainer does a step even then, and
+        without gradients that changes nothing."""
         if self.peer is not None and self.peer.finished:
             context["model"].zero_grad(set_to_none=True)
 
@@ -143,7 +143,7 @@ class GossipCallback(TrainerCallback):
         loss = figures.pop("loss", None)
         if self.peer is None:
             return
-        if "train_runtime" in figures:  # the Trainer's last word before it loads its best model
+        if "train_runtime" in figures:  # the Trainer's last log before it loads its best model
             self._hold_best_back(args, state)
             return
         self.peer.report(**figures)
@@ -158,7 +158,8 @@ class GossipCallback(TrainerCallback):
             self._step(args, control, mean)
 
     def on_train_end(self, args: Any, state: Any, control: Any, **context: Any) -> None:
-        """Another callback, such as EarlyStoppingCallback, may end the Trainer before the run."""
+        """Wait for the joint model. Another callback, such as EarlyStoppingCallback, may end the
+        Trainer before the run."""
         if self._holds_best_back:
             args.load_best_model_at_end = True
             self._holds_best_back = False
@@ -168,7 +169,7 @@ class GossipCallback(TrainerCallback):
                 say("the Trainer's checkpoints are older than the joint model: call save_model()")
 
     def _step(self, args: Any, control: Any, loss: float | None) -> None:
-        """After the last step, the Trainer evaluates and saves the joint model."""
+        """Report a step. After the last one, the Trainer evaluates and saves the joint model."""
         assert self.peer is not None
         self.peer.step(loss=loss)
         if control.should_training_stop:
@@ -179,7 +180,8 @@ class GossipCallback(TrainerCallback):
             control.should_save |= args.save_strategy == "steps"
 
     def _hold_best_back(self, args: Any, state: Any) -> None:
-        """Each owner's best checkpoint is another model, and most are from between exchanges."""
+        """Keep the Trainer from loading its best checkpoint. That is another model at each owner,
+        and most checkpoints are from between exchanges."""
         if self._is_joint and args.load_best_model_at_end:
             args.load_best_model_at_end = False
             self._holds_best_back = True
@@ -217,14 +219,14 @@ class _RunSchedule:
         """The factor of the learning rate as a function of the step."""
         args = self._args
         rate = self._scheduler.optimizer.defaults.get("lr")
-        made = get_scheduler(
+        scheduler = get_scheduler(
             args.lr_scheduler_type,
             torch.optim.SGD([torch.zeros(1)], lr=rate or args.learning_rate),
             num_warmup_steps=args.get_warmup_steps(steps),
             num_training_steps=steps,
             scheduler_specific_kwargs=args.lr_scheduler_kwargs,
         )
-        return getattr(made, "lr_lambdas", [None])[0]
+        return getattr(scheduler, "lr_lambdas", [None])[0]
 
 
 def _return_to_own_plan(args: Any, state: Any, loader: Any) -> None:
@@ -244,17 +246,20 @@ def _return_to_own_plan(args: Any, state: Any, loader: Any) -> None:
             setattr(state, name, math.ceil(interval * state.max_steps))
 
 
-def _is_same(one: Any, other: Any) -> bool:
-    are_rules = isinstance(one, partial) and isinstance(other, partial)
-    return are_rules and (one.func, one.keywords) == (other.func, other.keywords)
+def _is_same(rule: Any, other: Any) -> bool:
+    are_rules = isinstance(rule, partial) and isinstance(other, partial)
+    return are_rules and (rule.func, rule.keywords) == (other.func, other.keywords)
 
 
 def _tokenizer(context: dict[str, Any]) -> Any:
-    """The Trainer's, or that of its collator."""
+    """Return the Trainer's tokenizer, or that of its collator."""
     collator = getattr(context.get("train_dataloader"), "collate_fn", None)
     collator = getattr(collator, "data_collator", collator)  # inside the Trainer's wrapper
-    given = context.get("processing_class"), context.get("tokenizer")
-    return next((one for one in given if one is not None), getattr(collator, "tokenizer", None))
+    candidates = context.get("processing_class"), context.get("tokenizer")
+    return next(
+        (candidate for candidate in candidates if candidate is not None),
+        getattr(collator, "tokenizer", None),
+    )
 
 
 def _is_number(value: Any) -> bool:

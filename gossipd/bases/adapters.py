@@ -1,4 +1,7 @@
-"""Adapters: small additions to frozen weights. An export of a base with adapters has only these."""
+"""*Adapters* are small trained additions to the frozen weights of a pretrained model (LoRA).
+
+The export of such a model has only the adapters. This module adds them to the weights again.
+"""
 
 from __future__ import annotations
 
@@ -36,16 +39,18 @@ class LowRank(nn.Module):
 def with_adapters(
     module: nn.Module, body: Body, tensors: Mapping[str, Tensor]
 ) -> dict[str, Tensor]:
-    """An export's tensors as a state_dict of the module: with the weights of the base's `body`,
-    and what the adapters add to them. Raises ValueError if they do not fit."""
+    """Return an export's tensors as a state_dict of the module: the weights of the base's `body`,
+    plus what the adapters add to them. Raises ValueError if they do not fit."""
     state = {name: tensor for name, tensor in tensors.items() if ORIGINALS not in name}
     bodies = [f"{name}." for name, layer in module.named_modules() if isinstance(layer, Body)]
-    own = {place + name: one for place in bodies for name, one in body.state_dict().items()}
+    base_weights = {
+        place + name: tensor for place in bodies for name, tensor in body.state_dict().items()
+    }
     for place in {name.partition(ORIGINALS)[0] for name in tensors.keys() - state}:
         try:
             a, b = (tensors[f"{place}{ORIGINALS}0.{part}"] for part in "ab")
-            weight = own[f"{place}weight"]
+            weight = base_weights[f"{place}weight"]
             state[f"{place}weight"] = weight + (b @ a).view_as(weight)
         except (KeyError, RuntimeError):
             raise ValueError(f"the adapter of {place!r:.80} does not fit the base") from None
-    return own | state
+    return base_weights | state

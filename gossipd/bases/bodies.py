@@ -1,4 +1,8 @@
-"""What the bodies of all bases share: features of one length, and weights that load completely."""
+"""Load the body of a base, and check that all its weights were loaded.
+
+A *base* is a pretrained encoder. Its *body* is its network without the head: it maps inputs to
+feature vectors, which all have the same length.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +22,8 @@ from gossipd.bases.libraries import imported
 from gossipd.bases.pin import BaseError
 from gossipd.printable import printable
 
-# All features have this Euclidean length, so that one learning rate suits the heads of all bases,
-# and no figure of anybody's records is needed to scale them.
+# All features have this Euclidean length. So one learning rate suits the heads of all bases, and no
+# statistics of any owner's records are needed to scale them.
 LENGTH = 5.0
 LOCAL = {"local_files_only": True, "trust_remote_code": False}
 # Kernels are native code on the hub, which no job pins. Only transformers has them; timm has none.
@@ -44,7 +48,7 @@ class Body(nn.Module):
 
 
 def network_in(folder: Path, maker: Any, config: Any) -> Any:
-    """A network of transformers with all its weights, without a head. Raises BaseError."""
+    """Load a network of transformers with all its weights, without a head. Raises BaseError."""
     precision = "torch_dtype" if imported("transformers").__version__ < "4.56" else "dtype"
     with _without_kernels():
         network, report = maker.from_pretrained(
@@ -56,8 +60,8 @@ def network_in(folder: Path, maker: Any, config: Any) -> Any:
             **{precision: torch.float32},
             **LOCAL,
         )
-    unfit = [one if isinstance(one, str) else one[0] for one in report["mismatched_keys"]]
-    unloaded = [*report["missing_keys"], *unfit]
+    mismatched = [key if isinstance(key, str) else key[0] for key in report["mismatched_keys"]]
+    unloaded = [*report["missing_keys"], *mismatched]
     # BERT's and ViT's pooler is the head of a task in pretraining, and many checkpoints lack it.
     pooler = getattr(network, "pooler", None)
     if isinstance(getattr(pooler, "dense", pooler), nn.Linear):
@@ -93,9 +97,12 @@ def _without_kernels() -> Iterator[None]:
 
 def _is_further_layer(network: Any, name: str) -> bool:
     """Whether a tensor is of a layer beyond the network's last one, unlike those of a head."""
-    found = re.match(r"(.*?)\.(\d+)\.", name.removeprefix(f"{network.base_model_prefix}."))
-    layers = dict(network.named_modules()).get(found[1]) if found else None
-    return bool(found and isinstance(layers, nn.ModuleList) and int(found[2]) >= len(layers))
+    match = re.match(r"(.*?)\.(\d+)\.", name.removeprefix(f"{network.base_model_prefix}."))
+    if match is None:
+        return False
+    parent, index = match.groups()
+    layers = dict(network.named_modules()).get(parent)
+    return isinstance(layers, nn.ModuleList) and int(index) >= len(layers)
 
 
 def refuse_spare(names: Collection[str]) -> None:
@@ -118,7 +125,8 @@ def refuse_unloaded(names: Collection[str]) -> None:
 
 @contextmanager
 def quietly(library: str) -> Iterator[None]:
-    """Without progress bars, and without the report of a dropped head, which looks like a fault."""
+    """Hide the library's progress bars, and its report of a dropped head, which looks like a
+    fault."""
     module = imported(library)
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")

@@ -1,4 +1,6 @@
-"""What the files of a base describe, and whether gossipd may run it. No torch.
+"""Check the files of a base, and decide whether gossipd may run it. No torch.
+
+A *base* is a pretrained encoder. A job *pins* it: it lists the hashes of its files.
 
 The settings in a base come from the job's author, and timm and transformers obey them. So all
 settings that would make them import, download or unpickle something are refused here, when a base
@@ -53,21 +55,21 @@ def names_in(folder: Path) -> list[str]:
 
 
 def settings(folder: Path, name: str, shape: type = dict) -> Any:
-    """What a JSON file of the base has; empty if there is none. Raises BaseError."""
+    """Read a JSON file of the base; empty if there is none. Raises BaseError."""
     try:
-        found = json.loads((folder / name).read_bytes())
+        content = json.loads((folder / name).read_bytes())
     except FileNotFoundError:
         return shape()
     except (OSError, ValueError, RecursionError) as error:
         raise BaseError(f"its {name} cannot be read ({error}); copy the base again") from error
-    if not isinstance(found, shape):
+    if not isinstance(content, shape):
         raise BaseError(f"its {name} is not what such a file should be; copy the base again")
-    return found
+    return content
 
 
 def contents_of(folder: Path, names: Collection[str] | None = None) -> Contents:
-    """The base in a folder. If `names` lists its files, only those of JSON have to be there yet.
-    Raises BaseError, whose message speaks of "it"."""
+    """Describe the base in a folder. If `names` lists its files, only the JSON files have to be
+    there yet. Raises BaseError, whose message calls the base "it"."""
     names = names_in(folder) if names is None else names
     weights = _weights(folder, names)
     if "config.json" not in names:
@@ -76,7 +78,7 @@ def contents_of(folder: Path, names: Collection[str] | None = None) -> Contents:
             " timm.models.save_for_hf"
         )
     for file in TEXT_SETTINGS:
-        _refuse_outside(settings(folder, file), file)
+        _refuse_external_settings(settings(folder, file), file)
     config = settings(folder, "config.json")
     needed = ["config.json", *weights]
     if WEIGHTS not in weights:
@@ -99,7 +101,7 @@ def _weights(folder: Path, names: Collection[str]) -> tuple[str, ...]:
         return (WEIGHTS,)
     if INDEX in names:
         places = settings(folder, INDEX).get("weight_map")
-        shards = sorted({str(one) for one in places.values()}) if isinstance(places, dict) else []
+        shards = sorted({str(file) for file in places.values()}) if isinstance(places, dict) else []
         for shard in shards or ["weights"]:
             if shard not in names or not (
                 shard.startswith("model-") and FILE_NAME.fullmatch(shard)
@@ -122,7 +124,7 @@ def _weights(folder: Path, names: Collection[str]) -> tuple[str, ...]:
     raise BaseError(f"it has no {WEIGHTS}; name a model of timm or transformers, {EXAMPLES}")
 
 
-def _refuse_outside(table: dict[str, Any], file: str) -> None:
+def _refuse_external_settings(table: dict[str, Any], file: str) -> None:
     for key, value in _all_settings(table):
         is_kernel = "_implementation" in key and not isinstance(value, bool)
         if (is_kernel and value not in BUILT_IN) or (value and OUTSIDE.fullmatch(key)):
@@ -136,13 +138,13 @@ def _refuse_outside(table: dict[str, Any], file: str) -> None:
 def _all_settings(table: dict[str, Any]) -> Iterator[tuple[str, Any]]:
     waiting: list[Any] = [table]
     while waiting:
-        if isinstance(one := waiting.pop(), dict):
-            for key, value in one.items():
+        if isinstance(node := waiting.pop(), dict):
+            for key, value in node.items():
                 if key not in ("label2id", "id2label"):  # their keys are any words
                     yield key, value
                     waiting.append(value)
-        elif isinstance(one, list):
-            waiting += one
+        elif isinstance(node, list):
+            waiting += node
 
 
 def _image_processor(folder: Path, names: Collection[str]) -> str:
@@ -153,16 +155,19 @@ def _image_processor(folder: Path, names: Collection[str]) -> str:
 
 
 def _kind(folder: Path, config: dict[str, Any], names: Collection[str]) -> str:
-    """What a model of transformers reads, if it is an encoder."""
+    """Return PICTURES or TEXTS for an encoder of transformers. Raises BaseError for other
+    models."""
     family = config.get("model_type")
-    made_as = str(config.get("architectures"))
+    architectures = str(config.get("architectures"))
     if not isinstance(family, str):
         raise BaseError(f"it is no model of timm or transformers; take one {EXAMPLES}")
     processor = settings(folder, "preprocessor_config.json")
-    writes = bool(re.search("CausalLM|LMHead", made_as)) and "modules.json" not in names
-    decodes = config.get("is_encoder_decoder") and family not in T5
-    hears = "sampling_rate" in {*processor, *dict(_all_settings(settings(folder, PROCESSOR)))}
-    if writes or decodes or hears:
+    generates_text = (
+        bool(re.search("CausalLM|LMHead", architectures)) and "modules.json" not in names
+    )
+    has_decoder = config.get("is_encoder_decoder") and family not in T5
+    reads_audio = "sampling_rate" in {*processor, *dict(_all_settings(settings(folder, PROCESSOR)))}
+    if generates_text or has_decoder or reads_audio:
         raise BaseError(
             f"it is no encoder of pictures or texts, but a {family!r:.80} model; take one"
             f" {EXAMPLES}"

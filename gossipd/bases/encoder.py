@@ -1,4 +1,7 @@
-"""Run a base: pictures or texts in, features out. The same in training and for exported models."""
+"""Run a *base*, a pretrained encoder: pictures or texts in, features out.
+
+Training and exported models use the same code.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,8 @@ TEXTS_SORTED_AT_ONCE = 1024
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """So many `texts` have more tokens than the `limit`, and lose this `share` of their tokens."""
+    """How much of some texts is cut off. So many `texts` have more tokens than the `limit`, and
+    lose this `share` of their tokens."""
 
     limit: int
     texts: int
@@ -71,9 +75,9 @@ class Encoder:
 
     @classmethod
     def of(cls, folder: Path, *, prefix: str | None = None) -> Encoder:
-        """The base in a folder, usually in `bases/`, whose pin has the `prefix` of texts. It reads
-        no other files, runs no code of the base, and leaves torch's random numbers as they are.
-        Raises BaseError."""
+        """Load the base in a folder, usually in `bases/`. `prefix` precedes each text; by default,
+        the pin says it. This reads no other files, runs no code of the base, and leaves torch's
+        random numbers as they are. Raises BaseError."""
         contents = contents_of(folder)
         if prefix is None:
             prefix = pinned.prefix if (pinned := pin_in(folder)) else ""
@@ -102,25 +106,29 @@ class Encoder:
         return other
 
     def cut(self, texts: Iterable[str], *, length: int | None = None) -> Cut:
-        """What `features` does not read of these texts; with a `length`, what `prepare` does
-        not."""
+        """Measure how much of these texts `features` cuts off; with a `length`, how much `prepare`
+        does."""
         limit = min(length or TEXT_TOKENS, self._tokenizer.limit)
         limit = TEXT_TOKENS if self.is_whole and not length else limit
         lengths = [*map(self._tokenizer.length, texts)]
-        beyond = [one - limit for one in lengths if one > limit]
+        beyond = [count - limit for count in lengths if count > limit]
         return Cut(limit, len(beyond), sum(beyond) / max(1, sum(beyond) + limit * len(beyond)))
 
     def prepare(self, records: Sequence[Any], *, length: int | None = None) -> Tensor:
-        """What `body` takes for at least one record. Pictures: float32 [n, channels, height,
-        width]. Texts: the tokens' numbers, int64 [n, length], filled with PADDING (-1); texts are
-        cut to `length` tokens and to the base's limit; by default, the longest gives the length."""
+        """Convert at least one record to the input of `body`.
+
+        Pictures: float32 [n, channels, height, width]. Texts: token ids, int64 [n, length], filled
+        with PADDING (-1). Texts are cut to `length` tokens and to the base's limit. By default, the
+        longest text gives the length."""
         if self.kind == PICTURES:
             return torch.stack([self._picture(picture) for picture in records])
         return self._tokenizer(records, length)
 
     def features(self, records: Iterable[Any]) -> Tensor:
-        """float32 [n, width] on the CPU, each row of the length `bodies.LENGTH`. It takes the
-        records in small batches, so a generator of pictures needs little memory."""
+        """Return the features, float32 [n, width] on the CPU. Each row has the length
+        `bodies.LENGTH`.
+
+        It takes the records in small batches, so a generator of pictures needs little memory."""
         parts = [torch.empty(0, self.width)]
         if self.kind == PICTURES:
             prepared = map(self._picture, records)
@@ -128,11 +136,11 @@ class Encoder:
                 parts.append(self._run(torch.stack(batch)))
         else:
             texts = iter(records)
-            while some := [*itertools.islice(texts, TEXTS_SORTED_AT_ONCE)]:
+            while chunk := [*itertools.islice(texts, TEXTS_SORTED_AT_ONCE)]:
                 if self.is_whole:
-                    parts.append(self._of_windows(some))
+                    parts.append(self._window_features(chunk))
                 else:
-                    parts.append(self._of_texts(self.prepare(some)))
+                    parts.append(self._token_features(self.prepare(chunk)))
         return torch.cat(parts)
 
     @property
@@ -144,15 +152,16 @@ class Encoder:
         assert isinstance(self._prepare, picture_bodies.Views)
         return (self._prepare.whole if self.is_whole else self._prepare.published)(picture)
 
-    def _of_windows(self, texts: Sequence[str]) -> Tensor:
+    def _window_features(self, texts: Sequence[str]) -> Tensor:
         """The mean of the features of each text's windows, at the usual length."""
         windows = self._tokenizer.windows(texts)
-        features = self._of_texts(text_bodies.padded([*itertools.chain(*windows)]))
-        means = [one.mean(0) for one in torch.split(features, [*map(len, windows)])]
+        features = self._token_features(text_bodies.padded([*itertools.chain(*windows)]))
+        means = [of_text.mean(0) for of_text in torch.split(features, [*map(len, windows)])]
         return LENGTH * torch.nn.functional.normalize(torch.stack(means), dim=1)
 
-    def _of_texts(self, tokens: Tensor) -> Tensor:
-        """Texts of similar length share a batch, which then has little padding."""
+    def _token_features(self, tokens: Tensor) -> Tensor:
+        """Compute the features of tokenized texts. Texts of similar length share a batch, which
+        then has little padding."""
         lengths, order = (tokens != text_bodies.PADDING).sum(1).sort(descending=True, stable=True)
         features = torch.empty(len(tokens), self.width)
         done = 0

@@ -1,4 +1,5 @@
-"""The Hugging Face Hub and its cache on this machine, through the hub's own client.
+"""Download from the Hugging Face Hub, and read its cache on this machine, with the hub's own
+client.
 
 The client follows the user's settings: HF_ENDPOINT for a mirror, HF_TOKEN, HF_HOME, HF_HUB_OFFLINE
 and proxies. A job or a model file can only name a model there, never another address.
@@ -51,7 +52,8 @@ def address() -> str:
 
 
 def listing(name: str, revision: str | None = None, *, say: Tell = None) -> Listing:
-    """What the hub has of a model. Each request gets ANSWER_S. Raises Unreachable, BaseError."""
+    """Ask the hub for a model's revision and files. Each request gets ANSWER_S. Raises Unreachable,
+    BaseError."""
     client = _client()
     answers: queue.SimpleQueue[Any] = queue.SimpleQueue()
 
@@ -75,7 +77,7 @@ def listing(name: str, revision: str | None = None, *, say: Tell = None) -> List
     card = info.card_data or {}
     licence = card.get("license_name") or card.get("license") or ""
     licence = ", ".join(map(str, licence)) if isinstance(licence, list) else str(licence)
-    files = tuple(one.rfilename for one in info.siblings or ())
+    files = tuple(sibling.rfilename for sibling in info.siblings or ())
     return Listing(str(info.sha), files, licence, bool(info.gated))
 
 
@@ -107,23 +109,28 @@ def _with_retries(ask: Callable[[], Answer], name: str, say: Tell) -> Answer:
             raise
         except Exception as error:  # the client's HTTP library differs between its versions
             responses: list[Any] = [getattr(e, "response", None) for e in (error, error.__cause__)]
-            busy = [one for one in responses if getattr(one, "status_code", None) in BUSY]
+            busy = [
+                response for response in responses if getattr(response, "status_code", None) in BUSY
+            ]
             if not busy:
                 raise _translated(error, name) from error
-            said = f"{address()} is busy (HTTP {busy[0].status_code})"
-            if not waits_s or (wait_s := max(waits_s.pop(0), _asked_s(busy[0].headers))) > left_s:
-                raise Unreachable(f"{said}; try again later") from error
+            finding = f"{address()} is busy (HTTP {busy[0].status_code})"
+            if (
+                not waits_s
+                or (wait_s := max(waits_s.pop(0), _requested_wait_s(busy[0].headers))) > left_s
+            ):
+                raise Unreachable(f"{finding}; try again later") from error
         if say is not None:
-            say(f"{said}; asking again in {wait_s:g} s")
+            say(f"{finding}; asking again in {wait_s:g} s")
         time.sleep(wait_s)
         left_s -= wait_s
 
 
-def _asked_s(headers: Any) -> float:
+def _requested_wait_s(headers: Any) -> float:
     """The wait that an answer asks for, in Retry-After or in a RateLimit that is used up; or 0."""
-    found = re.fullmatch(r"(\d+)", headers.get("Retry-After", "").strip())
-    found = found or re.search(r"\br=0;\s*t=(\d+)", headers.get("RateLimit", ""))
-    return float(found[1]) if found else 0.0
+    match = re.fullmatch(r"(\d+)", headers.get("Retry-After", "").strip())
+    match = match or re.search(r"\br=0;\s*t=(\d+)", headers.get("RateLimit", ""))
+    return float(match[1]) if match else 0.0
 
 
 def _client() -> Any:
@@ -135,9 +142,9 @@ def _client() -> Any:
 
 
 def _translated(error: Exception, name: str) -> BaseError:
-    causes = [one for one in (error, error.__cause__) if one is not None]
-    kinds = {kind.__name__ for one in causes for kind in type(one).__mro__}
-    statuses = {getattr(getattr(one, "response", None), "status_code", None) for one in causes}
+    causes = [cause for cause in (error, error.__cause__) if cause is not None]
+    kinds = {kind.__name__ for cause in causes for kind in type(cause).__mro__}
+    statuses = {getattr(getattr(cause, "response", None), "status_code", None) for cause in causes}
     if "GatedRepoError" in kinds:
         return BaseError(
             f"{name} is gated: accept its terms at huggingface.co/{name}, then run `hf auth login`"
@@ -173,9 +180,9 @@ def snapshots(name: str, root: Path | None = None) -> list[Path]:
         return []
     model = (root or cache()) / f"models--{name.replace('/', '--')}"
     try:
-        found = sorted((model / "snapshots").iterdir())
+        revisions = sorted((model / "snapshots").iterdir())
         main = model / "refs" / "main"
         newest = main.read_text(encoding="utf-8").strip() if main.exists() else ""
     except (OSError, ValueError):
         return []
-    return sorted(found, key=lambda one: one.name != newest)
+    return sorted(revisions, key=lambda revision: revision.name != newest)

@@ -1,4 +1,4 @@
-"""The libraries that run a base: whether they are installed, and importing them."""
+"""Find and import the libraries that run a *base*, a pretrained encoder: timm and transformers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _SCHEMAS = (
 
 
 def is_installed(library: str) -> bool:
-    """Without importing it."""
+    """Check whether a library is installed, without importing it."""
     importlib.invalidate_caches()  # the owner may have installed it while the daemon ran
     return importlib.util.find_spec(library) is not None
 
@@ -31,7 +31,7 @@ def how_to_install() -> str:
 
 
 def lacking(base: Base) -> str:
-    """What to install before this base can run here, as a sentence; "" if nothing."""
+    """Say in a sentence what must be installed before this base can run here; "" if nothing."""
     if is_installed(base.library):
         return ""
     command = how_to_install()
@@ -39,7 +39,7 @@ def lacking(base: Base) -> str:
 
 
 def imported(library: str) -> Any:
-    """timm or transformers. Raises BaseError."""
+    """Import timm or transformers. Raises BaseError."""
     if not is_installed(library):
         raise BaseError(f"this base needs {library}, which is not installed: {how_to_install()}")
     try:

@@ -1,4 +1,8 @@
-"""The bases for pictures, of timm and transformers: the body, and how a picture is prepared."""
+"""Load a *base* for pictures, a pretrained encoder of timm or transformers.
+
+Each function returns its *body*, the network without its head, and the functions that convert a
+picture to its input.
+"""
 
 from __future__ import annotations
 
@@ -26,31 +30,35 @@ MAX_ASPECT = 32
 
 @dataclass(frozen=True, slots=True)
 class Views:
-    """Two ways from a picture to float32 [channels, height, width]: as the base's authors have
-    `published` it, mostly with a crop of the middle; and the `whole` picture, resized."""
+    """Two functions that convert a picture to float32 [channels, height, width]. `published` does
+    it as the base's authors do, mostly with a crop of the middle. `whole` resizes the whole
+    picture."""
 
     published: Callable[[Image], Tensor]
     whole: Callable[[Image], Tensor]
 
 
 def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Views]:
-    """Built from the architecture's name, because timm's own loader also takes pickles."""
+    """Load a model of timm. It is built from the architecture's name, because timm's own loader
+    also takes pickles."""
     timm = imported("timm")
     config = settings(folder, "config.json")
     name = str(config["architecture"])
-    told = config.get("pretrained_cfg", config)
+    pretrained = config.get("pretrained_cfg", config)
     if ":" in name or not timm.is_model(name):
         raise BaseError(f"timm {timm.__version__} has no {name!r:.80}; run pip install -U timm")
-    look = {key: told[key] for key in LOOK if key in told}
+    data_config = {key: pretrained[key] for key in LOOK if key in pretrained}
     options = dict(config.get("model_args") or {})
-    if "input_size" in look:
-        look["input_size"] = tuple(look["input_size"])
-        options.setdefault("in_chans", look["input_size"][0])
+    if "input_size" in data_config:
+        data_config["input_size"] = tuple(data_config["input_size"])
+        options.setdefault("in_chans", data_config["input_size"][0])
     if pooling := config.get("global_pool"):
         options.setdefault("global_pool", pooling)
     # Some networks lose a layer before their head if they are made without one.
-    options["num_classes"] = config.get("num_classes", told.get("num_classes", 0))
-    network = timm.create_model(name, pretrained=False, pretrained_cfg_overlay=look, **options)
+    options["num_classes"] = config.get("num_classes", pretrained.get("num_classes", 0))
+    network = timm.create_model(
+        name, pretrained=False, pretrained_cfg_overlay=data_config, **options
+    )
     with_head = set(network.state_dict())
     if options["num_classes"]:
         network.reset_classifier(0)
@@ -66,10 +74,10 @@ def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Views]:
     refuse_spare([key for key in tensors.keys() - with_head if not key.startswith(heads)])
     network.load_state_dict(fitting, strict=False)
 
-    look = timm.data.resolve_model_data_config(network)
-    transform = timm.data.create_transform(**look)
-    mode = _mode(look["input_size"][0])
-    resize = timm.data.create_transform(**look | {"crop_pct": 1.0, "crop_mode": "squash"})
+    data_config = timm.data.resolve_model_data_config(network)
+    transform = timm.data.create_transform(**data_config)
+    mode = _mode(data_config["input_size"][0])
+    resize = timm.data.create_transform(**data_config | {"crop_pct": 1.0, "crop_mode": "squash"})
     return Body(network), Views(
         published=lambda picture: transform(_bounded(picture).convert(mode)),
         whole=lambda picture: resize(picture.convert(mode)),
@@ -78,10 +86,10 @@ def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Views]:
 
 class _PooledPictures(Body):
     def pooled(self, x: Tensor) -> Tensor:
-        found = self.network(pixel_values=x, return_dict=True)
-        if (pooled := found.get("pooler_output")) is not None:
+        outputs = self.network(pixel_values=x, return_dict=True)
+        if (pooled := outputs.get("pooler_output")) is not None:
             return pooled.flatten(1)  # type: ignore[no-any-return]
-        states: Tensor = found["last_hidden_state"]
+        states: Tensor = outputs["last_hidden_state"]
         if states.ndim == 4:
             return states.mean((2, 3))
         has_class_token = hasattr(getattr(self.network, "embeddings", None), "cls_token")
@@ -89,7 +97,8 @@ class _PooledPictures(Body):
 
 
 def of_transformers(folder: Path) -> tuple[Body, Views]:
-    """Of a model for pictures and texts, such as CLIP, the half for pictures."""
+    """Load a model of transformers. Of one for pictures and texts, such as CLIP, only the half for
+    pictures is loaded."""
     transformers = imported("transformers")
     config = transformers.AutoConfig.from_pretrained(folder, **LOCAL)
     config = getattr(config, "vision_config", None) or config
@@ -100,8 +109,8 @@ def of_transformers(folder: Path) -> tuple[Body, Views]:
     mode = _mode(getattr(config, "num_channels", 3))
 
     def prepare(picture: Image) -> Tensor:
-        found = processor(images=_bounded(picture).convert(mode), return_tensors="pt")
-        pixels: Tensor = found["pixel_values"][0]
+        processed = processor(images=_bounded(picture).convert(mode), return_tensors="pt")
+        pixels: Tensor = processed["pixel_values"][0]
         return pixels.float()
 
     from PIL.Image import Resampling, new

@@ -1,4 +1,5 @@
-"""The pin of a base: its files by size and SHA-256, as `model.pinned` of a job has them.
+"""The *pin* of a pretrained encoder (a *base*): its files by size and SHA-256, as in a job's
+`model.pinned`.
 
 A pin comes from other peers and from model files, so reading it checks everything:
 - file names are from a fixed list: weights as safetensors, JSON and vocabularies, never code or
@@ -37,8 +38,8 @@ MAX_OTHER_BYTES = 1 << 27  # of any other file; tokenizers have up to 35 MB
 MAX_WIDTH = 1 << 16
 MAX_TEXT = 200
 PROCESSOR = "processor_config.json"  # transformers 5 saves the image processor of CLIP in it
-# A key in the pin of an exported model that reads whole records. 0.2.0 would crop and cut them
-# without a word, but it refuses a pin with an unknown key, and prints the key.
+# A key in the pin of an exported model that reads whole records. 0.2.0 would silently crop and cut
+# them. But it refuses a pin with an unknown key, and prints the key.
 NEEDS_UPGRADE = "this model needs gossipd 0.3.0 or later: upgrade gossipd"
 
 
@@ -74,13 +75,13 @@ class Base:
     @property
     def digest(self) -> str:
         """A SHA-256 of all that decides the features, but not of where the files came from."""
-        decisive = [self.prefix, [[one.name, one.size, one.sha256] for one in self.files]]
+        decisive = [self.prefix, [[file.name, file.size, file.sha256] for file in self.files]]
         return hashlib.sha256(json.dumps(decisive).encode()).hexdigest()
 
     @property
     def size(self) -> int:
         """The bytes of all files."""
-        return sum(one.size for one in self.files)
+        return sum(file.size for file in self.files)
 
     @property
     def origin(self) -> str:
@@ -112,34 +113,34 @@ class Base:
             **{key: value for key, value in optional.items() if value},
             # 0.2.0 would pass such a base on; it refuses a pin with this key.
             **({"gated": True} if self.gated else {}),
-            "files": {one.name: {"size": one.size, "sha256": one.sha256} for one in self.files},
+            "files": {file.name: {"size": file.size, "sha256": file.sha256} for file in self.files},
         }
 
     @classmethod
     def read(cls, table: object) -> Base:
-        """The base of a pin from anywhere. Raises BaseError."""
+        """Read and check a pin from an untrusted source. Raises BaseError."""
         texts = ("name", "kind", "library", "licence", "revision", "prefix")
         if not isinstance(table, dict):
             raise BaseError("the pin must be a table")
         if unknown := table.keys() - {*texts, "width", "files", "gated", NEEDS_UPGRADE}:
             raise BaseError(f"the pin has the unknown key {min(unknown)!r:.80}")
-        said = {key: table.get(key, "") for key in texts}
-        for key, text in said.items():
+        fields = {key: table.get(key, "") for key in texts}
+        for key, text in fields.items():
             if not isinstance(text, str) or len(text) > MAX_TEXT or not text.isprintable():
                 raise BaseError(f"the pin's {key} must be at most {MAX_TEXT} printable characters")
-        if said["kind"] not in (PICTURES, TEXTS) or said["library"] not in LIBRARIES:
+        if fields["kind"] not in (PICTURES, TEXTS) or fields["library"] not in LIBRARIES:
             raise BaseError("the pin must be of pictures or texts, and of timm or transformers")
-        if said["revision"] and not re.fullmatch("[0-9a-f]{40}", said["revision"]):
+        if fields["revision"] and not re.fullmatch("[0-9a-f]{40}", fields["revision"]):
             raise BaseError("the pin's revision must be 40 hex digits")
-        is_plain = said["name"].strip(". ") and not re.search(r"[/\\]", said["name"])
-        if not (is_hub_name(said["name"]) if said["revision"] else is_plain):
-            raise BaseError(f"the pin's name {said['name']!r} is not that of a model")
+        is_plain = fields["name"].strip(". ") and not re.search(r"[/\\]", fields["name"])
+        if not (is_hub_name(fields["name"]) if fields["revision"] else is_plain):
+            raise BaseError(f"the pin's name {fields['name']!r} is not that of a model")
         width = table.get("width")
         if type(width) is not int or not 0 < width <= MAX_WIDTH:
             raise BaseError(f"the pin's width must be a whole number from 1 to {MAX_WIDTH}")
         if not isinstance(gated := table.get("gated", False), bool):
             raise BaseError("the pin's gated must be true or false")
-        return cls(**said, width=width, files=_files(table.get("files")), gated=gated)
+        return cls(**fields, width=width, files=_files(table.get("files")), gated=gated)
 
 
 def _files(table: object) -> tuple[File, ...]:
@@ -152,17 +153,19 @@ def _files(table: object) -> tuple[File, ...]:
                 f"the pin has the file {name!r:.80}; a base has only safetensors, their settings"
                 " and vocabularies"
             )
-        most = MAX_WEIGHT_BYTES if name.endswith(".safetensors") else MAX_OTHER_BYTES
+        max_bytes = MAX_WEIGHT_BYTES if name.endswith(".safetensors") else MAX_OTHER_BYTES
         match entry:
             case {"size": size, "sha256": str(sha256), **rest} if (
                 not rest
                 and type(size) is int
-                and 0 <= size <= most
+                and 0 <= size <= max_bytes
                 and re.fullmatch("[0-9a-f]{64}", sha256)
             ):
                 files.append(File(name, size, sha256))
             case _:
-                raise BaseError(f"the pin's {name} needs a sha256, and a size of at most {most:,}")
+                raise BaseError(
+                    f"the pin's {name} needs a sha256, and a size of at most {max_bytes:,}"
+                )
     if "config.json" not in table or not any(name.endswith(".safetensors") for name in table):
         raise BaseError("the pin lacks config.json or the weights")
     return tuple(files)
@@ -180,7 +183,8 @@ def is_folder(written: str) -> bool:
 
 
 def name_of(written: str) -> str:
-    """The name in the pin of what `model.base` says: of a folder, without the path to it."""
+    """Return the name that the pin has for a `model.base`. For a folder, that is its last
+    component."""
     if not is_folder(written):
         return written
     path = PurePath(written)

@@ -1,5 +1,7 @@
 """Make the pin of a base from its name on the hub, or from a folder.
 
+A *base* is a pretrained encoder. Its *pin* lists the sizes and hashes of its files.
+
 A base is pinned only after it has computed features here, so its author learns of a fault before
 any owner is asked to approve it.
 """
@@ -82,8 +84,8 @@ def described(folder: Path, *, width: int, licence: str = "") -> Base:
         kind=contents.kind,
         library=contents.library,
         files=tuple(
-            File(one, (folder / one).stat().st_size, sha256_of(folder / one))
-            for one in contents.files
+            File(file, (folder / file).stat().st_size, sha256_of(folder / file))
+            for file in contents.files
         ),
         width=width,
         licence=printable(licence)[:MAX_TEXT],
@@ -102,7 +104,7 @@ def _from_hub(name: str, say: Say | None) -> tuple[Path, hub.Listing | None]:
         listed = hub.listing(name, say=say)
     except hub.Unreachable as error:
         for folder in hub.snapshots(name):
-            if any(one.endswith(".safetensors") for one in names_in(folder)):
+            if any(file.endswith(".safetensors") for file in names_in(folder)):
                 return folder, None
         raise hub.Unreachable(
             Message(
@@ -115,19 +117,19 @@ def _from_hub(name: str, say: Say | None) -> tuple[Path, hub.Listing | None]:
             )
         ) from error
     # The settings come first: they may show that the weights are of no use.
-    small = [one for one in listed.files if FILE_NAME.fullmatch(one) and one.endswith(".json")]
-    small = [one for one in small if one not in ("tokenizer.json", "vocab.json")]
-    paths = [hub.download(name, listed.revision, one, say=say) for one in small]
+    small = [file for file in listed.files if FILE_NAME.fullmatch(file) and file.endswith(".json")]
+    small = [file for file in small if file not in ("tokenizer.json", "vocab.json")]
+    paths = [hub.download(name, listed.revision, file, say=say) for file in small]
     folder = min((path.parent for path in paths), default=hub.cache() / "nothing")
     contents = contents_of(folder, listed.files)
     if not is_installed(contents.library):
         raise BaseError(f"it needs {contents.library}, which is not installed: {how_to_install()}")
-    lacking = [one for one in contents.files if not (folder / one).exists()]
+    lacking = [file for file in contents.files if not (folder / file).exists()]
     if say is not None and lacking:
-        size = megabytes(sum(hub.size(name, listed.revision, one, say=say) for one in lacking))
+        size = megabytes(sum(hub.size(name, listed.revision, file, say=say) for file in lacking))
         say(f"downloading the base {name} ({size}) from {hub.address()}")
-    for one in (*contents.files, *{"README.md"}.intersection(listed.files)):
-        hub.download(name, listed.revision, one, say=say)
+    for file in (*contents.files, *{"README.md"}.intersection(listed.files)):
+        hub.download(name, listed.revision, file, say=say)
     return folder, listed
 
 
@@ -137,18 +139,18 @@ def _head(card: str) -> str:
 
 
 def _licence(card: str) -> str:
-    """As the head of a model card names it."""
+    """Return the licence that the head of a model card names, or ''."""
     head = _head(card)
     for key in ("license_name", "license"):
-        if found := re.search(rf"^{key}:\s*(?:- )?['\"]?([\w .+-]+)", head, re.MULTILINE):
-            return found[1].strip()
+        if match := re.search(rf"^{key}:\s*(?:- )?['\"]?([\w .+-]+)", head, re.MULTILINE):
+            return match[1].strip()
     return ""
 
 
 def _prefix(folder: Path, name: str, card: str) -> str:
     """What the base expects before each text."""
-    told = settings(folder, "config_sentence_transformers.json")
-    prompts = told.get("prompts") if isinstance(told.get("prompts"), dict) else {}
-    if prompt := prompts.get(str(told.get("default_prompt_name"))):
+    config = settings(folder, "config_sentence_transformers.json")
+    prompts = config.get("prompts") if isinstance(config.get("prompts"), dict) else {}
+    if prompt := prompts.get(str(config.get("default_prompt_name"))):
         return str(prompt)
     return E5_PREFIX if E5.search(name) or f'should start with "{E5_PREFIX}"' in card else ""

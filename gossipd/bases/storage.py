@@ -2,6 +2,8 @@
 
 A peer uses `<data dir>/bases`; programs without a daemon use `user_bases_dir()`.
 
+A *base* is a pretrained encoder. Its *pin* lists the sizes and hashes of its files.
+
 Rules kept here:
 - a base's folder appears at once, after all its files have been checked against the pin;
 - it has copies of the pinned files and the pin itself, and nothing else: what lies beside them in
@@ -54,12 +56,12 @@ def partial_of(bases_dir: Path, base: Base) -> Path:
 def is_whole(bases_dir: Path, base: Base) -> bool:
     """Whether all files are there with their sizes. `wrong_files` also reads them."""
     folder = folder_of(bases_dir, base)
-    return all(_has_size(folder / one.name, one) for one in base.files)
+    return all(_has_size(folder / file.name, file) for file in base.files)
 
 
 def wrong_files(folder: Path, base: Base) -> list[File]:
     """The files of the base that a folder lacks, or has with other bytes."""
-    return [one for one in base.files if not is_file(folder / one.name, one)]
+    return [file for file in base.files if not is_file(folder / file.name, file)]
 
 
 def is_file(path: Path, file: File) -> bool:
@@ -71,7 +73,7 @@ def is_file(path: Path, file: File) -> bool:
 
 
 def sha256_of(path: Path) -> str:
-    """As hex digits. Raises OSError."""
+    """Return the SHA-256 of a file as hex digits. Raises OSError."""
     with path.open("rb") as file:
         digest = hashlib.sha256()
         while block := file.read(1 << 20):
@@ -91,10 +93,10 @@ def finish(bases_dir: Path, base: Base) -> Path:
     BaseError, after deleting the wrong ones; OSError."""
     partial = partial_of(bases_dir, base)
     if wrong := wrong_files(partial, base):
-        for one in wrong:
-            files.remove(partial / one.name)
+        for file in wrong:
+            files.remove(partial / file.name)
         raise BaseError(f"{wrong[0].name} of {base.name} is not the file that the job pins")
-    pinned = {partial / one.name for one in base.files}
+    pinned = {partial / file.name for file in base.files}
     for path in [path for path in partial.rglob("*") if path.is_file() and path not in pinned]:
         files.remove(path)
     return _publish(partial, bases_dir, base)
@@ -122,27 +124,30 @@ def take(
     may_download: bool = False,
     say: Say | None = None,
 ) -> Path:
-    """Put a base into `bases_dir`, and return its folder. The files are from `sources` (the base's
-    folder, a folder of such folders, or a data directory), else from the folders in
-    $GOSSIPD_BASES, this user's bases or Hugging Face's cache, else from the hub. `say` is told
-    before a download. Raises NotFound, OSError."""
+    """Put a base into `bases_dir`, and return its folder. Raises NotFound, OSError.
+
+    The files come from `sources`: the base's folder, a folder of such folders, or a data directory.
+    Else they come from the folders in $GOSSIPD_BASES, this user's bases or Hugging Face's cache,
+    and else from the hub. `say` gets a message before a download."""
     if not wrong_files(folder := folder_of(bases_dir, base), base):
         return folder
     sources = [*sources]
     places = [folder, *_places(base, sources)]
-    found = {
-        one: next((place / one.name for place in places if is_file(place / one.name, one)), None)
-        for one in base.files
+    local_paths = {
+        file: next(
+            (place / file.name for place in places if is_file(place / file.name, file)), None
+        )
+        for file in base.files
     }
-    paths = {one: path for one, path in found.items() if path is not None}
-    if lacking := [one for one in base.files if one not in paths]:
+    paths = {file: path for file, path in local_paths.items() if path is not None}
+    if lacking := [file for file in base.files if file not in paths]:
         paths |= _downloaded(base, lacking, sources, may_download, say)
     # A download that is too large gets its process killed, which would leave the copy behind.
-    _refuse([one for one, path in paths.items() if not _has_size(path, one)], paths, base)
-    with _workplace(bases_dir) as copies:
-        for one, path in paths.items():
-            (copies / one.name).parent.mkdir(exist_ok=True)
-            shutil.copyfile(path, copies / one.name)
+    _refuse([file for file, path in paths.items() if not _has_size(path, file)], paths, base)
+    with _staging_folder(bases_dir) as copies:
+        for file, path in paths.items():
+            (copies / file.name).parent.mkdir(exist_ok=True)
+            shutil.copyfile(path, copies / file.name)
         _refuse(wrong_files(copies, base), paths, base)
         folder = _publish(copies, bases_dir, base)
     files.remove_tree(partial_of(bases_dir, base), ignore_errors=True)
@@ -168,16 +173,16 @@ def _downloaded(
             if say is not None:
                 say(f"downloading the base {base} from {hub.address()}")
             return {
-                one: hub.download(base.name, base.revision, one.name, say=say) for one in lacking
+                file: hub.download(base.name, base.revision, file.name, say=say) for file in lacking
             }
         except BaseError as error:
             reason = f"cannot be downloaded ({error})"
             cause = error
     others = [
-        f"{source / one.name} is not the pinned file. "
+        f"{source / file.name} is not the pinned file. "
         for source in sources
-        for one in lacking
-        if os.path.exists(source / one.name)
+        for file in lacking
+        if os.path.exists(source / file.name)
     ]
     advice = (
         f"Each user needs their own access: {base.way_through_gate}"
@@ -192,7 +197,7 @@ def _downloaded(
 
 def _places(base: Base, sources: list[Path]) -> Iterator[Path]:
     """The folders that may have files of the base, the most likely ones first."""
-    named = [Path(one) for one in os.environ.get(FOLDERS_VARIABLE, "").split(os.pathsep) if one]
+    named = [Path(path) for path in os.environ.get(FOLDERS_VARIABLE, "").split(os.pathsep) if path]
     for source in (*sources, *named):
         source = source.expanduser()
         yield from (source, source / base.digest, source / BASES / base.digest)
@@ -205,7 +210,7 @@ def _places(base: Base, sources: list[Path]) -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def _workplace(bases_dir: Path) -> Iterator[Path]:
+def _staging_folder(bases_dir: Path) -> Iterator[Path]:
     """An empty folder in `bases_dir` for this call alone: others may take the same base."""
     bases_dir.mkdir(parents=True, exist_ok=True)
     for old in bases_dir.glob(".taking-*"):
@@ -229,11 +234,16 @@ def find(
     *,
     say: Say | None = None,
 ) -> Path:
-    """The checked folder of a base, for a program without a daemon: in one of the `bases_dirs`, or
-    else on the user's, for which they are sources as in `take`. Raises NotFound, OSError."""
+    """Return the checked folder of a base, for a program without a daemon. Raises NotFound,
+    OSError.
+
+    If none of the `bases_dirs` has it, it is copied to the user's bases, with them as the sources
+    of `take`."""
     bases_dirs = [*bases_dirs]
     # A folder that is named by the digest may be a stored base, as `find` has returned it.
-    folders = [one if one.name == base.digest else folder_of(one, base) for one in bases_dirs]
+    folders = [
+        place if place.name == base.digest else folder_of(place, base) for place in bases_dirs
+    ]
     for folder in (*folders, folder_of(user_bases_dir(), base)):
         if not wrong_files(folder, base) and _has_nothing_else(folder, base):
             return folder
@@ -248,7 +258,7 @@ def find(
 
 def _has_nothing_else(folder: Path, base: Base) -> bool:
     there = {path.relative_to(folder).as_posix() for path in folder.rglob("*") if path.is_file()}
-    return there == {PIN_FILE, *(one.name for one in base.files)}
+    return there == {PIN_FILE, *(file.name for file in base.files)}
 
 
 @functools.cache

@@ -1,4 +1,5 @@
-"""The bases for texts: the tokenizer, and a body that pools its tokens as the base says.
+"""Load a *base* for texts, a pretrained encoder: its tokenizer, and a network that pools its
+tokens.
 
 A model of sentence-transformers lists its steps in modules.json. Any other gives the mean of its
 tokens' last states, as sentence-transformers does for it.
@@ -41,7 +42,7 @@ ACTIVATIONS = {"Tanh": nn.Tanh, "Identity": nn.Identity, "ReLU": nn.ReLU, "GELU"
 
 
 class Tokenizer:
-    """From texts to the numbers of at most `limit` tokens, see `Encoder.prepare`."""
+    """Converts texts to the ids of at most `limit` tokens; see `Encoder.prepare`."""
 
     def __init__(self, split: Any, *, limit: int, prefix: str, lowers: bool) -> None:
         self._split = split
@@ -59,16 +60,16 @@ class Tokenizer:
         prefix = self._split(self._prefix.strip(), add_special_tokens=False)["input_ids"]
         before = special.index(0) + min(len(prefix), self.limit // 2)
         after = special[::-1].index(0)
-        found = []
+        windows = []
         for row in self._tokens(texts, TEXT_TOKENS):
             if len(row) <= self.limit:
-                found.append([row])
+                windows.append([row])
                 continue
             inner = len(row) - before - after
             count = math.ceil(inner / (self.limit - before - after))
             ends = pairwise(before + inner * part // count for part in range(count + 1))
-            found.append([row[:before] + row[a:b] + row[before + inner :] for a, b in ends])
-        return found
+            windows.append([row[:before] + row[a:b] + row[before + inner :] for a, b in ends])
+        return windows
 
     def length(self, text: str) -> int:
         """The number of tokens of a whole text."""
@@ -82,14 +83,16 @@ class Tokenizer:
 
 
 def padded(rows: Sequence[list[int]], length: int | None = None) -> Tensor:
-    """int64 [n, length]; by default, the longest row gives the length."""
+    """Pad rows of token ids to int64 [n, length]. By default, the longest row gives the length."""
     length = length or max(1, *map(len, rows))
     return torch.tensor([row + [PADDING] * (length - len(row)) for row in rows])
 
 
 class TextBody(Body):
-    """Takes the tokens' numbers in any type that holds them exactly. While it `trims`, columns of
-    only padding are dropped first, which is faster but impossible under torch.func.vmap."""
+    """The network of a base for texts. It takes token ids in any dtype that holds them exactly.
+
+    While `trims` is set, columns of only padding are dropped first. That is faster, but impossible
+    under torch.func.vmap."""
 
     def __init__(self, network: Any, poolings: Sequence[str], after: nn.Sequential) -> None:
         super().__init__(network)
@@ -110,7 +113,7 @@ class TextBody(Body):
 
 
 def _pool(how: str, states: Tensor, mask: Tensor) -> Tensor:
-    """[n, width] of states [n, tokens, width]; the mask [n, tokens, 1] is 0 for padding."""
+    """Pool states [n, tokens, width] to [n, width]. The mask [n, tokens, 1] is 0 for padding."""
     if how == "cls":
         return states[:, 0]
     if how == "max":
@@ -124,7 +127,7 @@ def _pool(how: str, states: Tensor, mask: Tensor) -> Tensor:
 
 
 def of_transformers(folder: Path, prefix: str) -> tuple[Body, Tokenizer]:
-    """Raises BaseError."""
+    """Load a text encoder of transformers, and its tokenizer. Raises BaseError."""
     transformers = imported("transformers")
     config = transformers.AutoConfig.from_pretrained(folder, **LOCAL)
     is_t5 = config.model_type in T5
@@ -136,15 +139,17 @@ def of_transformers(folder: Path, prefix: str) -> tuple[Body, Tokenizer]:
             f"its tokenizer has {len(split):,} tokens and its network {known:,}; save the model's"
             " own tokenizer into its folder"
         )
-    told = settings(folder, "sentence_bert_config.json")
-    limit = told.get("max_seq_length") or split.model_max_length
+    sentence_config = settings(folder, "sentence_bert_config.json")
+    limit = sentence_config.get("max_seq_length") or split.model_max_length
     if (places := getattr(config, "max_position_embeddings", 0)) > 0:
         # RoBERTa and its kin count positions from the number of their padding token on.
         table = getattr(getattr(network, "embeddings", None), "position_embeddings", None)
         skipped = getattr(table, "padding_idx", None)
         limit = min(limit, places - (0 if skipped is None else skipped + 1))
     limit = USUAL_TOKENS if limit > 1e9 else min(int(limit), MAX_TOKENS)
-    tokenizer = Tokenizer(split, limit=limit, prefix=prefix, lowers=bool(told.get("do_lower_case")))
+    tokenizer = Tokenizer(
+        split, limit=limit, prefix=prefix, lowers=bool(sentence_config.get("do_lower_case"))
+    )
     return TextBody(network, *_steps(folder)), tokenizer
 
 
@@ -165,18 +170,18 @@ def _steps(folder: Path) -> tuple[list[str], nn.Sequential]:
             raise BaseError(
                 f"gossipd does not have its step {step['type']!r:.80}; take a model {EXAMPLES}"
             )
-        if not (told := settings(folder, f"{path}/config.json")):
+        if not (step_config := settings(folder, f"{path}/config.json")):
             raise BaseError(f"it lacks {path}/config.json; copy the base with its sub-folders")
         if kind == "Pooling":
-            poolings = _poolings(told)
+            poolings = _poolings(step_config)
         else:
-            after.extend(_dense(folder / path, told))
+            after.extend(_dense(folder / path, step_config))
     return poolings, after
 
 
-def _poolings(told: dict[str, Any]) -> list[str]:
-    named = told.get("pooling_mode") or [
-        how for how, earlier in POOLINGS.items() if told.get(f"pooling_mode_{earlier}")
+def _poolings(config: dict[str, Any]) -> list[str]:
+    named = config.get("pooling_mode") or [
+        how for how, earlier in POOLINGS.items() if config.get(f"pooling_mode_{earlier}")
     ]
     named = [named] if isinstance(named, str) else named
     if not named or not set(named) <= POOLINGS.keys():
@@ -184,8 +189,8 @@ def _poolings(told: dict[str, Any]) -> list[str]:
     return [*named]
 
 
-def _dense(folder: Path, told: dict[str, Any]) -> nn.Sequential:
-    activation = str(told.get("activation_function", "Tanh")).rpartition(".")[2]
+def _dense(folder: Path, config: dict[str, Any]) -> nn.Sequential:
+    activation = str(config.get("activation_function", "Tanh")).rpartition(".")[2]
     if activation not in ACTIVATIONS or not (folder / "model.safetensors").exists():
         raise BaseError(
             f"its {folder.name} needs model.safetensors and one of {', '.join(ACTIVATIONS)}; save"

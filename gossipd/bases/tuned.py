@@ -1,4 +1,5 @@
-"""The network of a job that fine-tunes its base (`model.trained` is adapters or all).
+"""The network of a job that fine-tunes its *base*, a pretrained encoder (`model.trained` is
+adapters or all).
 
 Its inputs are prepared pictures, or the rows of a table in which each text is TOKENS numbers of
 tokens. The head gets what it gets from a frozen base: the features, in the place of each text.
@@ -53,7 +54,7 @@ class Tuned(nn.Module):
     def _run(self, x: Tensor) -> Tensor:
         """The body's features. Evaluations come in batches that are too large for a base."""
         portions = [x] if torch.is_grad_enabled() else torch.split(x, EVALUATED_AT_ONCE)
-        return torch.cat([self.body(one) for one in portions])
+        return torch.cat([self.body(portion) for portion in portions])
 
 
 def inputs(encoder: Encoder, records: Sequence[Any]) -> Tensor:
@@ -73,11 +74,11 @@ def takes_base(make: Callable[..., Any]) -> bool:
 def maker(
     make: Callable[..., nn.Module], encoder: Encoder, columns: rules.Columns | None
 ) -> Callable[..., nn.Module]:
-    """The function (input shape, outputs, **options) that makes the network, with its own copy of
-    the base's weights. `make` makes the head; if it `takes_base`, the whole network. `columns` are
-    those of the job."""
+    """Return a function (input shape, outputs, **options) that makes the network, with its own copy
+    of the base's weights. `make` makes the head, or the whole network if it `takes_base`. `columns`
+    are those of the job."""
 
-    def made(input_shape: tuple[int, ...], outputs: int, /, **options: Any) -> Any:
+    def make_network(input_shape: tuple[int, ...], outputs: int, /, **options: Any) -> Any:
         own = copy.copy(encoder)
         own.body = copy.deepcopy(encoder.body).requires_grad_()
         if takes_base(make):
@@ -86,16 +87,16 @@ def maker(
         width = input_shape[0] + len(texts) * (encoder.width - TOKENS) if texts else encoder.width
         return Tuned(own.body, make((width,), outputs, **options), texts)
 
-    return made
+    return make_network
 
 
 def _starts(columns: rules.Columns) -> list[int]:
     """Where each text begins in a row."""
     wide = rules.with_features(columns, TOKENS)
-    found = []
+    starts = []
     place = 0
     for name in rules.read_columns(wide):
         if name in rules.text_columns(columns):
-            found.append(place)
+            starts.append(place)
         place += rules.inputs_of(wide[name])
-    return found
+    return starts

@@ -1,4 +1,5 @@
-"""What a script tells its daemon so that an export can become a folder that its library loads.
+"""The archive in which a script describes its model to its daemon, so that an export can become a
+folder that the model's library loads.
 
 It is a zip file without compression:
 - `recipe.json`: `weights`, the name of the safetensors file, and `tensors`, for each name in that
@@ -36,8 +37,11 @@ MAX_BYTES = 256 << 20
 
 @dataclass(frozen=True)
 class Saved:
-    """A model as its library saves it. `tensors`: by their names in the file `weights`, each with
-    its name in the script's model; `own`: which of the latter names peers do not exchange."""
+    """A model as its library saves it.
+
+    `weights` is the name of the safetensors file. `tensors` maps each name in that file to the name
+    in the script's model and the tensor. `own` has the script's names of the tensors that peers do
+    not exchange."""
 
     weights: str
     tensors: Mapping[str, tuple[str, torch.Tensor]]
@@ -60,7 +64,7 @@ def check_files(sizes: Sequence[tuple[str, int]]) -> None:
 
 
 def write(out: IO[bytes], saved: Saved) -> None:
-    """Raises OSError, and ValueError as `check_files`."""
+    """Write the archive of a model. Raises OSError, and ValueError as `check_files`."""
     import torch
 
     check_files([(saved.weights, 0), *((path.name, path.stat().st_size) for path in saved.files)])

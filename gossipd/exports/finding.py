@@ -1,4 +1,5 @@
-"""Find the base that an exported model names. No torch, so gossipctl can do it, too.
+"""Find the *base*, the pretrained encoder that an exported model names. No torch, so gossipctl can
+do it, too.
 
 A model's file may come from anybody. It gives hashes and a name on the hub, never a path or an
 address; and a download is announced, with its size and licence.
@@ -36,8 +37,8 @@ class Search:
         download: bool,
         data_dir: str | Path | None = None,
     ) -> Search:
-        """For the pin in a model's `file`. The user may name a `folder`, and the `data_dir` of a
-        peer on this machine. Raises BaseError."""
+        """Prepare the search for the base that a model's `file` pins. The user may name a `folder`,
+        and the `data_dir` of a peer on this machine. Raises BaseError."""
         try:
             base = Base.read(pinned)
         except BaseError as error:

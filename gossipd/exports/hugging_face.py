@@ -62,17 +62,17 @@ def saved_as(model: Any, weights: Weights, tokenizer: Any, folder: Path) -> arch
     firsts: dict[int, str] = {}
     for name in (*exchanged, *state):
         firsts.setdefault(id(state[name]), name)
-    hollow = {
+    meta_tensors = {
         key: torch.empty(state[name].shape, dtype=state[name].dtype, device="meta")
         for key, name in firsts.items()
     }
-    standing = {name: hollow[id(tensor)] for name, tensor in state.items()}
+    meta_state = {name: meta_tensors[id(tensor)] for name, tensor in state.items()}
     has_adapter = _is(model, "peft", "PeftModel") or getattr(model, "_hf_peft_config_loaded", False)
     if has_adapter:
-        named = _adapter(model, standing, exchanged, folder)
+        named = _adapter(model, meta_state, exchanged, folder)
     else:
-        named = _whole(model, standing, folder)
-    sources = {id(hollow[key]): name for key, name in firsts.items()}
+        named = _whole(model, meta_state, folder)
+    sources = {id(meta_tensors[key]): name for key, name in firsts.items()}
     if computed := [name for name, tensor in named.items() if id(tensor) not in sources]:
         raise ValueError(f"its library computes {computed[0]} when it saves")
     tensors = {name: (source := sources[id(t)], state[source]) for name, t in named.items()}
@@ -172,6 +172,6 @@ def _unwrapped(model: Any) -> Any:
 def _is(model: Any, library: str, kind: str) -> bool:
     """Whether the model is of a library's class. No library is imported for that."""
     return any(
-        one.__name__ == kind and one.__module__.partition(".")[0] == library
-        for one in type(model).__mro__
+        ancestor.__name__ == kind and ancestor.__module__.partition(".")[0] == library
+        for ancestor in type(model).__mro__
     )

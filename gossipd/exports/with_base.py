@@ -1,4 +1,5 @@
-"""An exported model on a pretrained base. The same Encoder makes its inputs as in training.
+"""An exported model on a *base*, a pretrained encoder. The same Encoder makes its inputs as in
+training.
 
 With a frozen base, the file has only the head, whose inputs are features. With a fine-tuned one it
 also has the adapters or all weights, and the base's files give the rest.
@@ -54,7 +55,7 @@ class ModelWithBase(Model):
         return encoder.prepared_by(self.preparation)
 
     def cut(self, texts: Iterable[str]) -> Cut:
-        """What the model does not read of these texts."""
+        """Measure how much of these texts the model cuts off."""
         return self.encoder.cut(texts, length=None if self._is_frozen else tuned.TOKENS)
 
     @property
@@ -66,9 +67,9 @@ class ModelWithBase(Model):
         """The inputs [n, …] of texts, or of pictures as `seen` gives them."""
         if self._is_frozen:
             return self.encoder.features(records)
-        each = [tuned.inputs(self.encoder, [record]) for record in records]
+        prepared = [tuned.inputs(self.encoder, [record]) for record in records]
         shape = self.facts["shape"] if self.base.kind == PICTURES else [tuned.TOKENS]
-        return torch.cat([torch.empty(0, *shape), *each])
+        return torch.cat([torch.empty(0, *shape), *prepared])
 
     def inputs(self, given: Any) -> Tensor:
         """See `Model.inputs`; [n, …] for a list. Pictures are files or Pillow images, of any
@@ -76,7 +77,9 @@ class ModelWithBase(Model):
         if self.facts.get("columns"):
             return super().inputs(given)
         pictures = given if self._is_table(given) else [given]
-        if not all(isinstance(one, str | Path) or hasattr(one, "convert") for one in pictures):
+        if not all(
+            isinstance(picture, str | Path) or hasattr(picture, "convert") for picture in pictures
+        ):
             raise ValueError(
                 "the model needs a picture: a file or a Pillow image, or a list of them; for an"
                 " array, PIL.Image.fromarray(array)"
@@ -107,16 +110,16 @@ class ModelWithBase(Model):
 
         return self.encoded(readable()), damaged
 
-    def _is_table(self, given: Any) -> bool:
-        is_list = isinstance(given, list | tuple) and not hasattr(given, "_fields")
-        return is_list or (is_frame(given) and bool(self.facts.get("columns")))
+    def _is_table(self, records: Any) -> bool:
+        is_list = isinstance(records, list | tuple) and not hasattr(records, "_fields")
+        return is_list or (is_frame(records) and bool(self.facts.get("columns")))
 
-    def _rows(self, columns: rules.Columns, given: Any) -> list[Mapping[str, Any]]:
+    def _rows(self, columns: rules.Columns, records: Any) -> list[Mapping[str, Any]]:
         read = rules.read_columns(columns)
         rows = list[Mapping[str, Any]]()
-        for one in given if self._is_table(given) and not is_frame(given) else [given]:
-            is_text = isinstance(one, str | Path) and len(read) == 1
-            rows += [{read[0]: one}] if is_text else super()._rows(columns, one)
+        for record in records if self._is_table(records) and not is_frame(records) else [records]:
+            is_text = isinstance(record, str | Path) and len(read) == 1
+            rows += [{read[0]: record}] if is_text else super()._rows(columns, record)
         return rows
 
     def _encoded_texts(
@@ -131,13 +134,13 @@ class ModelWithBase(Model):
             x = self.encoded(texts)
             if self.preparation >= WHOLE and (cut := self.cut(texts)).texts:
                 warnings.warn(str(cut), stacklevel=5)
-        found = dict(zip(texts, x, strict=True))
-        return rules.with_features(columns, self.text_width), lambda text: found[text].tolist()
+        features = dict(zip(texts, x, strict=True))
+        return rules.with_features(columns, self.text_width), lambda text: features[text].tolist()
 
     def _outputs(self, x: Tensor) -> Tensor:
         if self._is_frozen:
             return super()._outputs(x)
-        return torch.cat([self.network()(some) for some in torch.split(x, AT_ONCE)])
+        return torch.cat([self.network()(batch) for batch in torch.split(x, AT_ONCE)])
 
     def _built_in_inputs(self) -> tuple[tuple[int, ...], rules.Columns | None]:
         if not (columns := self.facts.get("columns")):
@@ -150,8 +153,8 @@ class ModelWithBase(Model):
             return self.tensors
         return with_adapters(module, self.encoder.body, self.tensors)
 
-    def _maker(self, given: Callable[..., nn.Module] | None) -> Callable[..., nn.Module]:
-        make = super()._maker(given)
+    def _maker(self, factory: Callable[..., nn.Module] | None) -> Callable[..., nn.Module]:
+        make = super()._maker(factory)
         if not self._is_frozen:
             return tuned.maker(make, self.encoder, self.facts.get("columns"))
         return functools.partial(make, base=self.encoder) if tuned.takes_base(make) else make

@@ -32,7 +32,7 @@ class Calls:
         self._printed: set[str] = set()
 
     def first(self) -> Named:
-        """See `Client`."""
+        """Return the client's own parameters; none if it has none yet."""
         try:
             with self._missing_keys_explained():
                 return self._client.first()
@@ -41,10 +41,10 @@ class Calls:
             return {}
 
     def fit(self, arrays: Named, round: int) -> Result:
-        """See `Client`."""
+        """Let the client train from `arrays`."""
         try:
             with self._missing_keys_explained():
-                result = self._client.fit(arrays, _of_round(self._config, round), round)
+                result = self._client.fit(arrays, _config_of_round(self._config, round), round)
         except Exception as error:
             if not arrays:
                 error.add_note(f"gossipd: {NO_PARAMETERS}")
@@ -54,13 +54,15 @@ class Calls:
         return result
 
     def evaluate(self, arrays: Named, round: int) -> Result:
-        """See `Client`."""
+        """Let the client evaluate `arrays`."""
         with self._missing_keys_explained():
-            return self._client.evaluate(arrays, _of_round(self._evaluate_config, round), round)
+            return self._client.evaluate(
+                arrays, _config_of_round(self._evaluate_config, round), round
+            )
 
     def figures(self, metrics: Mapping[str, Any]) -> dict[str, float]:
-        """The metrics that are numbers. The only one with a name such as `eval_loss` is the loss,
-        and likewise the accuracy."""
+        """Return the metrics that are numbers. If exactly one has a name such as `eval_loss`, it is
+        renamed to "loss". The same holds for "accuracy"."""
         numbers: dict[str, float] = {}
         for name, value in metrics.items():
             if hasattr(value, "__float__") and not isinstance(value, str | bytes):
@@ -88,5 +90,5 @@ class Calls:
             say(text)
 
 
-def _of_round(configs: Configs, round: int) -> Config:
+def _config_of_round(configs: Configs, round: int) -> Config:
     return configs(round) if callable(configs) else configs

@@ -23,8 +23,8 @@ VALID_S = 365 * 24 * 3600.0  # of a message
 
 @dataclass(frozen=True)
 class Result:
-    """Of a fit or an evaluation on `count` examples. An evaluation has no arrays, and its loss is
-    among the metrics."""
+    """The result of a fit or an evaluation on `count` examples. An evaluation has no arrays, and
+    its loss is among the metrics."""
 
     arrays: Named
     count: int
@@ -32,7 +32,9 @@ class Result:
 
 
 class Client(Protocol):
-    """The methods raise what the client raises, and Refused for a result of another form."""
+    """The interface of all kinds of Flower clients.
+
+    The methods raise what the client raises, and Refused for a result of another form."""
 
     def first(self) -> Named:
         """The client's own parameters; none if it does not tell them."""
@@ -41,24 +43,27 @@ class Client(Protocol):
         """Train from `arrays`."""
 
     def evaluate(self, arrays: Named, config: Config, round: int) -> Result:
-        """The count is 0 if the client does not evaluate."""
+        """Evaluate `arrays`. The count is 0 if the client does not evaluate."""
 
 
-def client_of(given: Any, *, node_config: Config, run_config: Config) -> Client:
-    """Raises Refused for what is no client."""
-    given = getattr(given, "numpy_client", given)  # the result of to_client()
-    kinds = {kind.__name__ for kind in type(given).__mro__ if kind.__module__.startswith("flwr.")}
+def client_of(client: Any, *, node_config: Config, run_config: Config) -> Client:
+    """Wrap a NumPyClient, a Client, a ClientApp or a client_fn. Raises Refused for anything
+    else."""
+    client = getattr(client, "numpy_client", client)  # the result of to_client()
+    kinds = {kind.__name__ for kind in type(client).__mro__ if kind.__module__.startswith("flwr.")}
     if "ClientApp" in kinds:
-        return App(given, node_config, run_config)
-    if "Client" in kinds or inspect.isfunction(given):
+        return App(client, node_config, run_config)
+    if "Client" in kinds or inspect.isfunction(client):
         from flwr.client import ClientApp
 
-        client_fn = given if inspect.isfunction(given) else lambda context: given
+        client_fn = client if inspect.isfunction(client) else lambda context: client
         return App(ClientApp(client_fn=client_fn), node_config, run_config)
-    if isinstance(given, type) or not callable(getattr(given, "fit", None)):
-        found = f"the class {given.__name__}" if isinstance(given, type) else type(given).__name__
-        raise Refused(f"run takes an object of a NumPyClient, or a ClientApp, not {found}")
-    return Direct(given)
+    if isinstance(client, type) or not callable(getattr(client, "fit", None)):
+        description = (
+            f"the class {client.__name__}" if isinstance(client, type) else type(client).__name__
+        )
+        raise Refused(f"run takes an object of a NumPyClient, or a ClientApp, not {description}")
+    return Direct(client)
 
 
 class Direct:
@@ -73,15 +78,15 @@ class Direct:
         return named(method({}) if inspect.signature(method).parameters else method())
 
     def fit(self, arrays: Named, config: Config, round: int) -> Result:
-        given = self._client.fit(list(arrays.values()), dict(config))
-        new, count, metrics = _three(given, "fit", "parameters")
+        returned = self._client.fit(list(arrays.values()), dict(config))
+        new, count, metrics = _checked_triple(returned, "fit", "parameters")
         return Result(named(new), count, metrics)
 
     def evaluate(self, arrays: Named, config: Config, round: int) -> Result:
         if not hasattr(self._client, "evaluate"):
             return Result({}, 0, {})
-        given = self._client.evaluate(list(arrays.values()), dict(config))
-        loss, count, metrics = _three(given, "evaluate", "loss")
+        returned = self._client.evaluate(list(arrays.values()), dict(config))
+        loss, count, metrics = _checked_triple(returned, "evaluate", "loss")
         return Result({}, count, {**metrics, "loss": loss})
 
 
@@ -145,7 +150,7 @@ class App:
         new = _arrays(reply)
         if new.keys() == arrays.keys():  # messages name their arrays, in any order
             new = {name: new[name] for name in arrays}
-        return Result(new, *self._counted(reply, "fitres", count_key))
+        return Result(new, *self._count_and_metrics(reply, "fitres", count_key))
 
     def answer_evaluate(self, request: Request, round: int, *, count_key: str = COUNT) -> Result:
         """Let the app evaluate. The count is 0 if it has no function for that."""
@@ -155,7 +160,7 @@ class App:
             if not str(error).startswith("No evaluate function registered"):
                 raise
             return Result({}, 0, {})
-        return Result({}, *self._counted(reply, "evaluateres", count_key))
+        return Result({}, *self._count_and_metrics(reply, "evaluateres", count_key))
 
     def clear_state(self) -> None:
         """Forget what the app has kept in its Context."""
@@ -182,7 +187,9 @@ class App:
             raise Refused(f"the ClientApp answers {message_type} with an error: {reason}")
         return reply.content
 
-    def _counted(self, reply: Any, kind: str, count_key: str) -> tuple[int, dict[str, Any]]:
+    def _count_and_metrics(
+        self, reply: Any, kind: str, count_key: str
+    ) -> tuple[int, dict[str, Any]]:
         """A reply's number of examples, and its other metrics."""
         metrics = {k: v for record in reply.metric_records.values() for k, v in record.items()}
         if self._has_client_fn:
@@ -200,7 +207,8 @@ def array_record(arrays: Named) -> Any:
 
 
 def _has_client_fn(app: Any) -> bool:
-    """Such an app refuses to make a decorator. One that is made and not used changes nothing."""
+    """Check whether a ClientApp has a `client_fn`. Such an app refuses to make a decorator. In any
+    other app, an unused decorator changes nothing."""
     try:
         app.train()
     except ValueError:
@@ -215,16 +223,16 @@ def _arrays(reply: Any) -> Named:
     return named({name: array for name, array in records[0].items() if array.data})
 
 
-def _three(given: Any, method: str, first: str) -> tuple[Any, int, Mapping[str, Any]]:
-    is_three = isinstance(given, tuple | list) and len(given) == 3
-    if not is_three or not isinstance(given[2], Mapping):
+def _checked_triple(returned: Any, method: str, first: str) -> tuple[Any, int, Mapping[str, Any]]:
+    is_three = isinstance(returned, tuple | list) and len(returned) == 3
+    if not is_three or not isinstance(returned[2], Mapping):
         raise Refused(
             f"{method} has to return ({first}, number of examples, dictionary of metrics)"
         )
-    return given[0], _count(given[1]), given[2]
+    return returned[0], _count(returned[1]), returned[2]
 
 
-def _count(given: Any) -> int:
-    if not isinstance(given, numbers.Real) or not float(given).is_integer() or given < 0:
-        raise Refused(f"the number of examples must be a whole number from 0, not {given!r:.40}")
-    return int(float(given))
+def _count(count: Any) -> int:
+    if not isinstance(count, numbers.Real) or not float(count).is_integer() or count < 0:
+        raise Refused(f"the number of examples must be a whole number from 0, not {count!r:.40}")
+    return int(float(count))

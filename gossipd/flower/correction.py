@@ -105,7 +105,7 @@ class FitCorrection:
         try:
             result = fit()
             if result.count:
-                self._conclude(list(result.arrays.values()))
+                self._end_fit(list(result.arrays.values()))
         finally:
             self._is_early = False
             self._start = None
@@ -152,7 +152,7 @@ class FitCorrection:
         """Return the turn's correction and lookahead, in the order of the optimizer's weights."""
         if self._shared is None or self._matches is None:
             return None
-        places = _places([array.size for array in start])
+        places = _slices([array.size for array in start])
         parts = [
             np.zeros((2, weight.numel()), np.uint16)
             if match is None
@@ -161,7 +161,7 @@ class FitCorrection:
         ]
         return np.concatenate(parts, axis=1).reshape(-1).data
 
-    def _conclude(self, returned: list[Array]) -> None:
+    def _end_fit(self, returned: list[Array]) -> None:
         """Keep the mean gradient of a fit that has `returned` these arrays, or say why not."""
         reason = self._obstacle or self._keep_mean(returned)
         if self._is_early:
@@ -177,7 +177,7 @@ class FitCorrection:
             return NO_OPTIMIZER
         if [array.shape for array in returned] != [array.shape for array in start]:
             return OTHER_RESULT
-        weight_places = _places([weight.numel() for weight in steps.weights])
+        weight_places = _slices([weight.numel() for weight in steps.weights])
         gradients = np.zeros(sum(weight.numel() for weight in steps.weights), np.float32)
         if not gradients.size or not steps.correction.write_mean(gradients.data):
             return NO_OPTIMIZER
@@ -195,7 +195,7 @@ class FitCorrection:
             return AMBIGUOUS
 
         self._matches = matches
-        array_places = _places([array.size for array in start])
+        array_places = _slices([array.size for array in start])
         self._mean = np.zeros(array_places[-1].stop, np.float32)
         for match, place in zip(matches, weight_places, strict=True):
             if match is not None:
@@ -221,7 +221,7 @@ def _are_equal(values: Array, array: Array) -> bool:
     return np.array_equal(values, array.astype(np.float32, copy=False))
 
 
-def _places(sizes: list[int]) -> list[slice]:
+def _slices(sizes: list[int]) -> list[slice]:
     """Return the parts of a vector that has arrays of these sizes."""
     bounds = itertools.accumulate(sizes, initial=0)
     return [slice(begin, end) for begin, end in itertools.pairwise(bounds)]

@@ -61,7 +61,7 @@ class AppFolder:
 
 
 def read_folder(path: Path) -> AppFolder:
-    """Raises NoFlowerApp."""
+    """Read the app's pyproject.toml. Raises NoFlowerApp."""
     try:
         project = tomllib.loads((path / "pyproject.toml").read_text("utf-8"))
     except (FileNotFoundError, NotADirectoryError):

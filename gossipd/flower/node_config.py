@@ -1,4 +1,4 @@
-"""The node config of a ClientApp: what differs between owners, and never leaves them."""
+"""Read the *node config* of a ClientApp: the values that differ between owners and stay local."""
 
 from __future__ import annotations
 

@@ -20,13 +20,17 @@ Named = dict[str, Array]
 LARGEST_WHOLE = 2**24  # float32, which peers exchange, has all whole numbers up to this one
 
 
-def named(given: Any) -> Named:
-    """Copies of a list or dictionary of arrays or tensors. Those of a list have their positions as
-    names. Raises Refused for anything but real numbers."""
-    if not isinstance(given, Mapping | list | tuple):
-        raise Refused(f"parameters are a list or dictionary of arrays, not {type(given).__name__}")
-    found: Named = {}
-    for name, value in given.items() if isinstance(given, Mapping) else enumerate(given):
+def named(parameters: Any) -> Named:
+    """Copy a list or dictionary of arrays or tensors into named arrays. Those of a list have their
+    positions as names. Raises Refused for anything but real numbers."""
+    if not isinstance(parameters, Mapping | list | tuple):
+        raise Refused(
+            f"parameters are a list or dictionary of arrays, not {type(parameters).__name__}"
+        )
+    arrays: Named = {}
+    for name, value in (
+        parameters.items() if isinstance(parameters, Mapping) else enumerate(parameters)
+    ):
         if hasattr(value, "detach"):  # of torch
             value = value.detach().cpu()
         array = np.array(value.numpy() if hasattr(value, "numpy") else value)
@@ -37,8 +41,8 @@ def named(given: Any) -> Named:
                 f"parameter {name} has whole numbers above {LARGEST_WHOLE}, which an exchange in"
                 " float32 would change; leave it out of the client's parameters"
             )
-        found[str(name)] = array
-    return found
+        arrays[str(name)] = array
+    return arrays
 
 
 def shapes(arrays: Named) -> list[tuple[int, ...]]:
@@ -69,7 +73,7 @@ class Parameters:
         self._types = [array.dtype for array in arrays.values()]
 
     def for_client(self) -> Named:
-        """Copies in the client's types."""
+        """Return copies of the parameters, in the client's dtypes."""
         return {
             name: np.array(array if kind.kind == "f" else np.rint(array), dtype=kind)
             for (name, array), kind in zip(self.exchanged.items(), self._types, strict=True)
@@ -78,6 +82,6 @@ class Parameters:
     def are(self, arrays: Named) -> bool:
         """Whether these are the current parameters, as far as an exchange keeps them."""
         return shapes(arrays) == shapes(self.exchanged) and all(
-            np.array_equal(one.astype(np.float32), other.astype(np.float32))
-            for one, other in zip(arrays.values(), self.exchanged.values(), strict=True)
+            np.array_equal(new.astype(np.float32), current.astype(np.float32))
+            for new, current in zip(arrays.values(), self.exchanged.values(), strict=True)
         )

@@ -66,7 +66,7 @@ class _SendsMessages(BaseException):
 
 
 class _Grid(Grid):  # type: ignore[misc]
-    """See the module's text."""
+    """A Grid that has only ids of nodes, and refuses to send messages."""
 
     def __init__(self) -> None:
         self._nodes = MIN_NODES

@@ -1,5 +1,7 @@
 """Take a Flower client through the rounds of a run.
 
+A *turn* is the script's local training in one round.
+
 Rules kept here:
 - one `fit` is a whole turn, whatever the job's `training.local_steps` and `delay` are. So a job
   with `training.round_s` refuses the client;
@@ -139,8 +141,9 @@ def rounds_of(peer: Peer, *, rounds_alone: int) -> Iterator[int]:
 
 @contextlib.contextmanager
 def signs_of_work(peer: Peer) -> Iterator[None]:
-    """A fit may take longer than neighbours wait for a step. So they hear of it while this process
-    computes, and not if it hangs."""
+    """Report activity to the neighbours during the block, as long as this process uses the CPU.
+
+    A fit may take longer than neighbours wait for a step. A process that hangs reports nothing."""
     is_done = threading.Event()
 
     def watch() -> None:

@@ -24,8 +24,8 @@ WEIGHTS_ONLY = "this file has only weights"
 
 
 class BareModel(Model):
-    """`facts` has what the tensors suggest. For a built-in network with several outputs, they are
-    taken for classes; `facts["target"] = "value"` or `"labels"` corrects that."""
+    """A model whose `facts` are guessed from its tensors. If a built-in network has several
+    outputs, they are taken for classes; `facts["target"] = "value"` or `"labels"` corrects that."""
 
     def __init__(self, tensors: dict[str, Tensor]) -> None:
         facts = {"model": {"name": "", "options": {}}, "preparation": AS_STORED}
@@ -47,7 +47,7 @@ class BareModel(Model):
         return x[None]
 
     def take_shape(self, shape: tuple[int, ...]) -> None:
-        """Inputs have this shape. Raises ValueError if the weights cannot take it."""
+        """Set the shape of the inputs. Raises ValueError if the weights cannot take it."""
         known = self.facts.get("shape")
         is_flat = self.facts["model"]["name"] in ("linear", "mlp")
         if is_flat and known and math.prod(shape) != math.prod(known):
@@ -62,10 +62,10 @@ class BareModel(Model):
         with torch.no_grad():
             return self.answer(self.network()(x))
 
-    def _maker(self, given: Any) -> Any:
+    def _maker(self, factory: Any) -> Any:
         if "outputs" not in self.facts:
             raise ValueError(f"{WEIGHTS_ONLY}: give their module, model.network(module)")
-        return super()._maker(given)
+        return super()._maker(factory)
 
 
 def _built_in(tensors: Mapping[str, Tensor]) -> dict[str, Any]:
@@ -88,9 +88,9 @@ def _built_in(tensors: Mapping[str, Tensor]) -> dict[str, Any]:
             "dropout": 0.5 if 3 in gaps else 0.0,
         }
         model = {"name": "mlp", "options": options} if gaps else {"name": "linear", "options": {}}
-        found = {"model": model, "shape": shapes[0][1:]}
+        facts = {"model": model, "shape": shapes[0][1:]}
         if 3 * (side := math.isqrt(shapes[0][1] // 3)) ** 2 == shapes[0][1]:
-            found["images"] = {"size": side}
+            facts["images"] = {"size": side}
     elif places in ([0, 2, 6, 8], [0, 2, 7, 10]) and ranks == [4, 4, 2, 2]:
         first, second, hidden, _ = (shape[0] for shape in shapes)
         options = {
@@ -99,8 +99,8 @@ def _built_in(tensors: Mapping[str, Tensor]) -> dict[str, Any]:
             "dropout": 0.5 if 7 in places else 0.0,
         }
         side = 2 * math.isqrt(shapes[2][1] // second) + 4  # or one more
-        found = {"model": {"name": "cnn", "options": options}, "shape": (shapes[0][1], side, side)}
+        facts = {"model": {"name": "cnn", "options": options}, "shape": (shapes[0][1], side, side)}
     else:
         return {}
     outputs = shapes[-1][0]
-    return found | {"outputs": outputs, "target": "class" if outputs > 1 else "value"}
+    return facts | {"outputs": outputs, "target": "class" if outputs > 1 else "value"}

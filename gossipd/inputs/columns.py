@@ -1,4 +1,4 @@
-"""What the columns of a table mean, and how one row becomes the inputs of a model.
+"""Convert one row of a table to the inputs of a model, by the meaning of its columns.
 
 Training and `gossipd.load` use the same rules:
 - the inputs are in the order of the columns' names, whatever the order in a file is;
@@ -94,13 +94,13 @@ def number(text: str, unit: str = "") -> float | None:
 def days(text: str) -> float | None:
     """The days from 2000 to a date such as 2024-03-21, 20240321 or 21MAR2024, or to the number
     that spreadsheets store for it, 45372. None if it is none."""
-    if found := SERIAL.fullmatch(text):
-        return float(found[1]) - SERIAL_ORIGIN
-    if (found := SAS_DATE.fullmatch(text.lower())) and found[2] in MONTHS:
-        text = f"{found[3]}-{MONTHS.index(found[2]) + 1:02}-{found[1]:0>2}"
-    found = ISO_DATE.fullmatch(text) or COMPACT_DATE.fullmatch(text)
+    if match := SERIAL.fullmatch(text):
+        return float(match[1]) - SERIAL_ORIGIN
+    if (match := SAS_DATE.fullmatch(text.lower())) and match[2] in MONTHS:
+        text = f"{match[3]}-{MONTHS.index(match[2]) + 1:02}-{match[1]:0>2}"
+    match = ISO_DATE.fullmatch(text) or COMPACT_DATE.fullmatch(text)
     try:
-        return float((datetime.date.fromisoformat(found[1]) - ORIGIN).days) if found else None
+        return float((datetime.date.fromisoformat(match[1]) - ORIGIN).days) if match else None
     except ValueError:
         return None
 
@@ -121,8 +121,9 @@ def checkbox_answer(text: str) -> str:
 
 
 def folded(value: str, *, exact: bool = False) -> str:
-    """Equal for 'Home' and 'home ', and for 1 and 1.0, but not for '<5' and '>5'. With `exact`,
-    capitals and zeros count: Aa is not AA, and 345.10 is not 345.1."""
+    """Normalize a category's value. The result is equal for 'Home' and 'home ', and for 1 and 1.0,
+    but not for '<5' and '>5'. With `exact`, capitals and zeros count: Aa is not AA, and 345.10 is
+    not 345.1."""
     if exact:
         return unicodedata.normalize("NFKC", value).strip()
     text = unicodedata.normalize("NFKC", value).casefold().strip()
@@ -132,7 +133,8 @@ def folded(value: str, *, exact: bool = False) -> str:
 
 
 def plain(name: str) -> str:
-    """Equal for the column names 'Body weight (kg)', 'body_weight' and 'BODYWEIGHT '."""
+    """Normalize a column's name. The result is equal for 'Body weight (kg)', 'body_weight' and
+    'BODYWEIGHT '."""
     text = unicodedata.normalize("NFKC", name).casefold()
     return re.sub(r"[\W_]", "", UNIT.sub("", text)) or text.strip()
 
@@ -143,16 +145,18 @@ def one_line(name: str) -> str:
     return "".join(filter(str.isprintable, text)).strip()
 
 
-def matched(wanted: Iterable[str], found: Iterable[str]) -> dict[str, str]:
-    """Which of the names `found` is which of those `wanted`: equal ones first, then those that are
-    equal but for capitals and separators, then also without their brackets. A name that fits two is
-    left out, and "Death (5 years)" is not "Death (30 days)"."""
+def matched(wanted: Iterable[str], present: Iterable[str]) -> dict[str, str]:
+    """Map each of the `wanted` names to the one of the `present` names that means it.
+
+    Equal names are matched first, then those that differ only in capitals and separators, then also
+    in their brackets. A name that fits two is left out, and "Death (5 years)" is not "Death (30
+    days)"."""
     wanted = list(wanted)
-    found = dict.fromkeys(found)
-    pairs = {name: name for name in wanted if name in found}
+    present = dict.fromkeys(present)
+    pairs = {name: name for name in wanted if name in present}
     for simple in (one_line, _letters, plain):
         used = set(pairs.values())
-        rest = _by_simple_name((name for name in found if name not in used), simple)
+        rest = _by_simple_name((name for name in present if name not in used), simple)
         asked = _by_simple_name((name for name in wanted if name not in pairs), simple)
         for word, names in asked.items():
             if len(names) == len(rest.get(word, ())) == 1 and not _differ(names[0], rest[word][0]):
@@ -167,16 +171,16 @@ def _letters(name: str) -> str:
 
 def _differ(name: str, other: str) -> bool:
     """Whether both names have brackets, and these say different things that are not both units."""
-    found = [BRACKETS.search(one) for one in (name, other)]
-    said = {re.sub(r"[\s_-]", "", one[1].casefold()) for one in found if one}
-    return len(said) == 2 and bool(remark_in(name) or remark_in(other))
+    brackets = [BRACKETS.search(text) for text in (name, other)]
+    remarks = {re.sub(r"[\s_-]", "", match[1].casefold()) for match in brackets if match}
+    return len(remarks) == 2 and bool(remark_in(name) or remark_in(other))
 
 
 def _by_simple_name(names: Iterable[str], simple: Callable[[str], str]) -> dict[str, list[str]]:
-    found: dict[str, list[str]] = {}
+    groups: dict[str, list[str]] = {}
     for name in names:
-        found.setdefault(simple(name), []).append(name)
-    return found
+        groups.setdefault(simple(name), []).append(name)
+    return groups
 
 
 def read_columns(columns: Columns) -> list[str]:
@@ -204,7 +208,8 @@ def input_names(columns: Columns) -> Iterator[str]:
 def inputs_of(column: Mapping[str, Any]) -> int:
     """How many inputs a column has."""
     places: int = len(column.get("values", ())) + column.get("buckets", 0)
-    return (places or 1) + bool(column.get("flag"))
+    flags = 1 if column.get("flag") else 0
+    return (places or 1) + flags
 
 
 def width(columns: Columns) -> int:
@@ -241,14 +246,14 @@ def features_in(columns: Columns, inputs: int) -> int:
 
 def continuous(columns: Columns) -> list[int]:
     """The positions of the inputs that are numbers or dates with more than two values."""
-    found = []
+    positions = []
     position = 0
     for name in read_columns(columns):
         column = columns[name]
         if column.get("kind", "number") in SCALED and len(column.get("levels", ())) not in (1, 2):
-            found.append(position)
+            positions.append(position)
         position += inputs_of(column)
-    return found
+    return positions
 
 
 def scaled(value: float, column: Mapping[str, Any]) -> float:
@@ -257,8 +262,8 @@ def scaled(value: float, column: Mapping[str, Any]) -> float:
         return 0.0
     if around := column.get("log_around"):
         value = math.copysign(math.log1p(abs(value) / (KNEE * around)), value)
-    found: float = (value - column.get("typical", 0.0)) / spread
-    return max(-LIMIT, min(LIMIT, found))
+    standardized: float = (value - column.get("typical", 0.0)) / spread
+    return max(-LIMIT, min(LIMIT, standardized))
 
 
 def yes_and_no(column: Mapping[str, Any]) -> tuple[float, float]:
@@ -288,18 +293,18 @@ def row_inputs(
         near = difflib.get_close_matches(unknown[0], columns, n=1)
         hint = f"did you mean {near[0]!r}?" if near else f"known: {', '.join(sorted(columns))}"
         raise ValueError(f"the model has no column {unknown[0]!r} ({hint:.300})")
-    found: list[float] = []
+    inputs: list[float] = []
     by_base = base_columns(columns) if features else []
     for name in read_columns(columns):
         cell = row.get(pairs.get(name, ""))
         text = _cell_text(cell, columns[name])
-        found += _cell_inputs(name, columns[name], text, features if name in by_base else None)
-    return found
+        inputs += _cell_inputs(name, columns[name], text, features if name in by_base else None)
+    return inputs
 
 
 def doubts(columns: Columns, row: Mapping[str, Any], source: str = "the job") -> Iterator[str]:
-    """A sentence for each cell of a row that can be read, but is unlike those of training. They
-    quote no cell, because they end up in logs. Raises ValueError as `row_inputs` does."""
+    """Yield a warning for each cell of a row that can be read, but is unlike those of training. The
+    warnings quote no cell, because they end up in logs. Raises ValueError as `row_inputs` does."""
     pairs = matched(columns, row)
     for name in read_columns(columns):
         column = columns[name]
@@ -338,16 +343,16 @@ def usual_numbers(column: Mapping[str, Any]) -> str:
 def row_numbers(names: Iterable[str], row: Mapping[str, Any]) -> list[float]:
     """The inputs for one row of a table without `Columns`: its numbers in the order of `names`,
     which are `plain`. Raises ValueError for a name or a number that is missing."""
-    given = {plain(name): cell for name, cell in row.items()}
+    cells = {plain(name): cell for name, cell in row.items()}
     names = list(names)
     if not names:
         raise ValueError("the model does not know the names of its inputs: give an array")
-    if absent := [name for name in names if name not in given]:
+    if absent := [name for name in names if name not in cells]:
         raise ValueError(f"the row has no {', '.join(absent):.300}")
-    found = {name: number(str(given[name]).strip()) for name in names}
-    if wrong := [name for name, value in found.items() if value is None]:
-        raise ValueError(f"{wrong[0]}: {given[wrong[0]]!r:.80} is not a number")
-    return [value for value in found.values() if value is not None]
+    numbers = {name: number(str(cells[name]).strip()) for name in names}
+    if wrong := [name for name, value in numbers.items() if value is None]:
+        raise ValueError(f"{wrong[0]}: {cells[wrong[0]]!r:.80} is not a number")
+    return [value for value in numbers.values() if value is not None]
 
 
 def _cell_text(cell: Any, column: Mapping[str, Any]) -> str:
@@ -377,7 +382,7 @@ def _cell_inputs(
     name: str, column: Mapping[str, Any], text: str, features: Features | None = None
 ) -> list[float]:
     kind = column.get("kind", "number")
-    found = [0.0] * inputs_of(column)
+    inputs = [0.0] * inputs_of(column)
     has_value = _has_value(text) and not _is_unknown(text, column)
     if kind == "category":
         values = column.get("values", ())
@@ -385,20 +390,20 @@ def _cell_inputs(
         word = folded(text, exact=column.get("exact", False))
         listed = _place(text, column)
         for place, value in enumerate(values):
-            found[place] = float(place == listed) - shares.get(value, 0.0)
+            inputs[place] = float(place == listed) - shares.get(value, 0.0)
         has_value = listed is not None or not _is_unknown(text, column)
         if has_value and listed is None and column.get("buckets"):
-            found[len(values) + bucket(word, column["buckets"])] = 1.0
+            inputs[len(values) + bucket(word, column["buckets"])] = 1.0
     elif has_value and features is not None:
-        found[: column["buckets"]] = features(text)
+        inputs[: column["buckets"]] = features(text)
     elif has_value and kind == "text":
         for place in buckets_of(text, column["buckets"]):
-            found[place] = 1.0
+            inputs[place] = 1.0
     elif has_value and kind != "picture":
-        found[0] = _one_input(name, column, text)
+        inputs[0] = _one_input(name, column, text)
     if column.get("flag"):
-        found[-1] = float(not has_value)
-    return found
+        inputs[-1] = float(not has_value)
+    return inputs
 
 
 def _place(text: str, column: Mapping[str, Any]) -> int | None:
@@ -422,4 +427,7 @@ def _one_input(name: str, column: Mapping[str, Any], text: str) -> float:
     if value is None:
         example = {"yes/no": "yes or no", "date": "a date such as 2024-03-21"}.get(kind, "a number")
         raise ValueError(f"{name}: {text!r:.80} is not {example}")
-    return yes_and_no(column)[value < 0] if kind == "yes/no" else scaled(value, column)
+    if kind == "yes/no":
+        yes, no = yes_and_no(column)
+        return no if value < 0 else yes
+    return scaled(value, column)

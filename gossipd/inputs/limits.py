@@ -19,9 +19,9 @@ from gossipd.system.machine import usable_memory_bytes
 # are compressed 3 to 30 times, a file of one repeated line 300 to 1,000 times.
 UNPACKED_BYTES = 256 << 20
 EXPANSION = 200
-# Of a model file's header, which has the meaning of all columns with every default written out.
+# The header of a model file has the meaning of all columns, with every default written out.
 MAX_MODEL_HEADER_BYTES = 32 << 20
-# Of the data source two-moons, which a job can ask for in any size.
+# A job can ask for the data source two-moons in any size.
 MAX_MOON_PEERS = 100_000
 MAX_MOON_SAMPLES = 20_000_000
 
@@ -32,7 +32,7 @@ def unpacked_limit(size_bytes: int) -> int:
 
 
 def beyond_expansion(unpacked_bytes: int, size_bytes: int) -> str:
-    """Says that a file of `size_bytes` unpacks to too much, or ''."""
+    """Return the reason if a file of `size_bytes` unpacks to too much, else ''."""
     if unpacked_bytes <= unpacked_limit(size_bytes):
         return ""
     return (
@@ -42,7 +42,7 @@ def beyond_expansion(unpacked_bytes: int, size_bytes: int) -> str:
 
 
 def beyond_memory(needed_bytes: int) -> str:
-    """Says that this machine has less memory, or ''."""
+    """Return the reason if this machine has less memory than needed, else ''."""
     if needed_bytes <= memory_bytes():
         return ""
     return f"at least {amount(needed_bytes)} of memory, and there are {amount(memory_bytes())}"
@@ -67,7 +67,7 @@ def check_model_header(path: Path) -> None:
 
 
 def amount(size_bytes: int) -> str:
-    """'256 MiB', '1.5 GiB'."""
+    """Format a size, such as '256 MiB' or '1.5 GiB'."""
     units = ("bytes", "KiB", "MiB", "GiB", "TiB", "PiB")
     power = min(max(size_bytes.bit_length() - 1, 0) // 10, len(units) - 1)
     if size_bytes >> 10 * len(units):  # a claimed size may be too large for a float

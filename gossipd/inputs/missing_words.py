@@ -25,7 +25,7 @@ NUMERIC = re.compile(r"\d|^(True|False)$")
 
 
 def bare(text: str) -> str:
-    """'not available' for '[Not Available]' and 'NOT_AVAILABLE'."""
+    """Normalize a cell: '[Not Available]' and 'NOT_AVAILABLE' become 'not available'."""
     return text.strip("[]()").replace("_", " ").casefold()
 
 

@@ -87,10 +87,12 @@ class Model:
             at_site(self._network, self._site)
 
     def _intercepts(self) -> dict[str, Tensor]:
-        """Each site's row. Raises ValueError."""
+        """Return the intercepts of each site, by its name. Raises ValueError."""
         if not (names := self.facts.get("site_intercepts")):
             return {}
-        rows = next((one for name, one in self.tensors.items() if name.endswith(TENSOR)), None)
+        rows = next(
+            (tensor for name, tensor in self.tensors.items() if name.endswith(TENSOR)), None
+        )
         shape = (len(names), self.facts.get("outputs")) if isinstance(names, list | tuple) else None
         if rows is None or rows.shape != shape:
             raise ValueError("the model's file is damaged: its sites do not fit its intercepts")
@@ -148,8 +150,8 @@ class Model:
                 damaged[place] = PictureDamaged(str(error))  # without its frames' pixels
         return torch.cat(read) if read else torch.empty(0), damaged
 
-    def _rows(self, columns: rules.Columns, given: Any) -> list[Mapping[str, Any]]:
-        if (rows := rows_of(given, rules.read_columns(columns))) is None:
+    def _rows(self, columns: rules.Columns, records: Any) -> list[Mapping[str, Any]]:
+        if (rows := rows_of(records, rules.read_columns(columns))) is None:
             raise ValueError(
                 "the model needs a row: a dictionary of column names and values, or pandas' rows"
             )
@@ -158,11 +160,12 @@ class Model:
     def _encoded_texts(
         self, columns: rules.Columns, rows: Sequence[Mapping[str, Any]]
     ) -> tuple[rules.Columns, rules.Features | None]:
-        """The columns and the features for `row_inputs`, which hashes the words without these."""
+        """Return the columns and the text features for `row_inputs`. Without features, it hashes
+        the words."""
         return columns, None
 
-    def _table_inputs(self, columns: rules.Columns, given: Any) -> Tensor:
-        rows = self._rows(columns, given)
+    def _table_inputs(self, columns: rules.Columns, records: Any) -> Tensor:
+        rows = self._rows(columns, records)
         wide, features = self._encoded_texts(columns, rows)
         x = torch.empty(len(rows), rules.width(wide))
         doubts = dict[str, None]()
@@ -171,7 +174,7 @@ class Model:
                 x[place] = torch.tensor(rules.row_inputs(wide, row, features))
             except ValueError as error:
                 problem = str(error)
-                if self._is_table(given):
+                if self._is_table(records):
                     problem = f"row {place + 1}: {problem}"
                 raise ValueError(problem) from None
             doubts |= dict.fromkeys(rules.doubts(columns, row))
@@ -179,21 +182,21 @@ class Model:
             warnings.warn(f"{printable(doubt)}; {UNSURE}", stacklevel=3)
         return x
 
-    def _named_rows(self, given: Any) -> list[Mapping[str, Any]] | None:
-        """The rows for a model of plain numbers; None for an array, as which a Series without the
-        inputs' names also counts."""
-        if not isinstance(given, Mapping) and not self.facts.get("inputs"):
+    def _named_rows(self, records: Any) -> list[Mapping[str, Any]] | None:
+        """Return the rows for a model of plain numbers, or None for an array. A Series without the
+        inputs' names counts as an array."""
+        if not isinstance(records, Mapping) and not self.facts.get("inputs"):
             return None
         try:
-            return rows_of(given, self.facts.get("inputs", ()))
+            return rows_of(records, self.facts.get("inputs", ()))
         except ValueError:
-            if is_frame(given):
+            if is_frame(records):
                 raise
             return None
 
-    def _is_table(self, given: Any) -> bool:
+    def _is_table(self, records: Any) -> bool:
         """Whether these are the records of a DataFrame, which get a list of answers."""
-        return is_frame(given) and bool(self.facts.get("columns") or self.facts.get("inputs"))
+        return is_frame(records) and bool(self.facts.get("columns") or self.facts.get("inputs"))
 
     @property
     def preparation(self) -> int:
@@ -213,27 +216,27 @@ class Model:
         if factory is None and self._network is not None:
             return self._network
         if isinstance(factory, nn.Module):
-            made = factory
+            module = factory
         else:
-            made = self._maker(factory)(
+            module = self._maker(factory)(
                 tuple(self.facts["shape"]), self.facts["outputs"], **self.facts["model"]["options"]
             )
-        self._fill(made, self._state(made))
-        self._network = at_site(made, self._site).eval()
+        self._fill(module, self._state(module))
+        self._network = at_site(module, self._site).eval()
         return self._network
 
-    def _maker(self, given: Callable[..., nn.Module] | None) -> Callable[..., nn.Module]:
+    def _maker(self, factory: Callable[..., nn.Module] | None) -> Callable[..., nn.Module]:
         name = self.facts.get("model", {}).get("name", "")
         if "shape" not in self.facts:
             raise ValueError(f"{BY_SCRIPT}: give the script's module, model.network(module)")
-        if given is not None:
-            return given
+        if factory is not None:
+            return factory
         if name in BUILT_IN:
             shape, columns = self._built_in_inputs()
             options = self.facts["model"].get("options", {})
-            there = sum(tensor.numel() for tensor in self.tensors.values())
+            in_file = sum(tensor.numel() for tensor in self.tensors.values())
             wanted = count_weights(name, shape, self.facts.get("outputs", 1), options)
-            if wanted > 2 * there + SPARE_WEIGHTS:  # making it could take all memory
+            if wanted > 2 * in_file + SPARE_WEIGHTS:  # making it could take all memory
                 raise ValueError(
                     "the weights are not of this network: the file describes a larger one than it"
                     " has; export it again"
@@ -260,14 +263,14 @@ class Model:
         """Load the weights. Frozen ones may be missing, because training scripts do not send
         them. Raises ValueError."""
         try:
-            found = module.load_state_dict(state, strict=False)
+            report = module.load_state_dict(state, strict=False)
         except RuntimeError as error:
             reason = printable_lines(str(error).replace("\t", ""))
             raise ValueError(f"the weights are not of this network: {reason}") from None
         trained = {name for name, weight in module.named_parameters() if weight.requires_grad}
         is_whole = "shape" in self.facts
-        missing = [name for name in found.missing_keys if is_whole or name in trained]
-        if wrong := [*missing, *found.unexpected_keys]:
+        missing = [name for name in report.missing_keys if is_whole or name in trained]
+        if wrong := [*missing, *report.unexpected_keys]:
             named = ", ".join(wrong[:MAX_NAMED])
             if len(wrong) > MAX_NAMED:
                 named += ", …"
@@ -285,21 +288,21 @@ class Model:
         return [dict(zip(columns, row, strict=True)) for row in rows]
 
     def answer_columns(self, outputs: Tensor) -> dict[str, Tensor]:
-        """The same as float64 [n] for each name."""
-        found = outputs.detach().float().cpu()
+        """Like `answers`, but with a float64 [n] for each name."""
+        values = outputs.detach().float().cpu()
         names: Sequence[str] = self.classes
         if "target" in self.facts:
             task = task_named(self.facts["target"])
             columns = self.facts.get("columns") or {}
             task = task.with_baseline(self.facts.get("baseline"))
             predicted = {name: c for name, c in sorted(columns.items()) if c.get("predict")}
-            found = task.answers(found, [*predicted.values()])
+            values = task.answers(values, [*predicted.values()])
             names = task.answer_names(names, [*predicted] or self.facts.get("predicts") or ())
-        names = names or [str(number) for number in range(found.shape[1])]
-        return dict(zip(names, found.double().unbind(1), strict=True))
+        names = names or [str(number) for number in range(values.shape[1])]
+        return dict(zip(names, values.double().unbind(1), strict=True))
 
     def answer(self, outputs: Tensor) -> dict[str, float]:
-        """The same for the outputs of one record."""
+        """Like `answers`, for the outputs of one record."""
         return self.answers(outputs.reshape(1, -1))[0]
 
     def predict(self, given: Any) -> Any:
@@ -323,9 +326,9 @@ class Model:
             return []
         with torch.no_grad():
             answers = self.answer_columns(self._outputs(x).reshape(len(x), -1))
-        if (found := scoring.task.decisions(answers, scoring)) is None:
+        if (decisions := scoring.task.decisions(answers, scoring)) is None:
             raise ValueError("the model predicts numbers, and decides nothing: use predict")
-        return found if self._is_table(given) else found[0]
+        return decisions if self._is_table(given) else decisions[0]
 
     def scoring(self, *, threshold: float | None = None, event: str = "") -> Scoring:
         """How the model decides, see `decide`; `event_name` is the class that a threshold is for.
@@ -350,7 +353,7 @@ class Model:
 
 
 def facts_of(metadata: Mapping[str, str], path: Path) -> dict[str, Any]:
-    """What a file says of its model. Raises ValueError."""
+    """Parse the description of the model in a file's metadata. Raises ValueError."""
     if METADATA not in metadata:
         what = "is a checkpoint" if CHECKPOINT in metadata else "does not say what its inputs mean"
         raise ValueError(f"{path} {what}; export it again with gossipctl")

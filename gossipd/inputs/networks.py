@@ -1,4 +1,4 @@
-"""The networks that are built in, and how an exported model finds its own again.
+"""The built-in networks, and the functions that rebuild the network of an exported model.
 
 A wrong option raises ValueError.
 """
@@ -72,7 +72,8 @@ def table(
     numbers = range(inputs) if numbers is None else numbers
     if len(numbers) and numbers[-1] >= inputs:
         raise ValueError(f"the columns give more inputs than the {inputs} of the data")
-    check_weights(_table_weights(inputs, len(numbers) * bends, hidden, classes))
+    bent_inputs = len(numbers) if bends else 0
+    check_weights(_table_weights(inputs, bent_inputs, hidden, classes))
     first = Bends(inputs, numbers if bends else ())
     layers: OrderedDict[str, nn.Module] = OrderedDict(bends=first)
     if hidden:
@@ -152,8 +153,9 @@ def convnet(input_shape: Shape, classes: int, *, channels: Any = BLOCKS) -> nn.M
 
 
 def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[str, Any]) -> int:
-    """The weights of a built-in network, without making it. 0 for other networks, and for options
-    that the network refuses. Those of `table` are without the bends, which are limited."""
+    """Count the weights of a built-in network, without making it. Returns 0 for other networks, and
+    for options that the network refuses. The count for `table` leaves out the bends, which are
+    limited."""
     widths = [math.prod(input_shape)]
     filters = 0
     try:
@@ -168,7 +170,7 @@ def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[
             widths = [second * math.prod(pooled), *hidden]
         elif name == "convnet":
             depths = [input_shape[0], *_counts("channels", options.get("channels", BLOCKS))]
-            filters = sum((9 * one + 2) * other for one, other in itertools.pairwise(depths))
+            filters = sum((9 * before + 2) * after for before, after in itertools.pairwise(depths))
             widths = depths[-1:]
         elif name == "table":
             hidden = options.get("hidden", TABLE_HIDDEN)
@@ -205,8 +207,11 @@ def _counting_weights() -> Iterator[None]:
 
 
 class Centred(nn.Module):
-    """Pixels from 0 to 1 as their differences from the image's mean, enlarged, plus that mean as a
-    number from −1 to 1. Otherwise a bright ground outweighs all else, and nothing is learnt."""
+    """Centres an image whose pixels are from 0 to 1. Otherwise a bright background outweighs all
+    else, and nothing is learnt.
+
+    Each pixel becomes its enlarged difference from the image's mean, plus that mean scaled to the
+    range from −1 to 1."""
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         mean = x.mean((-3, -2, -1), keepdim=True)

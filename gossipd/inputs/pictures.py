@@ -1,4 +1,7 @@
-"""How a picture becomes the inputs of a model, the same in training and for exported models.
+"""Convert a picture to the inputs of a model, in the same way for training and for exported models.
+
+The *preparation* is this conversion; it has versions (`gossipd.inputs.preparation`). A *ground* is
+the background behind a transparent picture.
 
 It is turned as its EXIF data say. With more than 8 bits, the same number is white in all pictures,
 whatever the brightest pixel of a file is. Version 1 of the preparation does neither: there, Pillow
@@ -49,9 +52,11 @@ def least_side(preparation: int, needed: int = 0) -> int:
 def seen(
     file: Path | str | Any, *, white: float = 0.0, window: Sequence[float] = (), side: int = 0
 ) -> Image:
-    """A file, or an opened Pillow image, as people see it: RGB or L, upright, and on a ground if it
-    is transparent. It has its full size, unless it is a JPEG file that keeps `side` pixels in both
-    directions at a smaller one. Raises PictureDamaged."""
+    """Return a file, or an opened Pillow image, as people see it: RGB or L, upright, and on a
+    ground if it is transparent. Raises PictureDamaged.
+
+    It has its full size. Only a JPEG file is decoded at a smaller one, if that keeps `side` pixels
+    in both directions."""
     with opened(file, white=white, window=window, side=side) as image:
         return _shown(image, white)
 
@@ -59,8 +64,10 @@ def seen(
 def each_seen(
     files: Sequence[Any], *, threads: int, white: float, window: Sequence[float], side: int
 ) -> Iterator[Image | PictureDamaged]:
-    """`seen` of each file, or what is wrong with it. So many `threads` read one each, and rest
-    while the caller works. Large pictures are read one at a time, because of their memory."""
+    """Yield `seen` of each file, or what is wrong with it.
+
+    Each of the `threads` reads one file, and waits while the caller works. Large pictures are read
+    one at a time, because of their memory."""
 
     def read(file: Any, is_alone: bool = False) -> Image | PictureDamaged | None:
         if not is_alone and not isinstance(file, (str, Path)):
@@ -74,12 +81,12 @@ def each_seen(
 
     with ThreadPoolExecutor(threads) as pool:
         for start in range(0, len(files), threads):
-            some = files[start : start + threads]
-            ready = [*pool.map(read, some)] if len(some) > 1 else [None]
-            for file in some:
-                found = ready.pop(0) or read(file, is_alone=True)
-                assert found is not None
-                yield found
+            batch = files[start : start + threads]
+            ready = [*pool.map(read, batch)] if len(batch) > 1 else [None]
+            for file in batch:
+                picture = ready.pop(0) or read(file, is_alone=True)
+                assert picture is not None
+                yield picture
 
 
 def _shown(image: Image, white: float) -> Image:
@@ -121,8 +128,8 @@ def pixels(
             return part.convert(MODES[colours])
 
         small = _resized(upright, size, converted, is_plain=own.are_as_stored)
-    found = numpy.array(small)
-    return found[None] if found.ndim == 2 else numpy.ascontiguousarray(found.transpose(2, 0, 1))
+    array = numpy.array(small)
+    return array[None] if array.ndim == 2 else numpy.ascontiguousarray(array.transpose(2, 0, 1))
 
 
 def depends_on_preparation(file: Path) -> bool:
@@ -160,10 +167,10 @@ def opened(
     # Pillow warns from 89 million pixels on, which cameras have, and refuses twice as many.
     warnings.filterwarnings("ignore", category=Image.DecompressionBombWarning, append=True)
     try:
-        given: Any = file
+        source: Any = file
         if isinstance(file, (str, Path)):
-            given = _open(Path(file), white, window, preparation)
-        with given as image:
+            source = _open(Path(file), white, window, preparation)
+        with source as image:
             formats.check_size(*image.size)
             if preparation >= BY_RECORD:
                 formats.check_whole(image, white)

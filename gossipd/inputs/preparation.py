@@ -24,11 +24,11 @@ VERSIONS = {
     SPACED: "as 5, and a table's numbers may have any kind of space between their thousands",
 }
 TEXT_TOKENS = 8192  # that version 4 reads of a text: about 6,000 English words
-# The first version that makes the same inputs of a record as each one, except of pictures that are
-# transparent or have a colour profile: for these, version 3 stands alone. So does version 4 for
-# the records of a base, and version 5 for large JPEG files.
+# For each version, the first version that makes the same inputs of a record. There are three
+# exceptions. Version 3 differs for pictures that are transparent or have a colour profile, version
+# 4 for the records of a base, and version 5 for large JPEG files.
 SAME_INPUTS = {version: min(version, AS_SEEN) for version in VERSIONS}
 NEWEST = max(VERSIONS)
-# Of jobs and exported models that name none. Peers of protocol version 17 cannot name one and
-# prepare like this, so this never changes.
+# The version of jobs and exported models that name none. Peers of protocol version 17 cannot name
+# one and prepare like this, so this never changes.
 UNNAMED = AS_SEEN

@@ -1,4 +1,4 @@
-"""How an owner's table may correspond to a job's columns: what `gossipd data check` proposes."""
+"""The match between an owner's table and a job's columns that `gossipd data check` proposes."""
 
 from __future__ import annotations
 

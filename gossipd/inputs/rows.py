@@ -1,4 +1,4 @@
-"""The rows of tables as programs have them: dictionaries, and what pandas gives.
+"""Read the rows of a table from a program's objects: dictionaries, named tuples and pandas'.
 
 pandas is not imported: its objects are known by their methods.
 """
@@ -14,28 +14,28 @@ from gossipd.inputs.columns import matched
 RENAMED = re.compile(r"_\d+")  # by itertuples, for a name such as "weight (kg)"
 
 
-def is_frame(given: Any) -> bool:
+def is_frame(table: Any) -> bool:
     """Whether this is a DataFrame."""
-    return hasattr(given, "columns") and hasattr(given, "itertuples")
+    return hasattr(table, "columns") and hasattr(table, "itertuples")
 
 
-def rows_of(given: Any, wanted: Collection[str]) -> list[Mapping[str, Any]] | None:
-    """The rows of a DataFrame, or the one of a dictionary, a Series or a named tuple; None for
-    anything else. Raises ValueError.
+def rows_of(table: Any, wanted: Collection[str]) -> list[Mapping[str, Any]] | None:
+    """Return the rows of a DataFrame, or the single row of a dictionary, a Series or a named tuple.
+    Returns None for anything else. Raises ValueError.
 
     A table has more columns than a model reads, so they are dropped if all `wanted` ones are there.
-    In a dictionary, which somebody has written, they stay and are taken for mistakes."""
-    if isinstance(given, Mapping):
-        return [given]
-    if is_frame(given):
-        names = [*given.columns]
-        rows = given.itertuples(index=False, name=None)
-    elif hasattr(given, "_fields"):
-        names = [*given._fields]
-        rows = [given]
-    elif hasattr(given, "items") and hasattr(given, "index"):
-        names = [*given.index]
-        rows = [[cell for _, cell in given.items()]]
+    A dictionary is written by hand, so its extra keys stay and count as mistakes."""
+    if isinstance(table, Mapping):
+        return [table]
+    if is_frame(table):
+        names = [*table.columns]
+        rows = table.itertuples(index=False, name=None)
+    elif hasattr(table, "_fields"):
+        names = [*table._fields]
+        rows = [table]
+    elif hasattr(table, "items") and hasattr(table, "index"):
+        names = [*table.index]
+        rows = [[cell for _, cell in table.items()]]
     else:
         return None
     names = [str(name) for name in names]

@@ -19,7 +19,7 @@ TENSOR = f"{LAYER}.intercepts"
 
 
 class SiteIntercepts(nn.Module):
-    """Outputs [..., k] plus the intercept of `site`. Any name outside `names` is a new site."""
+    """Adds the intercept of `site` to outputs [..., k]. Any name outside `names` is a new site."""
 
     def __init__(self, names: Sequence[str], outputs: int) -> None:
         super().__init__()
@@ -44,12 +44,12 @@ def with_intercepts(
 ) -> Callable[..., nn.Module]:
     """The function that makes a built-in network, followed by intercepts for these sites."""
 
-    def made(input_shape: tuple[int, ...], outputs: int, /, **options: Any) -> nn.Module:
+    def make_network(input_shape: tuple[int, ...], outputs: int, /, **options: Any) -> nn.Module:
         layers = make(input_shape, outputs, **options)
         layers.add_module(LAYER, SiteIntercepts(names, outputs))
         return layers
 
-    return made if names else make
+    return make_network if names else make
 
 
 def at_site(network: nn.Module, site: str) -> nn.Module:

@@ -1,8 +1,9 @@
 """The layers of the network `table`: outputs = linear([features, relu(linear(features))]).
 
-The features are the inputs, and for each number some bends (piecewise linear functions of it, as in
-Gorishniy et al., "On embeddings for numerical features in tabular deep learning", NeurIPS 2022).
-They are computed here, batch by batch, so that a table in memory stays as small as its inputs.
+The features are the inputs, and for each number some *bends*: piecewise linear functions of it, as
+in Gorishniy et al., "On embeddings for numerical features in tabular deep learning", NeurIPS 2022.
+A bend is a *ramp* (a step with a slope) or a *hat* (1 at one place, 0 at the next ones). They are
+computed here, batch by batch, so that a table in memory stays as small as its inputs.
 
 A feature's scale says how much a penalty lets it count: most the number itself, then coarse bends,
 then fine ones. The constants are part of what an exported model means, and must not change.
@@ -22,7 +23,7 @@ HATS = 24
 NUMBER_SCALE = 1.3
 RAMP_SCALE = 0.7
 HAT_SCALE = 0.5
-# Of all numbers together. A table with very many does without hats, and then without ramps.
+# The limit for all numbers together. A table with very many gets no hats, and then no ramps.
 MAX_BENDS = 4096
 
 

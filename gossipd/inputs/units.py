@@ -33,11 +33,11 @@ def is_unit(text: str) -> bool:
 
 def unit_in(name: str) -> str:
     """The unit in a column's name, or ''."""
-    found = BRACKETS.search(name)
-    return found[1] if found and is_unit(found[1]) else ""
+    match = BRACKETS.search(name)
+    return match[1] if match and is_unit(match[1]) else ""
 
 
 def remark_in(name: str) -> str:
     """What the brackets of a column's name hold if it is no unit, or ''."""
-    found = BRACKETS.search(name)
-    return found[1] if found and not is_unit(found[1]) else ""
+    match = BRACKETS.search(name)
+    return match[1] if match and not is_unit(match[1]) else ""

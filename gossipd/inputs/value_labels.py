@@ -28,12 +28,12 @@ def values_by_label(column: Mapping[str, Any]) -> dict[str, str]:
 
 def without_labels(columns: Columns, row: Mapping[str, Any]) -> dict[str, Any]:
     """A row with values in place of labels."""
-    found = dict(row)
+    cells = dict(row)
     if labelled := {name for name, column in columns.items() if column.get("labels")}:
         for name, here in matched(columns, row).items():
             if name in labelled and isinstance(row[here], str):  # None is not the label "None"
-                found[here] = values_by_label(columns[name]).get(folded(row[here]), row[here])
-    return found
+                cells[here] = values_by_label(columns[name]).get(folded(row[here]), row[here])
+    return cells
 
 
 def class_named(columns: Columns, word: str) -> str:
@@ -49,5 +49,5 @@ def class_labels(columns: Columns) -> Mapping[str, str]:
 
 
 def with_label(value: str, labels: Mapping[str, str]) -> str:
-    """'1 (male)', or '1' if it has no label."""
+    """Format a value with its label: '1 (male)', or '1' if it has none."""
     return f"{value} ({labels[value]})" if value in labels else value

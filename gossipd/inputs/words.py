@@ -1,4 +1,5 @@
-"""Texts as numbers of buckets, so that a job needs to list no word of anybody's records.
+"""Hash the words of a text into buckets, so that a job needs to list no word of any owner's
+records.
 
 Models depend on these rules: they never change. Plain Python.
 """
@@ -33,13 +34,13 @@ def words(text: str) -> list[str]:
     spaced = unicodedata.normalize("NFKC", text).casefold().translate(_SEPARATORS)
     if spaced.isascii():
         return spaced.split()
-    found: list[str] = []
+    tokens: list[str] = []
     for place, part in enumerate(UNSPACED.split(spaced)):
         if place % 2:
-            found += (part[at : at + 2] for at in range(max(1, len(part) - 1)))
+            tokens += (part[at : at + 2] for at in range(max(1, len(part) - 1)))
         else:
-            found += part.split()
-    return found
+            tokens += part.split()
+    return tokens
 
 
 def bucket(word: str, buckets: int) -> int:

@@ -1,4 +1,11 @@
-"""What a training script's `Peer` uses inside. Its counterpart in the learner is `learner.script`.
+"""The inner parts of a training script's `Peer`. Their counterpart is `learner.script`.
+
+Terms of this package:
+- the *learner* is the daemon's process that mixes the script's weights with those of other peers;
+- a *turn* is the script's local training in one round;
+- a *snapshot* copies the script's weights to memory that it shares with the learner;
+- the *lag* is the steps that the script takes while its weights are being mixed;
+- the *guard* discards steps that have made the model worse.
 
 Start with `turn_state` and `handover`. The modules by subject:
 - the connection to the learner: `protocol`, `handshake`, `connecting`, `connection`, `segments`,

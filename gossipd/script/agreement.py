@@ -1,4 +1,5 @@
-"""The properties of a script that must be equal at all peers, although they are not exchanged.
+"""Collects the properties of a script that must be equal at all peers, although they are not
+exchanged.
 
 These are its frozen weights, and what it passes as `attach(…, agree=…)`. Peers compare them when a
 script attaches. A property is a name with a list of strings. A long list is replaced by its digest.

@@ -1,6 +1,7 @@
-"""Let `gossipd.config` read and set those of a script's parsed arguments that the script names.
+"""Lets `gossipd.config` read and set values in a script's argparse namespace.
 
-Only named arguments are shared, because the others may be paths or differ between machines.
+Only the arguments that the script names are shared, because the others may be paths or differ
+between machines.
 """
 
 from __future__ import annotations

@@ -24,12 +24,13 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 PIECE_VALUES = 1 << 16  # four pieces of float32 fit into a cache of 1 MB
-# Of a bucket. One of 128 MB takes far longer to compute than its kernels take to start.
+# The most values in a bucket. One of 128 MB takes far longer to compute than its kernels take to
+# start.
 MAX_VALUES = 1 << 25
 
 
 class Bucket:
-    """The places of some tensors of one device in a flat tensor. It keeps no values."""
+    """The layout of some tensors of one device in a flat tensor. It keeps no values."""
 
     def __init__(self, tensors: Sequence[Tensor]) -> None:
         self.device = tensors[0].device
@@ -96,7 +97,8 @@ class Bucket:
         return [view for view, part in pairs if part is not None]
 
     def _host_memory(self, dtype: Any) -> Tensor:
-        """torch keeps pinned memory for its next use, so a huge tensor gets none."""
+        """Allocate CPU memory, pinned if possible. torch never frees pinned memory but keeps it for
+        its next use, so a huge tensor gets none."""
         import torch
 
         if self.device.type == "cuda" and self.size <= MAX_VALUES:
@@ -198,7 +200,7 @@ def read_scalars(values: Sequence[Any]) -> list[float]:
 
 
 def _norm_on_host(tensor: Tensor, order: float, dtype: Any) -> float:
-    """These operations are faster on the CPU than `vector_norm`."""
+    """Compute a norm with operations that are faster on the CPU than `vector_norm`."""
     if order == math.inf:
         return max(abs(float(bound)) for bound in tensor.aminmax())
     parts = (piece.to(dtype) for piece in pieces(tensor.reshape(-1)))

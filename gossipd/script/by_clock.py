@@ -1,6 +1,9 @@
-"""A script's turns in a job with `training.round_s`: when they end, and their learning rate.
+"""Ends a script's turns after a fixed time, and scales their learning rate. This is for jobs that
+set `training.round_s`.
 
-The learner scales a turn's change to the common number of steps (`learner.job.pace`).
+A *turn* is the script's local training in one round. By the clock, peers take different numbers of
+steps in it. So the daemon's learner process scales a turn's change to the common number of steps
+(`learner.job.pace`).
 
 Rules kept here:
 - a turn has at least one step, and a further one if that is expected to end in time;

@@ -1,4 +1,5 @@
-"""A script's part in `gossipctl compare train.py`, which runs it without a network.
+"""Evaluates a script's models for `gossipctl compare train.py`, which runs the script without a
+network.
 
 When the script ends, its `evaluate` is called for its own model. If that returns outputs, it is
 also called for the joint models that gossipctl has put beside the metrics file. So all models are

@@ -46,7 +46,8 @@ def uncompiled_lazily(function: F) -> F:
 
 
 def passed_over(function: F) -> F:
-    """Let the compiler begin no graph in a function, but still in the code that it calls."""
+    """Keep the compiler from beginning a graph in this function, but not in the code that it
+    calls."""
     if _is_loaded():
         sys.modules["torch._dynamo"].eval_frame.skip_code(function.__code__)
     return function
@@ -91,7 +92,8 @@ def _divert_instance(module: Any) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _divert_class(module_class: type) -> Iterator[None]:
-    """An attribute of the instance would make its copies, as of DataParallel, call the original."""
+    """Intercept the calls of all modules of a class. An attribute of the instance would not do: its
+    copies, such as DataParallel's, would then call the original."""
     if vars(module_class).get(CALL_ATTRIBUTE, _report_and_call) is not _report_and_call:
         yield  # a bare `nn.Module`, which only contains others
         return

@@ -1,4 +1,5 @@
-"""`gossipd.config`: a script's settings, with the values of the experiment that it trains.
+"""Implements `gossipd.config`, which gives a script the hyperparameters of its experiment. An
+*experiment* is all runs of a script with one set of such values.
 
 The script of the peer that has submitted the job *leads*: its defaults and `gossipd run --set` give
 the values. Every other script *follows*, and gets them from the job.
@@ -90,19 +91,21 @@ def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[st
     data_dir = positional.data_dir
     if twice := positional.values.keys() & defaults.keys():
         raise TypeError(f"gossipd.config: {min(twice)} is both an argument's name and a keyword")
-    declared = {key: _plain(key, value) for key, value in (positional.values | defaults).items()}
+    declared = {
+        key: _as_builtin(key, value) for key, value in (positional.values | defaults).items()
+    }
     if reason := why_no_config(declared):
         raise ValueError(f"gossipd.config: {reason}")
-    own = _set_values(declared)
+    own = _values_from_flags(declared)
     call_key = json.dumps([declared, own, fresh_after(), str(data_dir)])
-    inherited = _of_parent(call_key)
+    inherited = _inherited_config(call_key)
     followed, values = inherited or in_first_process(
-        current_ranks(), lambda: _find(data_dir, declared, own)
+        current_ranks(), lambda: _find_config(data_dir, declared, own)
     )
     os.environ[INHERITED] = json.dumps([os.getpid(), call_key, followed, values])
     if json.dumps([followed, values]) != json.dumps([_declared.followed, _declared.values]):
         _declared = DeclaredConfig(values, followed)
-    chosen = declared | own | {key: _typed(values[key], declared[key]) for key in values}
+    chosen = declared | own | {key: _widened(values[key], declared[key]) for key in values}
     source = "the founder's experiment" if followed else "--set"
     positional.set_values(chosen, source="" if inherited else source)
     return chosen
@@ -113,7 +116,7 @@ def declared_config() -> DeclaredConfig:
     global _declared
     # Any other child is a program of its own, which has not asked for these values.
     is_worker = multiprocessing.parent_process() is not None
-    if is_worker and _declared == DeclaredConfig() and (inherited := _of_parent()):
+    if is_worker and _declared == DeclaredConfig() and (inherited := _inherited_config()):
         followed, values = inherited
         _declared = DeclaredConfig(values, followed)
     return _declared
@@ -154,7 +157,7 @@ def is_unknown_method(error: ControlError) -> bool:
     return isinstance(error.data, dict) and error.data.get("kind") == METHOD_NOT_FOUND
 
 
-def _plain(key: str, value: Any) -> Value:
+def _as_builtin(key: str, value: Any) -> Value:
     """Convert a default to a built-in type: it may be NumPy's."""
     if isinstance(value, bool):
         return value
@@ -170,7 +173,7 @@ def _plain(key: str, value: Any) -> Value:
     )
 
 
-def _set_values(declared: Config) -> Config:
+def _values_from_flags(declared: Config) -> Config:
     """Read the flags --set by the types of the defaults. Raises Refused."""
     values = {}
     for key, text in set_texts().items():
@@ -190,7 +193,7 @@ def _set_values(declared: Config) -> Config:
     return values
 
 
-def _of_parent(call_key: str | None = None) -> tuple[int, Config] | None:
+def _inherited_config(call_key: str | None = None) -> tuple[int, Config] | None:
     """Return the result of the last call in the process that has started this one. With
     `call_key`, it must be an equal call."""
     try:
@@ -200,7 +203,7 @@ def _of_parent(call_key: str | None = None) -> tuple[int, Config] | None:
     return (followed, values) if pid != os.getpid() and call_key in (None, key) else None
 
 
-def _find(
+def _find_config(
     data_dir: str | os.PathLike[str] | None, declared: Config, own: Config
 ) -> tuple[int, Config]:
     """Return the number of the experiment that this script follows, or 0, and the run's values."""
@@ -241,7 +244,7 @@ def _check_followed(values: Config, declared: Config) -> None:
                 f"the founder's experiment has {shown}, but this script's gossipd.config has no"
                 " such key. Use the same script as the founder"
             )
-        if type(_typed(value, declared[key])) is not type(declared[key]):
+        if type(_widened(value, declared[key])) is not type(declared[key]):
             is_whole = type(value) is float and type(declared[key]) is int
             remedy = f", with the default {declared[key]}.0" if is_whole else ""
             raise Refused(
@@ -251,6 +254,6 @@ def _check_followed(values: Config, declared: Config) -> None:
             )
 
 
-def _typed(value: Value, default: Value) -> Value:
-    """An integer serves where a float is declared."""
+def _widened(value: Value, default: Value) -> Value:
+    """Convert an integer to a float if the default is a float."""
     return float(value) if type(value) is int and type(default) is float else value

@@ -1,4 +1,5 @@
-"""What the config of a run may hold. Scripts, daemons and the checks of a job share these rules.
+"""Checks and formats the *config* of a run: the hyperparameters that `gossipd.config` gives to a
+script. Scripts, daemons and the checks of a job share these rules.
 
 A config travels in the job, from the founder to every partner's script. So it holds only numbers,
 truth values and short texts, and never anything that could be run.

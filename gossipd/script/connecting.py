@@ -1,4 +1,9 @@
-"""Wait until a daemon's learner listens for scripts, and exchange hello and welcome with it."""
+"""Connects a script to its learner: waits until that listens, and performs the handshake.
+
+The *learner* is the daemon's process that mixes the script's weights with those of other peers. The
+script sends a *hello*, and the learner answers with a *welcome* and shared memory
+(`gossipd.script.handshake`). An `Attachment` holds the result.
+"""
 
 from __future__ import annotations
 
@@ -77,7 +82,7 @@ def try_to_connect(target: Target, weights: Weights, hello: Hello) -> Attachment
 
 
 def _script_socket(target: Target) -> Path:
-    """Where the learner of the script's job waits."""
+    """Return the socket on which the learner of the script's job listens."""
     if target.job:
         with contextlib.suppress(ControlError):
             return Path(call(target, "train.status")["script_socket"])
@@ -129,18 +134,18 @@ def _why_waiting(target: Target) -> str:
         )
     if status["state"] == "no script":  # its reason is advice to start one
         return "the daemon is starting"
-    return _wait_in(status)
+    return _wait_reason_of(status)
 
 
 def _why_no_turn(target: Target) -> str:
-    """Why the learner sends an attached script nothing."""
+    """Ask the daemon why the learner sends nothing to an attached script."""
     try:
-        return _wait_in(call(target._replace(timeout_s=STATUS_S), "train.status"))
+        return _wait_reason_of(call(target._replace(timeout_s=STATUS_S), "train.status"))
     except ControlError:  # if it has ended, the script notices that next
         return SEE_STATUS
 
 
-def _wait_in(status: TrainStatus) -> str:
+def _wait_reason_of(status: TrainStatus) -> str:
     if wait := status.get("script_wait"):  # older daemons lack the key
         return wait
     reason = f" ({status['reason']})" if status["reason"] else ""

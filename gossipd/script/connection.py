@@ -1,4 +1,8 @@
-"""A script's connection to its learner, which may be lost and made again.
+"""Keeps a script's connection to its learner, which may be lost and made again.
+
+The *learner* is the daemon's process that mixes the script's weights with those of other peers. An
+*attachment* is one connection with its shared memory. It begins with the learner's *welcome*
+message.
 
 Rules kept here:
 - of several processes (`gossipd.script.ranks`), only the first is connected. When all of them
@@ -100,13 +104,14 @@ class Connection:
             try:
                 message = preemption.receive(channel, QUIET_S if wait else 0.0)
                 if message is None and wait:
-                    message = self._wait_aloud(channel)
+                    message = self._wait_and_explain(channel)
             except ChannelClosed:
                 message = {"kind": "closed"}
         return self._ranks.share(message) if wait else message
 
-    def _wait_aloud(self, channel: JsonChannel) -> Message:
-        """Wait for the next message, and say each reason for that. Raises ChannelClosed."""
+    def _wait_and_explain(self, channel: JsonChannel) -> Message:
+        """Wait for the next message, and print each new reason for the wait. Raises
+        ChannelClosed."""
         assert self.attachment is not None
         waiting = Waiting()
         while True:

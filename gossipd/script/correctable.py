@@ -1,4 +1,8 @@
-"""Decide whether `scaffold` can correct a script's gradients (`gossipd.script.correction`)."""
+"""Decide whether `scaffold` can correct a script's gradients (`gossipd.script.correction`).
+
+SCAFFOLD is an algorithm for non-IID data that adds a correction to each gradient. It needs an
+optimizer that runs hooks, and more memory than plain averaging (`dpsgd`).
+"""
 
 from __future__ import annotations
 
@@ -16,8 +20,9 @@ if TYPE_CHECKING:
 # What the algorithm needs for each trained value, beyond what dpsgd needs (docs/measurements.md).
 LEARNER_BYTES = 12
 SEGMENT_BYTES = 8
-# Sum and correction, and during one step the lookahead and the weights before it. A single process
-# on the CPU needs them only with a delay, which is not known yet; the shares below leave that room.
+# For the sum of the gradients and the correction, and during one step for the lookahead and the
+# weights before it. A single process on the CPU needs them only if the job overlaps the exchange
+# with training. That is not known yet, and the shares below leave room for it.
 SCRIPT_BYTES = 12
 # It may take so much of a machine's or a GPU's memory, and of what is free before the first step.
 # Guesses: training needs the rest.

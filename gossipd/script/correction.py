@@ -1,4 +1,12 @@
-"""A script's part in the algorithm `scaffold`: add up its gradients, and correct them.
+"""Does a script's part of the algorithm SCAFFOLD: adds up its gradients, and adds a correction to
+them that counters the drift between peers with non-IID data.
+
+Terms:
+- a *turn* is the script's local training in one round. At its end, a *snapshot* copies the weights
+  to memory that is shared with the *learner*, the daemon's process that mixes them;
+- with a *delay*, the script trains on while its weights are mixed. These steps are the *lag*;
+- the *lookahead* is a shift of the weights by the outer momentum (`gossipd.script.lookahead`);
+- a *bucket* holds several tensors in one flat tensor (`gossipd.script.buckets`).
 
 The learner computes the correction (`learner.algorithms.scaffold`). Here it is added to the
 gradients in the pre-hook of the innermost optimizer, so after accumulation, unscaling and clipping.
@@ -7,8 +15,8 @@ Rules kept here:
 - the sum has the script's own gradients, without the correction. A step that GradScaler skips
   counts for nothing, and fused optimizers, which unscale within their step, need no wait for the
   device;
-- what the script holds still stays still. A value whose own gradient is zero in a step gets nothing
-  added (see also `gossipd.script.lookahead`);
+- a value that the script keeps fixed stays fixed. One whose own gradient is zero in a step gets
+  nothing added (see also `gossipd.script.lookahead`);
 - the outer momentum's *lookahead* is added to the weights within a turn's first step. So code that
   runs after each step, such as a clamp, sees it before any forward pass does;
 - sparse gradients are neither added up nor corrected, because that would make them dense;
@@ -44,7 +52,7 @@ class _Slot:
     weight: Tensor
     total: Tensor | None = None  # of its gradients in `steps` steps
     steps: int = 0
-    lookahead: Tensor | None = None  # waits on the CPU for the weight's first gradient
+    lookahead: Tensor | None = None  # kept on the CPU until the weight's first gradient
     shared_weight: Tensor | None = None  # in place, its part of the shared model
 
 
@@ -139,7 +147,8 @@ class GradientCorrection:
         self._skipped.clear()
 
     def join_step(self, optimizer: Any) -> None:
-        """Take part in the step that `optimizer` is beginning, within which this was made."""
+        """Take part in a step of `optimizer` that had already begun when this object was
+        created."""
         self._hooks.before_step(optimizer)
 
     def after_step(self) -> None:
@@ -155,7 +164,7 @@ class GradientCorrection:
 
         if not self._slots or searches_line(optimizer):  # the script may have made a new one
             return
-        if self._is_in_place and self._is_written:  # the memory is the learner's now
+        if self._is_in_place and self._is_written:  # the learner uses the shared memory now
             return
         trained = [(slot, sign, slot.weight.grad) for slot, sign in self._slots_of(optimizer)]
         if all(gradient is None for _, _, gradient in trained):
@@ -170,7 +179,7 @@ class GradientCorrection:
             is_plain = type(gradient) is torch.Tensor and not gradient.requires_grad
             local = gradient if is_plain else local_part(gradient)
             by_kind.setdefault((sign, local.dtype), {})[slot] = local
-        self._follow_model()
+        self._regroup_if_moved()
         for (sign, dtype), gradients in by_kind.items():
             for group in self._groups:
                 self._correct_group(group, optimizer, gradients, sign=sign, dtype=dtype)
@@ -184,7 +193,8 @@ class GradientCorrection:
         sign: int,
         dtype: Any,
     ) -> None:
-        """A slot that is not in `gradients` counts as zero, which changes nothing."""
+        """Correct the gradients of one bucket. A slot that is not in `gradients` counts as zero,
+        which changes nothing."""
         import torch
 
         parts = [gradients.get(slot) for slot in group.slots]
@@ -299,7 +309,7 @@ class GradientCorrection:
                 group.workspace = flat, bucket.views(flat)
             self._groups.append(group)
 
-    def _follow_model(self) -> None:
+    def _regroup_if_moved(self) -> None:
         """Make new buckets after a `model.to(…)`."""
         if all(
             slot.weight.device == group.bucket.device and slot.weight.dtype == group.bucket.dtype

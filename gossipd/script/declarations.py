@@ -1,4 +1,7 @@
-"""The tensors that a script declares as `shared` or `personal`, which `attach` would not exchange.
+"""Resolves the arguments `shared` and `personal` of `gossipd.attach` to tensors.
+
+By default, only trained weights and buffers are exchanged. A script can declare further tensors as
+*shared*, so that they are exchanged too, or as *personal*, so that they may differ between peers.
 
 A tensor joins the exchange only on request: it may be meant to stay with its owner, and peers of
 all releases must find the same tensors in the same script.

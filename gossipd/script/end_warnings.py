@@ -19,7 +19,7 @@ class EndWarnings:
     """The warnings for one script."""
 
     def __init__(self, *, is_enabled: bool) -> None:
-        """A trainer's callback needs none, because it stops the training itself."""
+        """A trainer's callback disables the warnings, because it stops the training itself."""
         self._is_enabled = is_enabled
 
     def on_attached(self, planned_steps: int, *, steps_left: int, is_by_clock: bool) -> None:

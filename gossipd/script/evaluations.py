@@ -1,4 +1,5 @@
-"""What a script's `evaluate` returns: metrics, or the outputs and targets to compute them from.
+"""Calls a script's function `evaluate`, and encodes its result for the daemon's learner process.
+The result has metrics, or the outputs and targets to compute them from:
 
     {"accuracy": 0.9, "dice": 0.8}
     {"outputs": logits, "targets": y, "groups": patients, "dice": 0.8}

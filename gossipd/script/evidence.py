@@ -1,4 +1,8 @@
-"""Decide from a script's losses whether its steps have made the model worse.
+"""Decides from a script's losses whether its steps have made the model worse.
+
+This is the logic of the *guard*, which then returns to the last good model
+(`gossipd.script.outliers`). A *turn* is the script's local training in one round. A *jump* is a
+loss far above the recent ones. The *suspected* model is the current one, after the jump.
 
 Theory of operation. A jump in the loss does not prove harm. A bad record, a rare reward, a change
 of data and a restart of the learning rate all cause one. An *inquiry* tells them apart:
@@ -152,7 +156,7 @@ class Inquiry:
 
     @property
     def is_extreme(self) -> bool:
-        """Whether the jump is extreme."""
+        """Whether the jump is far beyond what a hard batch causes."""
         usual = max(map(abs, self._earlier_losses), default=0.0)
         return self.jump is not None and is_extreme(self.jump, usual)
 

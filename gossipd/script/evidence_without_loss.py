@@ -1,5 +1,9 @@
 """Decide without losses whether a script's steps have made the model worse.
 
+This is the logic of the *guard* for scripts that report no loss (`gossipd.script.outliers`). A
+*turn* is the script's local training in one round. An *inquiry* watches a few more steps after a
+suspicious one, and compares them with steps of the last good model.
+
 Theory of operation. Near a minimum, a gradient's squared norm is proportional to the loss above
 that minimum. So it takes the loss's place in an inquiry (`gossipd.script.evidence`). If the
 gradients are hidden too, the steps show them: after an accident, they lead back to the good model.
@@ -163,7 +167,7 @@ class GradientInquiry(Inquiry):
     ) -> None:
         super().__init__(earlier, jump, is_recurring=is_recurring)
         self.movement = movement
-        """The suspected model's. The guard keeps it up to date."""
+        """How far the suspected model has moved. The guard keeps this up to date."""
 
     @property
     def is_single_batch(self) -> bool:

@@ -1,4 +1,8 @@
-"""Keep a script from taking an old model for a new one, right after `attach`."""
+"""Warns a script, right after `attach`, if it has got an old model where it may expect a new one.
+
+A *run* is one training of a job. A script that attaches to a run that exists already gets that
+run's stored model. This surprises a user who starts a script again, or trains several folds.
+"""
 
 from __future__ import annotations
 
@@ -78,7 +82,8 @@ def _recognizer_of(model: object) -> Callable[[object], bool]:
 
 
 def _lasting_part(model: object) -> object:
-    """A dictionary has no weak references, so a tensor that is trained in place stands for it."""
+    """Return an object that identifies the model and allows a weak reference. A dictionary does
+    not, so one of its tensors that is trained in place is used."""
     values = model.values() if isinstance(model, Mapping) else ()
     return next((value for value in values if getattr(value, "requires_grad", False)), model)
 

@@ -1,4 +1,5 @@
-"""Frozen weights are never sent, so peers compare hashes of them.
+"""Hashes a model's frozen weights, and explains how they differ between two peers. Frozen weights
+are never sent, so peers compare these hashes instead.
 
 Rules kept here:
 - every value counts. Tensors of the same dtype are equal if all their bits are. Other tensors are
@@ -144,10 +145,10 @@ def agree(first: str, second: str) -> bool:
     """Whether two `digest`s are of equal weights. '' is unknown: earlier releases have none."""
     if not first or not second or first == second:
         return True
-    first_parts = first.split(":")
-    second_parts = second.split(":")
-    dtypes_differ = first_parts[0] != second_parts[0]
-    bf16_hashes_match = first_parts[2:] == second_parts[2:]
+    first_dtypes, *first_hashes = first.split(":")
+    second_dtypes, *second_hashes = second.split(":")
+    dtypes_differ = first_dtypes != second_dtypes
+    bf16_hashes_match = first_hashes[1:] == second_hashes[1:]
     return dtypes_differ and bf16_hashes_match
 
 
@@ -161,18 +162,18 @@ def are_near(here: Sequence[str], there: Sequence[str]) -> bool:
 def difference(here: Sequence[str], there: Sequence[str], where: str) -> str:
     """Say which frozen tensors differ from those at `where` ('at anna'), and why; '' if none does.
     Raises ValueError for a malformed hash."""
-    mine = {tensor.name: tensor for tensor in map(TensorHash.parse, here)}
-    theirs = {tensor.name: tensor for tensor in map(TensorHash.parse, there)}
-    for names, place in ((mine.keys() - theirs, "here"), (theirs.keys() - mine, where)):
+    own = {tensor.name: tensor for tensor in map(TensorHash.parse, here)}
+    other = {tensor.name: tensor for tensor in map(TensorHash.parse, there)}
+    for names, place in ((own.keys() - other, "here"), (other.keys() - own, where)):
         if names:
             return f"{min(names)[:MAX_NAME_LENGTH]} is a frozen tensor only {place}"
-    pairs = [(mine[name], theirs[name]) for name in mine if not mine[name].equals(theirs[name])]
+    pairs = [(own[name], other[name]) for name in own if not own[name].equals(other[name])]
     if not pairs:
         return ""
     # Prefer to name a tensor whose difference neither the dtype nor rounding explains.
     a, b = min(pairs, key=lambda pair: (pair[0].precision != pair[1].precision, _is_near(pair)))
     tensor = f"the frozen tensor {a.name[:MAX_NAME_LENGTH]}"
-    count = f"({len(pairs)} of {len(mine)} frozen tensors differ)"
+    count = f"({len(pairs)} of {len(own)} frozen tensors differ)"
     if a.precision != b.precision:
         return (
             f"{tensor} is {a.precision[:20]} here and {b.precision[:20]} {where}, with other values"

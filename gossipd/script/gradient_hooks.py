@@ -27,8 +27,8 @@ class GradientHooks:
         on_gradients: Callable[[Any], None],
         on_stepped: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_gradients` gets the optimizer, and `on_stepped` follows its step. Their object has to
-        keep this one, and is not kept alive by it."""
+        """`on_gradients` gets the optimizer, and `on_stepped` follows its step. Both are methods
+        that are held weakly, so their object must keep a reference to this one."""
         self._optimizers = optimizers
         self._on_gradients = weakly(on_gradients)
         self._on_stepped = weakly(on_stepped)
@@ -56,9 +56,9 @@ class GradientHooks:
             return None
         self._stepping.add(id(optimizer))
         if callable(closure := options.get("closure")):
-            return arguments, options | {"closure": self._followed(optimizer, closure)}
+            return arguments, options | {"closure": self._wrap_closure(optimizer, closure)}
         if len(arguments) > 1 and callable(arguments[1]):
-            return (optimizer, self._followed(optimizer, arguments[1]), *arguments[2:]), options
+            return (optimizer, self._wrap_closure(optimizer, arguments[1]), *arguments[2:]), options
         self._on_gradients(optimizer)
         return None
 
@@ -66,7 +66,7 @@ class GradientHooks:
         self._stepping.discard(id(optimizer))
         self._on_stepped()
 
-    def _followed(self, optimizer: Any, closure: Callable[..., Any]) -> Callable[..., Any]:
+    def _wrap_closure(self, optimizer: Any, closure: Callable[..., Any]) -> Callable[..., Any]:
         on_gradients = uncompiled(self._on_gradients)
 
         def followed_closure(*arguments: Any, **options: Any) -> Any:

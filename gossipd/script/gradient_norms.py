@@ -1,4 +1,5 @@
-"""Measure a script's gradients, for the guard to judge steps that report no loss.
+"""Measures the norms of a script's gradients. If a script reports no loss, the *guard* judges by
+these norms whether its steps have made the model worse (`gossipd.script.outliers`).
 
 Rules kept here:
 - the gradients are the script's own: after unscaling and clipping, and before `scaffold`'s
@@ -46,7 +47,8 @@ class GradientNorms:
             self._hooks.before_step(stepping)
 
     def take(self) -> list[Tensor]:
-        """Return each device's largest value since the last call, unread. −inf stands for none."""
+        """Return each device's largest value since the last call, as a tensor that is still on that
+        device. −inf means that there was none."""
         largest = list(self._largest.values())
         self._largest.clear()
         return largest

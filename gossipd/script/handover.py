@@ -1,4 +1,11 @@
-"""A round's two verbs: `snapshot` a script's weights to shared memory, and `apply` the mixed ones.
+"""Moves weights between a script and its learner: `snapshot` writes the script's weights to shared
+memory, and `apply` loads the mixed ones.
+
+The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
+*turn* is the script's local training in one round. The *lag* is the steps that the script takes
+while its weights are being mixed. The *guard* discards steps that have made the model worse
+(`gossipd.script.outliers`). The *correction* is that of the algorithm SCAFFOLD
+(`gossipd.script.correction`).
 
 This also warns of a script's mistakes: steps that change no weight, weights that change without a
 step, new tensors that no optimizer has, and an optimizer that overwrites the mixed weights.
@@ -51,19 +58,18 @@ class Handover:
         self._trained = trained
         self._optimizers = optimizers
         self._optimized_ids: dict[str, int] = {}  # the ids of the parameters that an optimizer has
-        self._idle_sample: list[float] | None = None  # a sample of the weights at that check
+        self._idle_sample: list[float] | None = None  # of the weights, from `check_idling`
         self._has_warned_of_idling = False
-        self._mixing_samples: tuple[list[float], list[float]] | None = (
-            None  # before and after the mixing
-        )
+        # Samples of the weights before and after the last mixing.
+        self._mixing_samples: tuple[list[float], list[float]] | None = None
         self._has_moved = False  # whether the script's steps have changed the weights yet
-        self._unshared_watcher: UnsharedWatcher | None = (
-            None  # in the first process, while the script trains
-        )
+        # Only the first process has one, while the script trains.
+        self._unshared_watcher: UnsharedWatcher | None = None
         self._ranks = ranks
-        # That for `optimizers` is made once a learner asks for it.
+        # A `GradientCorrection` for the `optimizers` is created when a learner first asks for it.
         self._correction: GradientCorrection | WholeTurnCorrection | None = correction
-        self._has_lag = False  # whether a turn has had one; until then `sent` takes no memory
+        # Whether any turn has had a lag. Until then, the segment `sent` takes no memory.
+        self._has_lag = False
         self._check_replaced()
 
     @property
@@ -105,7 +111,7 @@ class Handover:
         self._check_optimizer()
 
     def measure(self, attachment: Attachment) -> Message | None:
-        """Return the sizes of a turn, if the learner judges them."""
+        """Measure how far a turn has moved the weights, if the learner judges that."""
         return self._recovery.measure(attachment) if attachment.welcome.has_guard else None
 
     def forget_measurements(self) -> None:

@@ -1,4 +1,6 @@
-"""The first two messages between a training script and its learner: the hello and the welcome.
+"""Defines the first two messages between a training script and its learner: the script's *hello*,
+and the learner's *welcome*. The *learner* is the daemon's process that mixes the script's weights
+with those of other peers.
 
 The two ends may come from different releases. So a key that the reader does not know is ignored,
 and a missing key gives the field's default. Only this module knows the keys of these messages.

@@ -1,7 +1,14 @@
-"""A script's side of the laboratory (`learner.lab.scripts`), which stands in for its daemon.
+"""Connects a script to the laboratory in place of a daemon. The *laboratory* simulates all peers of
+a job on one machine, with one process for each owner's script (`learner.lab.scripts`).
 
-The script takes its turns as with a daemon. Only the beginning differs, because there is no control
-API. Instead the owner's folder has two files:
+The script trains its rounds as with a daemon. Only the beginning differs, because there is no
+control API. Instead the owner's folder has two files:
+- SETUP, from the laboratory: the `job` as it was written, whether the run `pools` gradients
+  (averages them in each step, as a baseline), and two seeds. All owners begin with the
+  `shared_seed`, so that they split a data set at random in the same way. From `attach` on, torch
+  has the `own_seed`, unless the script has chosen one;
+- PROPOSAL, from the script: the `job` with the script's length, and what the choice of the
+  algorithm depends on. The laboratory listens for the scripts once it has the first owner's.
 
 - SETUP, from the laboratory: the `job` as it was written, whether the run `pools` gradients, and
   two seeds. All owners begin with the `shared_seed`, so that they split a data set at random in the

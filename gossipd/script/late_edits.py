@@ -61,7 +61,7 @@ class LateEdits:
         earlier = self._norms
         suspects = self._suspects
         self.forget()
-        if self._optimizers.is_in_step:  # the weights may be those of a trial
+        if self._optimizers.is_in_step:  # the weights may be temporary, as in SAM
             return
         changed = [
             name

@@ -1,4 +1,8 @@
-"""Send the daemon what a script reports after its run's end, when it has left the learner."""
+"""Sends the daemon the metrics that a script reports after its run has ended.
+
+The script's connection to the learner process is closed by then, so they go through the control
+API.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Notice that a script trains a model on after its peer has left, without keeping that model."""
+"""Notices that a script goes on training a model after its peer has left the job, so that its owner
+can be warned. Only weak references are kept, so the model can still be freed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,12 @@
-"""What follows a script's steps through a turn: count, losses, scaling, momentum and guard."""
+"""Updates everything that follows a script's optimizer steps through a turn: their count, their
+times and losses, the scaling of the learning rate, the momentum, and the guard.
+
+A *turn* is the script's local training in one round. The *learner* is the daemon's process that
+mixes the script's weights with those of other peers. The *lag* is the steps that the script takes
+while its weights are being mixed. The *guard* discards steps that have made the model worse
+(`gossipd.script.outliers`). A turn *by the clock* ends after a fixed time
+(`gossipd.script.by_clock`).
+"""
 
 from __future__ import annotations
 
@@ -17,7 +25,7 @@ from gossipd.script.step_times import StepTimes
 
 
 class LocalSteps:
-    """The steps of one peer, which adds to `steps`, `losses` and `metrics`."""
+    """The steps of one script. `Peer` adds to `steps`, `losses` and `metrics`."""
 
     def __init__(self, handover: Handover, optimizers: Optimizers | None, ranks: Ranks) -> None:
         self.steps = StepCounter(optimizers, ranks)
@@ -78,7 +86,7 @@ class LocalSteps:
             self.losses = Losses()
 
     def conclude(self) -> None:
-        """The script takes no further step."""
+        """End the guard's open decisions, because the script takes no further step."""
         if self._ranks.count > 1:  # at its exit, a process cannot count on the others
             self.steps.taken = 0
             self._guard.end_turn()
@@ -86,7 +94,7 @@ class LocalSteps:
         self._handover.forget_measurements()
 
     def end_turn(self, attachment: Attachment) -> Message:
-        """Return what `done` says of the steps (`gossipd.script.protocol`), and count anew."""
+        """Return the fields of the message `done` (`gossipd.script.protocol`), and count anew."""
         guard = self._guard
         steps = max(0, self.steps.taken - guard.discarded)
         first_loss = self.losses.first()
@@ -135,7 +143,7 @@ class LocalSteps:
         self.losses = Losses()
 
     def drop_turn(self) -> None:
-        """Without a learner, the steps are the script's own."""
+        """Stop scaling, correcting and judging steps, because the script has lost its learner."""
         self._guard.end_turn()
         self.steps.forget_borrowed()
         self._steps_at_last_loss = 0

@@ -1,8 +1,13 @@
-"""Add `scaffold`'s lookahead to weights before a step, and take it back where they are held still.
+"""Adds the lookahead of the algorithm SCAFFOLD to the weights before an optimizer step.
+
+The *lookahead* is a shift of the weights by the outer momentum, which is applied once in each
+round. It must not move values that the script keeps fixed, such as pruned ones. So it is masked
+before the step, and partly taken back afterwards. A *bucket* holds several weights in one flat
+tensor (`gossipd.script.buckets`).
 
 Rules kept here:
 - a value whose own gradient is zero gets none. Neither does an exact zero: it may be pruned, and
-  weight decay would hide that it is held;
+  weight decay would hide that it is fixed;
 - it is taken back from a value that the optimizer then leaves unchanged, as with a learning rate of
   zero, or a mask within its step;
 - taking back needs the earlier weights. They are copied only where the shared model lacks them.
@@ -40,8 +45,9 @@ class _Piece:
 
 @dataclass(frozen=True, slots=True)
 class Lasting:
-    """Flat tensors that outlast the step, and so save copies: the shared model's `weights`, which
-    the script may have changed since, and one that has the step's own `gradient` afterwards."""
+    """Flat tensors that stay valid after the step, so that no copy is needed. `weights` are those
+    of the shared model; the script may have changed its own since. `gradient` has the step's own
+    gradient after the step."""
 
     weights: Tensor
     gradient: Tensor

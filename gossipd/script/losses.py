@@ -1,4 +1,4 @@
-"""The losses and metrics that a script reports in a turn.
+"""Collects the losses and metrics that a script reports during its training in one round.
 
 Rules kept here:
 - a tensor is only added to others, so that no step has to wait for the device;

@@ -1,4 +1,5 @@
-"""The labels, the vocabulary and the adapter settings of a Hugging Face model.
+"""Reads what gives a Hugging Face model's weights their meaning: its labels, its vocabulary and its
+adapter settings. Peers compare these *properties* when a script attaches.
 
 The tensors' shapes do not show these, but models that differ in them must not be averaged.
 

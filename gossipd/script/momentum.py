@@ -28,9 +28,8 @@ class QuasiGlobalMomentum:
 
     def __init__(self, optimizers: Optimizers) -> None:
         self._script_optimizers = optimizers
-        self._not_yet_stepped: set[int] = (
-            set()
-        )  # the indices of optimizers without a step in this round
+        # The indices of the optimizers that have taken no step in this round.
+        self._not_yet_stepped: set[int] = set()
         self._hook_optimizers()
 
     def _hook_optimizers(self) -> None:
@@ -81,10 +80,10 @@ class QuasiGlobalMomentum:
         return float(self._optimizers[-1].param_groups[0]["momentum"]) if self._is_nesterov else 0.0
 
     def rescale(self, *, carry: float, counts: float) -> None:
-        """End a turn by the clock, in which each step has the weight of `counts` steps.
+        """End a round that had a fixed time, in which each step has the weight of `counts` steps.
 
-        The learner scales the turn's whole change, but the part that m has caused must be equal at
-        all sites. So the weights first move by −carry·Ση·m."""
+        The daemon's learner scales the round's whole change, but the part that m has caused must be
+        equal at all sites. So the weights first move by −carry·Ση·m."""
         for optimizer, rates in zip(self._optimizers, self._rate_sums, strict=True):
             for group, rate in zip(optimizer.param_groups, rates, strict=False):
                 for weight in group["params"]:

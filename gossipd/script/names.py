@@ -1,4 +1,4 @@
-"""The names of a model's tensors without wrappers, such as DistributedDataParallel.
+"""Finds the names that a model's tensors have without wrappers such as DistributedDataParallel.
 
 Wrappers around the model or its layers are known by their types, because a model may have a layer
 with the name `module` itself.

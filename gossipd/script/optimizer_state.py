@@ -4,7 +4,7 @@ Rules kept here:
 - a subclass of Tensor may have only the operations that its library needs, as torchao's have. So it
   is changed as a plain copy (`gossipd.script.subclasses`);
 - bitsandbytes keeps 8-bit codes, and the largest magnitude of each block beside them. These scales
-  stand for the values: changing one scales its whole block;
+  are treated as the values: changing one scales its whole block;
 - a copy has the stored bits, because quantizing again could change them.
 """
 
@@ -110,7 +110,7 @@ class ExactCopy:
         ]
 
     def write_to(self, tensor: Tensor) -> None:
-        """Put the bits into a tensor, unless its shape has changed."""
+        """Write the copied bits into a tensor, unless its shape has changed."""
         parts = _stored_parts(tensor)
         if [part.shape for part in parts] == [copy.shape for copy in self._parts]:
             for part, copy in zip(parts, self._parts, strict=True):

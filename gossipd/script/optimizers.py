@@ -7,7 +7,7 @@ Rules kept here:
   accumulate gradients does not count, nor one that GradScaler skips;
 - it is reported when the optimizers around that one are done as well: Lookahead and ZeRO still
   change the weights afterwards;
-- during a step, the weights may be those of a trial (SAM, the line search of LBFGS), which must not
+- during a step, the weights may be temporary (SAM, the line search of LBFGS), which must not
   be exchanged;
 - GradScaler also calls fused optimizers for steps to skip, and only the device knows which. These
   are added up there, and read when a turn seems to be complete;
@@ -50,10 +50,8 @@ PERTURBING_METHODS = ("first_step", "ascent_step")
 # An unknown optimizer for other weights of the model counts after so many steps in a row.
 # A guess: the critic of a Wasserstein GAN takes up to 100 in a row.
 PATIENCE = 200
-MOMENTUM_KEYS = (
-    "momentum_buffer",
-    "exp_avg",
-)  # the keys of an optimizer's state, as torch names them
+# The keys of the momentum in an optimizer's state, as torch names them.
+MOMENTUM_KEYS = ("momentum_buffer", "exp_avg")
 
 
 class Optimizers:
@@ -106,7 +104,7 @@ class Optimizers:
     def settings(self) -> dict[str, str]:
         """Describe the optimizers: their classes, and each hyperparameter that is a number or a
         truth value, as it was before any schedule (`_first_settings`)."""
-        values: dict[str, list[str]] = {"optimizer": [type(each).__name__ for each in self.all]}
+        values: dict[str, list[str]] = {"optimizer": [type(inner).__name__ for inner in self.all]}
         for optimizer in self.all:
             for name, texts in _first_settings(optimizer).items():
                 values.setdefault(name, []).extend(texts)
@@ -185,9 +183,8 @@ class Optimizers:
         self._stepping.add(id(optimizer))
 
     def _after_real_step(self, optimizer: Any, *_: Any) -> None:
-        if (
-            id(optimizer) not in self._stepping
-        ):  # hooks run twice if `step` calls that of a base class
+        # Hooks run twice if `step` calls that of a base class.
+        if id(optimizer) not in self._stepping:
             return
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
             self._skipped = (found_inf > 0) + (0 if self._skipped is None else self._skipped)

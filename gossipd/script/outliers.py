@@ -1,4 +1,9 @@
-"""The guard against accidents (`training.guard`) in a training script.
+"""The *guard* of a training script (`training.guard`): it discards steps that have wrecked the
+model, such as those after a batch with a corrupt record.
+
+A *turn* is the script's local training in one round. At its end, the script *hands in* its weights
+to the *learner*, the daemon's process that mixes them with those of other peers. An *inquiry*
+decides whether a suspicious loss or update has made the model worse.
 
 A suspicion only delays an update. Steps are discarded on evidence that they have made the model
 worse (`gossipd.script.evidence`), or by the learner if a value is not finite. A script that
@@ -59,7 +64,8 @@ class _Turn:
     has_loss: bool = False
     is_size_judged: bool = False
     is_finite: bool = True
-    is_gross: bool = False  # whether it is worth steps beyond the run's end
+    # Whether its change is large enough to ask for steps beyond the run's end.
+    is_gross: bool = False
 
 
 class ScriptGuard:
@@ -73,7 +79,7 @@ class ScriptGuard:
         self.finding = ""
         """What has happened in this turn, as in `gossipd.script.protocol`."""
         self.has_interfered = False
-        """Whether this turn has steps of another model, or one that was cut to size."""
+        """Whether this turn has steps of another model, or second moments that were cut."""
         self._trained = trained
         self._recovery = recovery
         self._ranks = ranks

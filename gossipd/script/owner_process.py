@@ -1,4 +1,5 @@
-"""The process of a simulated owner, and the fork server that makes many of them cheaply.
+"""Runs the training script of one simulated owner in the laboratory, and provides the fork server
+that starts many such processes cheaply.
 
     python -P -m gossipd.script.owner_process run START      one owner; START is a JSON object
     python -P -m gossipd.script.owner_process serve MODULE…  a server that imports these
@@ -77,7 +78,8 @@ def run(start: Start) -> None:
 
 
 def _run_file(file: Path) -> None:
-    """Unlike with `runpy`, it stays `__main__`, so that a later `evaluate` can pickle its data."""
+    """Run a file as `__main__`. Unlike with `runpy`, the module stays `__main__` afterwards, so
+    that a later `evaluate` can pickle its data."""
     sys.path.insert(0, str(file.resolve().parent))
     module = ModuleType("__main__")
     module.__file__ = str(file.absolute())

@@ -1,4 +1,8 @@
-"""Fit a new run's job to the script of the peer that has submitted it, and explain that job.
+"""Adapts the job of a new run to the training script, and explains that job to the script's owner.
+
+A *plan* here is what the script decides about the job: above all its *length*, which is
+`training.rounds` and `training.local_steps`. A job *as written* has only those of these two keys
+that its owner has set.
 
 The script says how long it trains. If the job names no algorithm, the daemon also needs to know
 whether the script can correct its gradients, and whether it has `samples`. A client of Flower gets
@@ -64,7 +68,8 @@ class _ScriptJob:
 
     @property
     def may_change(self) -> bool:
-        """Whether this peer may submit a plan for it. A run of an experiment has got its own."""
+        """Whether this peer may submit a plan for the job. A run of an experiment has its plan
+        already."""
         is_planned = bool(self.settings.get("experiment", {}).get("number"))
         return self.is_own and not is_planned and (self.knows_plans or not self.has_rounds)
 
@@ -153,14 +158,14 @@ class Planner:
         if self._fit_job is not None:
             return self._fit_job(written)
         length = _length_of(written)
-        if self.steps and not _keeps(written, "rounds"):
+        if self.steps and not _sets_own(written, "rounds"):
             local_steps = min(length["local_steps"], self.steps)
             length = {"rounds": self.steps // local_steps, "local_steps": local_steps}
         return _with_length(written, length)
 
     def _announce_length(self, written: JobTable, planned: JobTable) -> None:
         """Say what length the script's steps have given a run, and what that leaves out."""
-        if not self.steps or _keeps(written, "rounds"):
+        if not self.steps or _sets_own(written, "rounds"):
             return
         training = planned["training"]
         local_steps = training["local_steps"]
@@ -191,7 +196,7 @@ class Planner:
             f"this script's steps={self.steps} is ignored: the run has"
             f" {_length_in_words(job.settings['training'])}"
         )
-        if _keeps(job.as_written(job.settings), "rounds"):
+        if _sets_own(job.as_written(job.settings), "rounds"):
             text += f", because the job has training.rounds = {rounds}"
             if job.is_own:
                 text += LEAVE_ROUNDS_OUT
@@ -213,7 +218,7 @@ class Planner:
                 say(line)
 
 
-def _keeps(written: JobTable, key: str) -> bool:
+def _sets_own(written: JobTable, key: str) -> bool:
     """Whether a job as it was written has a length of its own, which no script changes."""
     return _length_of(written)[key] != DEFAULT_LENGTH[key]
 
@@ -228,8 +233,8 @@ def _with_length(job: JobTable, length: dict[str, int]) -> JobTable:
 
 def _length_in_words(training: dict[str, Any]) -> str:
     round_s = training.get("round_s")
-    each = f"{round_s:g} s" if round_s else counted(training["local_steps"], "step")
-    return f"{counted(training['rounds'], 'round')} of {each}"
+    round_length = f"{round_s:g} s" if round_s else counted(training["local_steps"], "step")
+    return f"{counted(training['rounds'], 'round')} of {round_length}"
 
 
 def _ignored_samples_warning(job: _ScriptJob) -> str:
@@ -255,7 +260,7 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
     script_params = dict(current.guard)
     if current.chosen_keys or current.knows_plans:
         script_params["uncorrected"] = IS_FLOWER
-    planned = _with_whole_turns(current.as_written(job), rounds)
+    planned = _with_one_step_a_round(current.as_written(job), rounds)
     training = planned["training"]
     if weighted and job["algorithm"]["weighting"] == "equal":
         algorithm = job["algorithm"] | {"weighting": "samples"}
@@ -278,19 +283,19 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
             say(f"the run keeps the length of its job: {error}")
 
 
-def _with_whole_turns(written: JobTable, rounds: int) -> JobTable:
+def _with_one_step_a_round(written: JobTable, rounds: int) -> JobTable:
     training = written["training"]
     length = _length_of(written)
-    if rounds and not _keeps(written, "rounds"):
+    if rounds and not _sets_own(written, "rounds"):
         length["rounds"] = rounds
-    if not _keeps(written, "local_steps") and not training["delay"]:
+    if not _sets_own(written, "local_steps") and not training["delay"]:
         length["local_steps"] = 1
     return _with_length(written, length)
 
 
 def for_flower(job: JobTable, *, rounds: int, weighted: bool) -> JobTable:
     """Return a `job` as it was written, with the plan that `plan_fits` would give it."""
-    planned = _with_whole_turns(job, rounds)
+    planned = _with_one_step_a_round(job, rounds)
     algorithm = job.get("algorithm", {})
     is_equal = algorithm.get("weighting", "equal") == "equal"
     may_weigh = job["privacy"]["mechanism"] == "none" and not job["robust"]["liars"]

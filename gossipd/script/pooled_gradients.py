@@ -1,5 +1,7 @@
 """Replace a script's gradients by the mean of all owners', for the laboratory's pooled baseline.
 
+That baseline trains as if all owners' data were in one place.
+
 As with DistributedDataParallel, that happens at the end of each backward pass. So clipping and a
 GradScaler see the mean. It happens again before each optimizer step, which keeps the owners in step
 if they accumulate different numbers of batches. `learner.lab.scripts.pooling` computes the mean.

@@ -1,4 +1,6 @@
-"""How a script learns that a scheduler stops its `gossipd run` (`cli.launcher`).
+"""Tells a script that a scheduler, such as Slurm, is stopping it (*preemption*).
+
+The scheduler signals the *launcher*, which is the command `gossipd run` (`cli.launcher`).
 
 The signal handlers belong to the script's author. So the launcher creates a file before it passes
 a signal on, and names that file in a variable, which also reaches the workers of torchrun.

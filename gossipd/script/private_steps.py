@@ -1,4 +1,5 @@
-"""What must hold in a private script's steps, or its ε would not be true.
+"""Checks the steps of a script that trains with differential privacy (`gossipd.private`). If one of
+these rules were broken, the job's privacy bound ε would not hold.
 
 Rules kept here:
 - a noisy step is taken only if the daemon has counted it (`Peer.may_step`);
@@ -107,9 +108,8 @@ class PrivateSteps:
         self._batches = batches
         self._records = 0  # in the parts of the current batch so far
         self._is_noisy = False  # whether the gradients are those of a noisy step
-        self._untrained_copies: list[
-            tuple[str, Tensor, Tensor]
-        ] = []  # name, tensor, and a copy of it
+        # For each tensor that the optimizer does not train: its name, itself, and a copy of it.
+        self._untrained_copies: list[tuple[str, Tensor, Tensor]] = []
         self._printed: set[str] = set()
         self._fix_statistics()
 
@@ -170,7 +170,8 @@ class PrivateSteps:
                 raise Refused(CHANGED.format(name))
 
     def _fix_statistics(self) -> None:
-        """opacus refuses BatchNorm only if it has trained weights."""
+        """Keep frozen BatchNorm layers in evaluation mode. opacus refuses BatchNorm only if it has
+        trained weights."""
         from torch.nn.modules.batchnorm import _BatchNorm
 
         def evaluate(layer: nn.Module, _: Any) -> None:

@@ -1,4 +1,5 @@
-"""The attached peers of this process. Each thread has at most one for each daemon.
+"""Keeps track of the `Peer` objects that this process has attached, and ends them when it exits.
+Each thread has at most one for each daemon.
 
 Rules kept here:
 - a second `attach`, such as a notebook's cell that runs again, replaces the first peer;

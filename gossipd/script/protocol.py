@@ -1,4 +1,8 @@
-"""The connection between a training script and the learner of its daemon.
+"""Defines the protocol between a training script and its learner.
+
+The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
+*turn* is the script's local training in one round. A *segment* is a block of memory that both
+share. The *guard* discards steps that have made the model worse (`gossipd.script.outliers`).
 
 It is a local connection with one JSON object per line. On Windows, a message with descriptors names
 them in `handles` (`gossipd.system.channels`).
@@ -102,7 +106,8 @@ class WrongFlag(Refused, SystemExit):
 
 
 def wrong_flag(reason: str) -> Refused:
-    """Return the error for a flag. Other threads than the main one would hide a `WrongFlag`."""
+    """Return the error for a wrong flag. It is a `WrongFlag` only in the main thread, because other
+    threads end silently on a SystemExit."""
     is_main = threading.current_thread() is threading.main_thread()
     return WrongFlag(reason) if is_main else Refused(reason)
 

@@ -1,4 +1,7 @@
-"""Several processes that train one model together (torch.distributed), as one peer.
+"""Lets several processes that train one model together (torch.distributed) act as one peer.
+
+The *first* process is rank 0. The *learner* is the daemon's process that mixes the script's weights
+with those of other peers.
 
 Rules kept here:
 - the first process has the connection to the learner. What it receives, it shares with the others,
@@ -43,7 +46,7 @@ _groups: weakref.WeakKeyDictionary[Any, weakref.ref[Any]] = weakref.WeakKeyDicti
 
 
 class Ranks:
-    """One process that trains alone."""
+    """The collective operations that gossipd needs. This base class is for a single process."""
 
     is_first = True
     count = 1

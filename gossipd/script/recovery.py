@@ -1,4 +1,9 @@
-"""A script's state, as the guard (`gossipd.script.outliers`) measures and restores it.
+"""Measures, copies and restores a script's weights and optimizer state for the guard.
+
+The *guard* discards steps that have made the model worse (`gossipd.script.outliers`). While it
+decides, in an *inquiry*, the current model is *suspected* and is set aside. A *turn* is the
+script's local training in one round. The *learner* is the daemon's process that mixes the script's
+weights with those of other peers.
 
 The learner has the last good model. So the script keeps a copy only of what is trained and not
 exchanged, and during an inquiry of the suspected model and its optimizers' state, on the CPU.
@@ -58,8 +63,8 @@ class SuspectedModel:
 
     vector: memoryview | None
     unshared: list[tuple[Tensor, ExactCopy]]
-    state: list[tuple[dict[str, Any], str, ExactCopy]]  # copies, after their state and key
-    steps: list[tuple[dict[str, Any], int]]  # of the states that count them in a plain number
+    state: list[tuple[dict[str, Any], str, ExactCopy]]  # a weight's state, a key, and its copy
+    steps: list[tuple[dict[str, Any], int]]  # for states whose `step` is a plain number
 
 
 class Recovery:
@@ -110,7 +115,8 @@ class Recovery:
         self.gradient_norms.follow(self._optimizers, stepping=optimizer)
 
     def on_mixed(self, attachment: Attachment) -> None:
-        """Measure the statistics after the mixing, whose change is not this script's accident."""
+        """Measure BatchNorm's statistics after the mixing, so that the guard does not blame this
+        script for their change."""
         self._mixed_statistics = (
             self._statistics_norm() if attachment.welcome.exchanges_buffers else 0.0
         )

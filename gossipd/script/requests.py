@@ -1,4 +1,8 @@
-"""The learner's messages to a script, as types. `gossipd.script.protocol` explains their fields."""
+"""Defines the learner's messages to a script as dataclasses.
+
+The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
+*turn* is the script's local training in one round. `gossipd.script.protocol` explains the fields.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from gossipd.script.tensors import Ranges
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Turn:
-    """Train. Older daemons leave out the fields that have a default."""
+    """Train one turn. Older daemons leave out the fields that have a default."""
 
     round: int
     rounds: int
@@ -48,7 +52,7 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class Undo:
-    """The turn is held back."""
+    """Undo the turn: the learner does not use its result."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +79,7 @@ class Say:
 
 @dataclass(frozen=True, slots=True)
 class Refuse:
-    """The learner sends the script away."""
+    """The learner does not accept the script."""
 
     reason: str
 
@@ -117,7 +121,8 @@ class Model:
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A request, and the model that it needs. One of a later release is None."""
+    """A request, and the model that it needs. `request` is None for a kind of message that only a
+    later release knows."""
 
     request: Request | None
     model: Model | None = None

@@ -1,4 +1,4 @@
-"""BatchNorm's running statistics after an extreme value.
+"""Repairs BatchNorm's running statistics after a batch with an extreme value.
 
 A layer normalises each training batch by itself, so the training loss stays as it was. But its
 running variance, which evaluations use, is spoilt for hundreds of steps.

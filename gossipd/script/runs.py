@@ -1,4 +1,8 @@
-"""Ask the daemon for a script's run, and submit it if this script leads.
+"""Asks the daemon to which run a script should attach, and submits that run if it is new.
+
+A *run* is one training of a job. An *experiment* is all runs with one *config*, the values of
+`gossipd.config`. The script at the job's submitter *leads*: only it submits runs. The others
+*follow*.
 
 `daemon.job.scripts.finding` decides. A *plain* script has neither a config nor a name for its run.
 It also works with a daemon that knows nothing of this, and attaches to the job as it is.
@@ -111,14 +115,16 @@ class RunRequest:
         except ControlError as error:
             if not self._is_plain or (is_unknown_method(error) and fresh_after() is not None):
                 return self._after_error(error)
-            return self._as_it_is(hello)  # the script tries the learner, and then finds out why
+            return self._attach_to_current_job(
+                hello
+            )  # the script tries the learner, and then finds out why
         if answer["action"] == "refuse":
             raise (Refused if self._is_plain else RunRefused)(answer["reason"])
         if answer["action"] == "wait":
             self._fetch_if_missed(answer, hello)
             return Location(answer["reason"])
         if self._is_plain:
-            return self._as_it_is(hello)
+            return self._attach_to_current_job(hello)
         is_first = self._experiment is None and not self._declared.followed
         if is_first and (reason := why_await_next_experiment(answer)):
             return Location(reason)
@@ -133,7 +139,7 @@ class RunRequest:
         if not (location.is_finished or self.follows_other_run):
             self._planner.explain()
 
-    def _as_it_is(self, hello: Hello) -> Location:
+    def _attach_to_current_job(self, hello: Hello) -> Location:
         """Let a plain script attach to the current job, after it has fitted that to its plan."""
         self._planner.plan(hello.why_uncorrected or "")
         return Location()
@@ -170,9 +176,10 @@ class RunRequest:
         raise Refused(str(error))
 
     def _fetch_if_missed(self, answer: FoundRun, hello: Hello) -> None:
-        """If the job is at a run of this experiment that the script has not come to yet, the run
-        that it asks for may have ended without this peer. One that has finished here has lost its
-        final model. Raises Refused."""
+        """Ask the daemon to fetch the final model of a run that has ended. There are two cases. If
+        the job is at a run of this experiment that the script has not reached yet, the script's run
+        may have ended without this peer. If the run has finished here, its final model was lost.
+        Raises Refused."""
         is_behind = answer["run"] and answer["run"] not in _history.attached
         is_wanted = is_behind or answer["is_finished"]
         if not is_wanted or time.monotonic() - self._fetched_at < FETCH_S:

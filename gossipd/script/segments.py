@@ -1,4 +1,6 @@
-"""The memory that a training script and its learner share: a segment for each meaning.
+"""Maps the memory that a training script shares with its learner. A *segment* is one block of it,
+with one purpose. The *learner* is the daemon's process that mixes the script's weights with those
+of other peers. A *turn* is the script's local training in one round.
 
 The learner creates the segments, and names them in its welcome. Each has four bytes for each value
 of the model; pages that nobody touches take no memory.

@@ -1,4 +1,8 @@
-"""Collect what the guard can judge a script's steps by: their losses, or else their gradients.
+"""Collects the values by which the guard judges a script's steps: their losses, or else the norms
+of their gradients.
+
+The *guard* discards steps that have made the model worse (`gossipd.script.outliers`). It decides in
+an *inquiry*, which watches a few more steps. A *turn* is the script's local training in one round.
 
 Rules kept here:
 - a loss is the better evidence, but an inquiry needs one after each step. So gradients count from

@@ -1,4 +1,4 @@
-"""Copies of the weights that some optimizers keep, such as Lookahead's slow weights.
+"""Updates the copies of the weights that some optimizers keep, such as Lookahead's slow weights.
 
 The optimizer pulls the model towards its copy, which would undo an exchange. So the copy moves by
 as much as its weight does. It becomes equal to the weight when the model is replaced, and at the

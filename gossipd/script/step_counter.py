@@ -1,8 +1,9 @@
 """Count a script's optimizer steps, and decide when a turn has enough of them.
 
-A turn has a fixed number of steps, or ends by the clock (`gossipd.script.by_clock`). The guard
-(`gossipd.script.outliers`) may extend a turn. The extra steps are *borrowed* from the next turns,
-so that the run has as many steps as the script has planned.
+A *turn* is the script's local training in one round. It has a fixed number of steps, or ends *by
+the clock*, after a fixed time (`gossipd.script.by_clock`). The *guard* (`gossipd.script.outliers`)
+may extend a turn to see whether the model got worse. The extra steps are *borrowed* from the next
+turns, so that the run has as many steps as the script has planned.
 """
 
 from __future__ import annotations
@@ -19,11 +20,11 @@ class StepCounter:
 
     def __init__(self, optimizers: Optimizers | None, ranks: Ranks) -> None:
         self.taken = 0
-        """The steps since the weights were last handed in."""
+        """The steps since the weights were last given to the daemon."""
         self.per_round = 1
         """The job's steps in a round. By the clock, learning rate schedules count so many."""
         self.per_turn = 1
-        """The same for a turn, which a plan may give several rounds."""
+        """The steps in a turn. On slow connections, one turn may span several rounds."""
         self.borrowed = 0
         """The steps that extended turns have taken from the next ones."""
         self.is_extended = False

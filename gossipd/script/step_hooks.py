@@ -1,4 +1,4 @@
-"""gossipd's hooks on the steps of torch optimizers.
+"""Registers gossipd's hooks on the steps of torch optimizers.
 
 Rules kept here:
 - a hook is a bound method, and works for as long as its object lives. The optimizer does not keep
@@ -56,7 +56,8 @@ def listen_to_steps(listener: StepListener) -> None:
 
 
 def runs_hooks(optimizer: Any) -> bool:
-    """torch makes `step` run hooks in `Optimizer.__init__`, which wrappers often do not call."""
+    """Whether the optimizer's `step` runs hooks. torch arranges that in `Optimizer.__init__`, which
+    wrappers often do not call."""
     is_hooked = getattr(getattr(type(optimizer), "step", None), "hooked", False)
     return is_hooked and "_optimizer_step_post_hooks" in vars(optimizer)
 
@@ -146,7 +147,8 @@ def _gossipd_hook_needs_fullgraph_false(optimizer: Optimizer, *_: Any) -> None:
 
 
 def update_hooks(optimizer: Optimizer) -> None:
-    """Register the hooks that wait, and remove those of dead objects. Not while it runs them."""
+    """Register the pending hooks, and remove those of dead objects. Do not call this while the
+    optimizer runs its hooks."""
     hooks = _hooks.get(optimizer, [])
     for hook in hooks.copy():
         method = hook.method()

@@ -1,4 +1,5 @@
-"""Measure a script's time in steps: all its time, except while it deals with its learner."""
+"""Measures how long a script's training steps take. All its time counts, except the time in which
+it exchanges messages and weights with its daemon."""
 
 from __future__ import annotations
 
@@ -8,7 +9,7 @@ from contextlib import contextmanager
 
 
 class StepTimes:
-    """The times of the steps since the weights were last handed in."""
+    """The times of the steps since the script last gave its weights to the daemon."""
 
     def __init__(self) -> None:
         self._since = time.perf_counter()
@@ -19,7 +20,7 @@ class StepTimes:
     @contextmanager
     def paused(self) -> Iterator[None]:
         """Do not count the time of this block."""
-        self._count()
+        self._add_elapsed()
         try:
             yield
         finally:
@@ -27,14 +28,14 @@ class StepTimes:
 
     def end_step(self) -> None:
         """A step is over."""
-        self._count()
+        self._add_elapsed()
         self._longest_s = max(self._longest_s, self._total_s - self._step_began_s)
         self._step_began_s = self._total_s
 
     def take(self, steps: int) -> tuple[float, float]:
         """Return the seconds of so many steps and of a usual one, and count anew. The longest step
         is not usual: it may have compiled the model, or validated it."""
-        self._count()
+        self._add_elapsed()
         total_s = self._total_s
         step_s = (total_s - self._longest_s) / (steps - 1) if steps > 1 else total_s
         self._total_s = 0.0
@@ -42,7 +43,7 @@ class StepTimes:
         self._longest_s = 0.0
         return total_s, step_s
 
-    def _count(self) -> None:
+    def _add_elapsed(self) -> None:
         now = time.perf_counter()
         self._total_s += now - self._since
         self._since = now

@@ -1,4 +1,5 @@
-"""The weights of a training script as one flat vector in shared memory, and back.
+"""Copies the weights of a training script to one flat vector in shared memory, and back. The
+daemon's learner process mixes that vector with those of other peers.
 
 Rules kept here:
 - the vector is float32, in the order of `shapes`: parameters, then buffers;
@@ -170,9 +171,9 @@ class Tensors:
         self._add_to_buffers(new_parts[count:], changes[count:])
 
     def _add_to_buffers(self, mixed: Sequence[Part], changes: Sequence[Part]) -> None:
-        """Keep what the buffers have gathered since the snapshot, such as BatchNorm's statistics.
-        Where one without negative values, such as a variance, would get any, it takes the mixed
-        value."""
+        """Keep what the buffers have gathered since they were sent, such as BatchNorm's statistics.
+        If a value of a non-negative buffer, such as a variance, would become negative, it takes the
+        mixed value instead."""
         wholes = (
             (self._ranks.whole(tensor), new, change)
             for (tensor, new), (_, change) in zip(mixed, changes, strict=True)
@@ -358,7 +359,8 @@ def is_distributed(tensor: torch.Tensor, ranks: Ranks) -> bool:
 
 
 def own_part(value: torch.Tensor | None, like: torch.Tensor, ranks: Ranks) -> torch.Tensor:
-    """Return this process's part of the first one's `value`, on any device. All call this."""
+    """Broadcast the first process's `value`, and return this process's part of it, on any device.
+    All processes call this."""
     if value is None or is_distributed(like, ranks):
         return local_part(ranks.spread(value, like))
     return value

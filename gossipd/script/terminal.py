@@ -1,4 +1,4 @@
-"""What a training script's owner reads in the script's terminal."""
+"""Prints gossipd's messages in a training script's terminal, among them why the script waits."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Waiting:
         self._poll_s = min(1.2 * self._poll_s, MAX_POLL_S)
 
     def note(self, reason: str) -> None:
-        """Say a reason once, when it has lasted."""
+        """Print a reason once, after it has lasted for QUIET_S."""
         now = time.monotonic()
         if reason != self._reason:
             self._reason = reason

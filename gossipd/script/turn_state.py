@@ -1,5 +1,9 @@
 """A script's side of its rounds as a state machine: events in, effects out, and no I/O.
 
+The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
+*turn* is the script's local training in one round. The script and the learner share the model's
+memory.
+
 Theory of operation. The learner gives the script a turn. After its steps, the script offers their
 result, and the learner asks for a *snapshot* of the weights, which it mixes with the neighbours'.
 The script *applies* the mixed model `lag` steps after the snapshot, and waits for it there if it
@@ -49,7 +53,7 @@ class Phase(Enum):
     EXCHANGING = auto()  # until the next turn, to which the steps meanwhile belong
     ENDING = auto()  # the learner judges its last turn
     ENDED = auto()  # it may exit, or wait for the final model
-    LEFT = auto()  # for good
+    LEFT = auto()  # it never attaches again
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,12 +62,12 @@ class State:
 
     phase: Phase = Phase.DETACHED
     round: int = 0
-    """The last one of the turn."""
+    """The last round of the current turn."""
     rounds_done: int = 0
     lag: int = 0
     """The steps between a snapshot and the use of its result."""
     model_version: int = -1
-    """Of the shared model that was applied last."""
+    """The version of the shared model that was applied last."""
     held: Received | None = None
     """A message that came before the lag was over. It has to be handled again before any other."""
     is_paused: bool = False

@@ -1,6 +1,11 @@
 """Drive a script's state machine (`gossipd.script.turn_state`): feed it the learner's messages and
 the script's steps, and perform its effects.
 
+The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
+*turn* is the script's local training in one round. At its end, the script *offers* its weights. The
+*lag* is the steps that the script takes while its weights are being mixed. A *plan* makes turns
+longer, or overlaps them with the exchange, on slow connections.
+
 `gossipd.script.step_counter` decides when a turn is over, `gossipd.script.local_steps` reports on
 its steps, and `gossipd.script.handover` moves the weights.
 
@@ -98,7 +103,8 @@ class Turns:
         self._privately = privately
         self._end_warnings = end_warnings
         self._on_left = on_left
-        self._is_planned = False  # the turn; its exchange need not come with the end of a round
+        # Whether the turn follows a plan, so that it need not end with a round.
+        self._is_planned = False
         self._run_steps = 0  # the last value of `steps_done`
         self._polled_at = time.monotonic()
 

@@ -1,10 +1,11 @@
-"""Layers that a script begins to train later, as transfer learning does with the body of a model.
+"""Defines `TrainedModel`, the part of a script's model that is exchanged. It grows if the script
+unfreezes layers later, as transfer learning does with the body of a model.
 
 At each exchange, `requires_grad` is checked again. What was trained once stays in the exchange,
 because some scripts freeze and unfreeze layers in every step (GANs). A new tensor under a known
 name is no new layer: it takes the place of the old one (`gossipd.script.tensors`).
 
-A layer is trained for up to a turn before it takes part. With secure aggregation, other members
+A layer is trained for up to a round before it is exchanged. With secure aggregation, other members
 must not see these steps, so it takes part with the values that it had before them.
 """
 

@@ -5,8 +5,8 @@ Rules kept here:
 - they are reported when they are found, and again at the end. The script goes on, because it may
   keep them apart on purpose;
 - every torch optimizer of the script's thread counts, also one that `attach` was not given;
-- values are compared by their hashes, so that no copy is kept. Small tensors are read after turn 1,
-  2, 4, 8 and so on, large ones (a frozen base) only at the beginning and the end.
+- values are compared by their hashes, so that no copy is kept. Small tensors are read after round
+  1, 2, 4, 8 and so on, large ones (a frozen base) only at the beginning and the end.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class UnsharedWatcher:
             self._check_optimizer(optimizer)
 
     def after_turn(self) -> None:
-        """The script hands in its weights."""
+        """Check for changed tensors now and then. The script has just finished a round."""
         self._threads.add(threading.current_thread())
         self._turns += 1
         if self._turns.bit_count() == 1:

@@ -1,4 +1,4 @@
-"""What a training script gives to `attach`, as weights that can be exchanged."""
+"""Converts the model that a script passes to `attach` into `Weights`, which can be exchanged."""
 
 from __future__ import annotations
 
@@ -25,9 +25,8 @@ def weights_of(
     if not modules and isinstance(model, Mapping):
         if any(_is_torch(value) for value in model.values()):
             return Tensors(model, ranks, say)
-        from gossipd.script.arrays import (
-            Arrays,  # needs numpy, which a script with torch may lack
-        )
+        # Imported here: it needs numpy, which a script with torch may lack.
+        from gossipd.script.arrays import Arrays
 
         arrays: Any = model
         return Arrays(arrays)
@@ -80,7 +79,7 @@ def _as_one_module(models: Any) -> Any:
 
 
 def _describe_types(model: Any) -> str:
-    """What was given instead of a model."""
+    """Describe the types of what was passed instead of a model, for an error message."""
     is_container = isinstance(model, Mapping | list | tuple)
     values = model.values() if isinstance(model, Mapping) else model
     inside = sorted({type(value).__name__ for value in values}) if is_container else []

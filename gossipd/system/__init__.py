@@ -1,4 +1,4 @@
-"""All that depends on the operating system, named by purpose.
+"""All code that depends on the operating system.
 
 Only this package and `learner/sandbox` know whether they run on Linux, macOS or Windows. Each
 module has one purpose, and the same contract on all three systems. `tests/gossipd/system` tests

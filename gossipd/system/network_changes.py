@@ -1,4 +1,4 @@
-"""Hear from the kernel when this machine's addresses or routes change. Only Linux tells."""
+"""Get a message from the kernel when this machine's addresses or routes change. Linux only."""
 
 from __future__ import annotations
 

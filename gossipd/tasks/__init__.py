@@ -1,4 +1,4 @@
-"""What a model can predict. A job names its task in `data.target`.
+"""The *tasks*: the kinds of target that a model can predict. A job names one in `data.target`.
 
 A task is one file here, and one entry in TASKS. Other code asks the task, and never tests its name.
 `gossipctl` and the daemon read this package too, so only the methods that compute import PyTorch.

@@ -62,13 +62,15 @@ class Amounts(Regression):
         return None
 
     def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
-        return super().answers(_amounts(outputs), [{**one, "typical": 0.0} for one in columns])
+        return super().answers(
+            _amounts(outputs), [{**column, "typical": 0.0} for column in columns]
+        )
 
     def compared(
         self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor]:
-        said, right = super().compared(outputs, answers, truths)
-        return _outputs(said), right
+        predicted, targets = super().compared(outputs, answers, truths)
+        return _outputs(predicted), targets
 
 
 def _amounts(outputs: Tensor) -> Tensor:

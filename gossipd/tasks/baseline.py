@@ -1,4 +1,5 @@
-"""What turns the score of a time to an event into a hazard ratio and into risks by given times.
+"""The *baseline* of a survival model: it turns a score into a hazard ratio and into risks by given
+times.
 
 Cox's loss leaves open how frequent the event is, so each site adds that from its own training
 records when it exports a model. The file may leave the site, so these rules are kept:
@@ -42,8 +43,8 @@ class Baseline:
     def fitted(
         cls, score: Tensor, y: Tensor, groups: Tensor, *, unit: str, least: int
     ) -> Baseline | None:
-        """From the scores [n], targets [n, 2] and groups [n] of the training records. None if they
-        are too few, or the scores are not finite."""
+        """Estimate it from the scores [n], targets [n, 2] and groups [n] of the training records.
+        Returns None if they are too few, or the scores are not finite."""
         from gossipd.tasks.hazards import log_cumulative_hazard
 
         if len(set(groups.tolist())) < least or not score.isfinite().all():
@@ -55,19 +56,21 @@ class Baseline:
         return cls(typical, tuple(zip(times, rounded, strict=True)), unit)
 
     @classmethod
-    def read(cls, given: Any) -> Baseline:
-        """From what a model's file says. Raises ValueError."""
+    def read(cls, table: Any) -> Baseline:
+        """Read it from the metadata of a model's file. Raises ValueError."""
         try:
-            hazards = tuple((float(time), float(hazard)) for time, hazard in given["hazards"])
-            found = cls(float(given["typical"]), hazards[:MAX_TIMES], str(given["unit"])[:80])
-            if math.isfinite(found.typical) and all(0 <= v < math.inf for h in hazards for v in h):
-                return found
+            hazards = tuple((float(time), float(hazard)) for time, hazard in table["hazards"])
+            baseline = cls(float(table["typical"]), hazards[:MAX_TIMES], str(table["unit"])[:80])
+            if math.isfinite(baseline.typical) and all(
+                0 <= v < math.inf for h in hazards for v in h
+            ):
+                return baseline
         except (KeyError, TypeError, ValueError, OverflowError):
             pass
         raise ValueError("the model's file is damaged: its baseline cannot be read")
 
     def names(self) -> list[str]:
-        """Of the risks: 'risk by 365 days'."""
+        """Return the names of the risks, such as 'risk by 365 days'."""
         form = "risk by {time:g} {unit}" if self.unit else "risk by time {time:g}"
         return [form.format(time=time, unit=self.unit) for time, _ in self.hazards]
 

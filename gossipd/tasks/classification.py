@@ -69,7 +69,7 @@ class Classification(Task):
         return functional.cross_entropy(outputs.movedim(-1, 1), y, reduction="none")
 
     def loss(self, outputs: Tensor, y: Tensor, reduction: str = "mean") -> Tensor:
-        """PyTorch's own reduction, which rounds differently from the mean of `losses`."""
+        """Reduce as PyTorch does, which rounds differently from the mean of `losses`."""
         from torch.nn import functional
 
         return functional.cross_entropy(outputs, y, reduction=reduction)

@@ -23,8 +23,10 @@ if TYPE_CHECKING:
 
 
 def _latest_first(time: Tensor, event: Tensor) -> tuple[Tensor, Tensor, Tensor]:
-    """The order [..., b] in which records join those at risk when time runs backwards, censored
-    ones before the events of their time. And for each place in that order, the first place and the
+    """Sort the records from the latest time to the earliest, censored ones before the events of
+    their time. That is the order in which they join those at risk when time runs backwards.
+
+    Returns three tensors [..., b]: the order; and for each place in it, the first place and the
     place after the last of the records with the same time and event."""
     # The bits of floats that are not negative are in the floats' order. All negative times are one.
     bits = (time.float() + 0.0).contiguous().view(torch.int32).long().clamp_min(-1)
@@ -59,25 +61,25 @@ def concordance(score: Tensor, time: Tensor, event: Tensor) -> float:
     outlived_by = first.numpy()[is_event]
     if not (pairs := int(outlived_by.sum())):
         return math.nan
-    return float(_below(ranks, outlived_by, ranks[is_event]).sum()) / pairs
+    return float(_count_below(ranks, outlived_by, ranks[is_event]).sum()) / pairs
 
 
 def concordant_pairs(score: Tensor, time: Tensor, event: Tensor) -> NDArray[Any]:
-    """For each of n ≥ 1 records, float64 [2, n]: of the pairs of `concordance` that it is in, the
-    concordant ones, and all."""
-    order, first, end = (one.numpy() for one in _latest_first(time, event))
+    """Count for each of n ≥ 1 records the pairs of `concordance` that it is in. Returns float64 [2,
+    n]: the concordant pairs, and all pairs."""
+    order, first, end = (tensor.numpy() for tensor in _latest_first(time, event))
     ranks = numpy.unique(score.numpy()[order], return_inverse=True)[1]
     is_event = event.numpy()[order] > 0
-    found = numpy.zeros((2, len(order)))
+    counts = numpy.zeros((2, len(order)))
     if is_event.any():
         earlier = is_event.sum() - is_event.cumsum()[end - 1]
-        found[:, order] = earlier - _below(ranks[is_event][::-1], earlier, ranks), earlier
+        counts[:, order] = earlier - _count_below(ranks[is_event][::-1], earlier, ranks), earlier
         outlived_by = first[is_event]
-        found[:, order[is_event]] += _below(ranks, outlived_by, ranks[is_event]), outlived_by
-    return found
+        counts[:, order[is_event]] += _count_below(ranks, outlived_by, ranks[is_event]), outlived_by
+    return counts
 
 
-def _below(ranks: NDArray[Any], ends: NDArray[Any], values: NDArray[Any]) -> NDArray[Any]:
+def _count_below(ranks: NDArray[Any], ends: NDArray[Any], values: NDArray[Any]) -> NDArray[Any]:
     """For each i, how many of `ranks[:ends[i]]` are below `values[i]`. An equal one counts half.
 
     A wavelet matrix (Claude, Navarro & Ordóñez, 2015): the ranks are sorted by one bit after the

@@ -1,9 +1,10 @@
 """The 95 % interval of any figure on held-out records, and of the difference between two models.
 
-The groups are dealt into blocks, and the figure is computed without each block in turn: the
-delete-a-group jackknife (Kott, J. Official Statistics 17, 2001). So a figure need not be a mean
-over records, and the records of a group need not be independent. With many records the figure of
-each block alone gives the same, in one pass.
+A *figure* is a metric, such as the accuracy. A *group* is a set of records that belong together,
+such as those of one patient. The groups are divided into blocks, and the figure is computed without
+each block in turn: the delete-a-group jackknife (Kott, J. Official Statistics 17, 2001). So a
+figure need not be a mean over records, and the records of a group need not be independent. With
+many records the figure of each block alone gives the same, in one pass.
 
 Rules kept here:
 - a share gets the interval of Agresti & Coull (1998) for its effective number of records (Korn &
@@ -51,7 +52,8 @@ MAX_EFFECTIVE = 4
 
 @dataclass(frozen=True, slots=True)
 class Estimate:
-    """A figure with its 95 % interval. Unless it `holds`, records are too few to show that."""
+    """A figure with its 95 % interval. `holds` is False if the records are too few to trust the
+    interval."""
 
     value: float
     low: float
@@ -68,8 +70,10 @@ class Estimate:
 @dataclass(frozen=True, slots=True)
 class Spread:
     """One model's figure, and what each block adds to it: the `shifts`, whose squares sum to its
-    variance. It rests on `groups` with `records`. `is_exact`: it would be the same on any records.
-    """
+    variance.
+
+    The figure was computed from `groups` with `records`. `is_exact`: it would be the same on any
+    records."""
 
     value: float
     shifts: tuple[float, ...]
@@ -93,14 +97,16 @@ class Moments:
 
     @classmethod
     def of(cls, shifts: Sequence[float]) -> Moments:
-        """See `Spread`."""
+        """Compute the moments of the shifts of a `Spread`."""
         error = math.hypot(*shifts)
-        third, fourth = (sum((one / (error or 1)) ** power for one in shifts) for power in (3, 4))
+        third, fourth = (
+            sum((shift / (error or 1)) ** power for shift in shifts) for power in (3, 4)
+        )
         return cls(len(shifts), error, third, fourth, max(map(abs, shifts)))
 
 
 class Blocks:
-    """Held-out records, dealt into blocks. Models that are measured on them can be compared."""
+    """Held-out records, divided into blocks. Models that are measured on them can be compared."""
 
     def __init__(self, y: Tensor, groups: Tensor | None, classes: Tensor) -> None:
         """`y` are the targets of n ≥ 1 records, `groups` and `classes` int64 [n]. Without groups,
@@ -129,7 +135,7 @@ class Blocks:
         rarest = min(self._groups_of.get(number, 0) for number in (0, 1)) if has_two else math.inf
         needs = list(self._needs(measure, outputs))
         has_mistakes = (1 - whole.get("accuracy", -1.0)) * self._y.numel() > MIN_MISTAKES - 0.5
-        found = {}
+        spreads = {}
         for name, value in whole.items():
             needed = (sizes for sizes, without in needs if name not in without)
             groups, records = min(needed, default=(self.groups, len(self._y)))
@@ -138,8 +144,8 @@ class Blocks:
             is_enough = is_whole and self.groups >= MIN_GROUPS and of_class >= MIN_OF_CLASS
             known = tuple(shift if math.isfinite(shift) else 0.0 for shift in shifts[name])
             is_exact = is_constant and name != "accuracy" and not any(known)
-            found[name] = Spread(value, known, groups, records, is_enough, is_exact, has_mistakes)
-        return found
+            spreads[name] = Spread(value, known, groups, records, is_enough, is_exact, has_mistakes)
+        return spreads
 
     def _shifts(
         self, measure: Measure, outputs: Tensor, whole: Mapping[str, float]
@@ -151,18 +157,18 @@ class Blocks:
             return {name: [math.nan] for name in whole}
         each_alone = is_many and min(self._groups_of.values()) >= MIN_IN_BLOCK * count
         block = self._place % count
-        seen = []
+        block_figures = []
         for number in range(count):
             chosen = (block == number if each_alone else block != number).nonzero().flatten()
-            seen.append(measure(outputs[chosen], self._y[chosen]))
+            block_figures.append(measure(outputs[chosen], self._y[chosen]))
         scale = (count * (count - 1)) ** -0.5 if each_alone else -math.sqrt((count - 1) / count)
-        found = {}
+        shifts = {}
         for name, value in whole.items():
-            changes = [figures.get(name, math.nan) - value for figures in seen]
+            changes = [figures.get(name, math.nan) - value for figures in block_figures]
             known = [change for change in changes if math.isfinite(change)]
             mean = math.fsum(known) / max(1, len(known))
-            found[name] = [scale * (change - mean) for change in changes]
-        return found
+            shifts[name] = [scale * (change - mean) for change in changes]
+        return shifts
 
     def _needs(
         self, measure: Measure, outputs: Tensor
@@ -180,7 +186,8 @@ def estimate(spread: Spread, bounds: Bounds) -> Estimate:
     """A figure with its interval."""
     value = spread.value
     moments = Moments.of(spread.shifts)
-    low = high = value
+    low = value
+    high = value
     if not spread.is_exact:
         low, high = interval(value, moments, bounds, groups=spread.groups, records=spread.records)
     return Estimate(value, low, high, moments.error, _holds(spread, bounds))
@@ -192,34 +199,36 @@ def interval(
     """The interval of a figure that rests on so many `groups` with `records`."""
     lowest, highest = bounds
     if bounds == SHARE:
-        low, high = _of_share(value, moments, groups, records)
+        low, high = _share_interval(value, moments, groups, records)
     else:
-        below, above = _reach(moments)
+        below, above = _margins(moments)
         # Near a bound, the error of a figure grows with its distance from the bound.
         if 0 < (room := value - lowest) < math.inf:
             below = -room * math.expm1(-below / room)
-            above = _grown(above, room, moments)
+            above = _widened_margin(above, room, moments)
         elif 0 < (room := highest - value) < math.inf:
-            below = _grown(below, room, moments)
+            below = _widened_margin(below, room, moments)
             above = -room * math.expm1(-above / room)
         low = value - below
         high = value + above
     return max(lowest, low), min(highest, high)
 
 
-def difference(one: Spread, other: Spread, bounds: Bounds) -> Estimate:
+def difference(spread: Spread, other: Spread, bounds: Bounds) -> Estimate:
     """One model's figure minus another's, both of the same `Blocks`."""
-    value = one.value - other.value
-    shifts = [mine - theirs for mine, theirs in zip(one.shifts, other.shifts, strict=True)]
-    below, above = _reach(Moments.of(shifts))
+    value = spread.value - other.value
+    shifts = [
+        shift - other_shift for shift, other_shift in zip(spread.shifts, other.shifts, strict=True)
+    ]
+    below, above = _margins(Moments.of(shifts))
     if bounds == SHARE:
-        least_below, least_above = _reach_of_shares(one, other)
+        least_below, least_above = _margins_of_shares(spread, other)
         below = max(below, least_below)
         above = max(above, least_above)
         if math.hypot(*shifts) < 1e-9:  # no record tells them apart: the rule of three
-            below = above = 3 / one.groups
+            below = above = 3 / spread.groups
     span = bounds[1] - bounds[0]
-    holds = _holds(one, bounds) and _holds(other, bounds)
+    holds = _holds(spread, bounds) and _holds(other, bounds)
     low = max(-span, value - below)
     high = min(span, value + above)
     return Estimate(value, low, high, math.hypot(*shifts), holds)
@@ -229,7 +238,7 @@ def _holds(spread: Spread, bounds: Bounds) -> bool:
     return spread.is_enough and (spread.has_mistakes or bounds == SHARE)
 
 
-def _of_share(share: float, moments: Moments, groups: int, rows: int) -> Bounds:
+def _share_interval(share: float, moments: Moments, groups: int, rows: int) -> Bounds:
     variance = moments.error**2
     records = float(groups)
     if variance > 1e-18 and 0 < share < 1:
@@ -241,13 +250,15 @@ def _of_share(share: float, moments: Moments, groups: int, rows: int) -> Bounds:
     return middle - half, middle + half
 
 
-def _reach_of_shares(one: Spread, other: Spread) -> Bounds:
+def _margins_of_shares(spread: Spread, other: Spread) -> Bounds:
     """How far a difference's interval reaches down and up, from those of the two shares (Newcombe,
     Statistics in Medicine 17, 1998, method 10)."""
-    first = estimate(one, SHARE)
+    first = estimate(spread, SHARE)
     second = estimate(other, SHARE)
     errors = first.standard_error * second.standard_error
-    together = sum(mine * theirs for mine, theirs in zip(one.shifts, other.shifts, strict=True))
+    together = sum(
+        shift * other_shift for shift, other_shift in zip(spread.shifts, other.shifts, strict=True)
+    )
     correlation = together / errors if errors else 0.0
 
     def reach(a: float, b: float) -> float:
@@ -259,7 +270,7 @@ def _reach_of_shares(one: Spread, other: Spread) -> Bounds:
     )
 
 
-def _reach(moments: Moments) -> Bounds:
+def _margins(moments: Moments) -> Bounds:
     """How far Student's interval reaches down and up."""
     if not (error := moments.error):
         return 0.0, 0.0
@@ -269,7 +280,7 @@ def _reach(moments: Moments) -> Bounds:
     return (short, long) if moments.third > 0 else (long, short)
 
 
-def _grown(reach: float, room: float, moments: Moments) -> float:
+def _widened_margin(reach: float, room: float, moments: Moments) -> float:
     """`reach`, or that of the interval for the logarithm of `room`, if it is longer. Few records
     mostly lack the largest losses, so there is room for one more block like the most extreme."""
     logarithmic = room * math.expm1(min(Z * moments.error / room, 10.0))

@@ -1,6 +1,6 @@
 """Whether a model knows more than the constant answer, or only looks so by chance.
 
-The lead is a test statistic in standard errors: about N(0, 1) if outputs and targets are
+The *lead* is a test statistic in standard errors: about N(0, 1) if outputs and targets are
 unrelated. It is computed at every evaluation, so it must do without resampling. Records of one
 group count as one.
 """
@@ -20,8 +20,9 @@ if TYPE_CHECKING:
 
 
 def lead(task: Task, seen: Predictions, constant: Predictions) -> float:
-    """How closely the ranks of the outputs follow the targets (of two classes, this is the
-    Mann-Whitney test of the AUROC). If the task cannot pair them: how much lower the loss is."""
+    """Test how closely the ranks of the outputs follow the targets. For two classes, this is the
+    Mann-Whitney test of the AUROC. If the task cannot pair outputs and targets, test how much lower
+    the loss is."""
     if not seen.outputs.isfinite().all():
         return 0.0
     groups = None if seen.groups is None else seen.groups.numpy()
@@ -40,14 +41,14 @@ def lead(task: Task, seen: Predictions, constant: Predictions) -> float:
 
 
 def _centred_ranks(columns: NDArray[Any]) -> NDArray[Any]:
-    """Of values [n, m], twice the rank in each column minus its mean, float64 [m, n]. Ties share
-    their mean rank."""
-    found = numpy.empty(columns.shape[::-1])
-    for ranks, values in zip(found, numpy.ascontiguousarray(columns.T), strict=True):
+    """Rank values [n, m] in each column. Returns twice the rank minus its mean, float64 [m, n].
+    Ties share their mean rank."""
+    doubled_ranks = numpy.empty(columns.shape[::-1])
+    for ranks, values in zip(doubled_ranks, numpy.ascontiguousarray(columns.T), strict=True):
         order = values.argsort()
         ordered = values[order]
         ranks[order] = ordered.searchsorted(ordered) + ordered.searchsorted(ordered, "right")
-    return found - len(columns)
+    return doubled_ranks - len(columns)
 
 
 def _squares(terms: NDArray[Any], groups: NDArray[Any] | None) -> float:

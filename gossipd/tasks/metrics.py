@@ -81,9 +81,9 @@ def metrics_of(task: Task, width: int = 0) -> dict[str, Metric]:
     """The task's metrics by name, for a model with `width` outputs (0: any number)."""
     has_event = not task.has_classes or width in (0, 2)
     return {
-        name: one
-        for name, one in METRICS.items()
-        if task.name in one.tasks and (has_event or not one.needs_event)
+        name: candidate
+        for name, candidate in METRICS.items()
+        if task.name in candidate.tasks and (has_event or not candidate.needs_event)
     }
 
 
@@ -94,7 +94,9 @@ def is_larger_better(name: str) -> bool:
 
 def bounds_of(name: str) -> Bounds | None:
     """See `Metric.bounds`."""
-    return METRICS[name].bounds if name in METRICS else SHARE if name == "accuracy" else ANY
+    if name in METRICS:
+        return METRICS[name].bounds
+    return SHARE if name == "accuracy" else ANY
 
 
 def title_of(name: str, event: str = "") -> str:
@@ -107,7 +109,9 @@ def title_of(name: str, event: str = "") -> str:
 
 def form_of(name: str) -> Form:
     """How a figure is written."""
-    return METRICS[name].form if name in METRICS else "percent" if name == "accuracy" else "number"
+    if name in METRICS:
+        return METRICS[name].form
+    return "percent" if name == "accuracy" else "number"
 
 
 def shown(name: str, value: float, unit: str = "") -> str:
@@ -174,15 +178,15 @@ def specificity(outputs: Tensor, y: Tensor) -> float:
 @metric("class", "labels", larger_is_better=True, form="percent", decides=True, bounds=SHARE)
 def balanced_accuracy(outputs: Tensor, y: Tensor) -> float:
     """The mean of the accuracies in each class that the records have."""
-    found = risks(outputs, y)
-    return found.recall(of_events=True) if found.are_classes else _of_both(found.recall)
+    answers = risks(outputs, y)
+    return answers.recall(of_events=True) if answers.are_classes else _of_both(answers.recall)
 
 
 @metric("class", "labels", larger_is_better=True, title="macro F1", decides=True, bounds=SHARE)
 def macro_f1(outputs: Tensor, y: Tensor) -> float:
     """The mean F1 score of the classes or labels that the records have or the model names."""
-    found = risks(outputs, y)
-    return found.f1(of_events=True) if found.are_classes or y.ndim > 1 else _of_both(found.f1)
+    answers = risks(outputs, y)
+    return answers.f1(of_events=True) if answers.are_classes or y.ndim > 1 else _of_both(answers.f1)
 
 
 def _of_both(figure: Callable[..., float]) -> float:
@@ -209,7 +213,8 @@ def brier(outputs: Tensor, y: Tensor) -> float:
 def calibration_error(outputs: Tensor, y: Tensor) -> float:
     """How far probabilities are from how often they come true (ECE; Naeini et al., 2015)."""
     bins = risks(outputs, y).calibration_bins()
-    return sum(count * abs(said - seen) for said, seen, count in bins) / sum(b[2] for b in bins)
+    total_error = sum(count * abs(predicted - observed) for predicted, observed, count in bins)
+    return total_error / sum(count for _, _, count in bins)
 
 
 # Values.

@@ -71,7 +71,9 @@ class MultiLabel(Task):
     ) -> dict[tuple[str, str], float]:
         sums = {}
         for name in truths[0]:
-            said = answers[name] > scoring.threshold
-            right = said.new_tensor([truth[name] > 0 for truth in truths])  # in a table, no is −1
-            sums[name, "accuracy"] = float((said == right).sum())
+            decided = answers[name] > scoring.threshold
+            right = decided.new_tensor(
+                [truth[name] > 0 for truth in truths]
+            )  # in a table, no is −1
+            sums[name, "accuracy"] = float((decided == right).sum())
         return sums

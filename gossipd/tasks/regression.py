@@ -60,8 +60,10 @@ class Regression(Task):
     ) -> tuple[Tensor, Tensor]:
         import torch
 
-        said = torch.stack([*answers.values()], 1)
-        return said, said.new_tensor([[truth[name] for truth in truths] for name in answers]).T
+        predicted = torch.stack([*answers.values()], 1)
+        return predicted, predicted.new_tensor(
+            [[truth[name] for truth in truths] for name in answers]
+        ).T
 
     def agreement(
         self, answers: Answers, truths: Sequence[Any], scoring: Scoring

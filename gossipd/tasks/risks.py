@@ -42,7 +42,7 @@ class Risks:
     scores: NDArray[Any]
     """In the order of the probabilities, but without the ties that rounding makes near 0 and 1."""
     probabilities: NDArray[Any]
-    said: NDArray[Any]
+    decided: NDArray[Any]
     """Whether the model decides for yes."""
     truth: NDArray[Any]
     are_classes: bool
@@ -50,7 +50,7 @@ class Risks:
 
     @classmethod
     def of(cls, outputs: Tensor, y: Tensor) -> Risks:
-        """From logits [n, k], and class numbers [n] or labels [n, k]."""
+        """Build it from logits [n, k], and class numbers [n] or labels [n, k]."""
         if (known := _KNOWN.get()) is None:
             return cls._computed(outputs, y)
         if (outputs, y) not in known:
@@ -65,8 +65,8 @@ class Risks:
             scores = logits - logits.max(0)
             scores -= numpy.log(numpy.exp(scores).sum(0))
             classes = numpy.arange(len(logits))[:, None]
-            said = logits.argmax(0) == classes
-            return cls(scores, numpy.exp(scores), said, targets == classes, are_classes=True)
+            decided = logits.argmax(0) == classes
+            return cls(scores, numpy.exp(scores), decided, targets == classes, are_classes=True)
         scores = logits[1:] - logits[:1] if targets.ndim == 1 else logits
         probabilities = numpy.exp(-numpy.logaddexp(0, -scores))
         truth = numpy.atleast_2d(targets.T > 0.5)
@@ -84,12 +84,12 @@ class Risks:
 
     def average_precision(self) -> float:
         """The mean over the events of the precision with that event's score as the cut-off."""
-        found = []
+        precisions = []
         for events, others in self._ranked:
             right = len(events) - events.searchsorted(events)
             wrong = len(others) - others.searchsorted(events)
-            found.append((right / (right + wrong)).sum() / len(events))
-        return _mean(found)
+            precisions.append((right / (right + wrong)).sum() / len(events))
+        return _mean(precisions)
 
     @cached_property
     def _ranked(self) -> list[tuple[NDArray[Any], NDArray[Any]]]:
@@ -103,13 +103,13 @@ class Risks:
     def recall(self, *, of_events: bool) -> float:
         """The share of the events, or of the other records, that the model gets right."""
         wanted = self.truth == of_events
-        return _mean_ratio((wanted & (self.said == of_events)).sum(1), wanted.sum(1))
+        return _mean_ratio((wanted & (self.decided == of_events)).sum(1), wanted.sum(1))
 
     def f1(self, *, of_events: bool) -> float:
         """The harmonic mean of precision and recall."""
         wanted = self.truth == of_events
-        said = self.said == of_events
-        return _mean_ratio(2 * (wanted & said).sum(1), wanted.sum(1) + said.sum(1))
+        decided = self.decided == of_events
+        return _mean_ratio(2 * (wanted & decided).sum(1), wanted.sum(1) + decided.sum(1))
 
     def brier(self) -> float:
         """The mean squared error of the probabilities; of more than two classes, their sum."""
@@ -119,7 +119,7 @@ class Risks:
     def calibration_bins(self) -> list[tuple[float, float, int]]:
         """For each bin with answers: their mean probability, how often they came true, and their
         number. Of more than two classes, only the class that the model names counts."""
-        counts = self.said if self.are_classes else numpy.ones_like(self.said)
+        counts = self.decided if self.are_classes else numpy.ones_like(self.decided)
         probabilities = self.probabilities[counts]
         truth = self.truth[counts]
         bins = numpy.linspace(0, 1, BINS + 1)[1:-1].searchsorted(probabilities)
@@ -136,10 +136,10 @@ class Risks:
         if len(self.scores) != 1 or not self._ranked:
             return []
         cut_offs = numpy.unique(self.scores)[::-1]
-        found, false = (
+        true_rates, false_rates = (
             1 - scores.searchsorted(cut_offs) / len(scores) for scores in self._ranked[0]
         )
-        return [(0.0, 0.0), *zip(false.tolist(), found.tolist(), strict=True)]
+        return [(0.0, 0.0), *zip(false_rates.tolist(), true_rates.tolist(), strict=True)]
 
 
 def _mean(values: list[Any]) -> float:

@@ -1,4 +1,4 @@
-"""From a model's outputs on some records to its figures, and to those of the constant answer.
+"""Compute a model's figures from its outputs on some records, and those of the constant answer.
 
     scoring = Scoring.of(task, classes=("died", "survived"))
     seen = Predictions(outputs, y)
@@ -54,7 +54,7 @@ class Predictions:
         return self.outputs.shape[1]
 
     def only(self, chosen: Tensor) -> Predictions:
-        """Of some records: a mask bool [n], or indices, which may repeat."""
+        """Select some records by a mask bool [n], or by indices, which may repeat."""
         groups = None if self.groups is None else self.groups[chosen]
         return Predictions(self.outputs[chosen], self.y[chosen], groups)
 
@@ -76,7 +76,8 @@ def event_of(classes: Sequence[str], chosen: str = "") -> int:
 
 
 def leaning(name: str) -> int:
-    """1 for 'disease', −1 for 'no disease', 0 for a name that says neither."""
+    """Guess from a class's name whether it is the event: 1 for 'disease', −1 for 'no disease', 0
+    for a name that says neither."""
     words = re.findall(r"[^\W_]+", name.casefold())
     if any(map(NON_EVENTS.fullmatch, words)):
         return -1
@@ -108,9 +109,11 @@ class Scoring:
         columns: Mapping[str, Mapping[str, Any]] | None = None,
         event: str = "",
     ) -> Scoring:
-        """From the names of the classes, and the job's `data.columns` and `data.event`. Raises
-        ValueError if that is no class."""
-        predicted = [one for _, one in sorted((columns or {}).items()) if one.get("predict")]
+        """Build it from the names of the classes, and the job's `data.columns` and `data.event`.
+        Raises ValueError if that event is no class."""
+        predicted = [
+            column for _, column in sorted((columns or {}).items()) if column.get("predict")
+        ]
         if task.has_classes:
             number = event_of(classes, event)
             return cls(task, number, classes[number] if len(classes) == 2 else event)
@@ -135,7 +138,7 @@ class Scoring:
         return self._finite([*metrics_of(self.task)], seen)
 
     def figures(self, seen: Predictions) -> dict[str, float]:
-        """The same with accuracy and loss."""
+        """The task's metrics that these records have, with accuracy and loss."""
         return self._finite(["accuracy", "loss", *metrics_of(self.task)], seen)
 
     def constant(self, seen: Predictions, y_train: Tensor) -> Predictions:
@@ -164,16 +167,18 @@ class Scoring:
         deciding = self._deciding(seen.outputs)
         usual = task.for_metrics(seen.outputs, y, self)
         decided = usual if deciding is seen.outputs else task.for_metrics(deciding, y, self)
-        found: dict[str, Any] = {}
+        figures: dict[str, Any] = {}
         with shared():
             for name in names:
                 if name == "loss":
-                    found[name] = task.losses(seen.outputs, y).double().mean()
+                    figures[name] = task.losses(seen.outputs, y).double().mean()
                 elif name == "accuracy" and (right := task.correct(deciding, y)) is not None:
-                    found[name] = right.double().mean()
+                    figures[name] = right.double().mean()
                 elif name in known:
-                    found[name] = known[name].compute(*(decided if known[name].decides else usual))
-        return {name: float(value) for name, value in found.items() if math.isfinite(value)}
+                    figures[name] = known[name].compute(
+                        *(decided if known[name].decides else usual)
+                    )
+        return {name: float(value) for name, value in figures.items() if math.isfinite(value)}
 
     def _deciding(self, outputs: Tensor) -> Tensor:
         """Outputs whose usual decisions are those at the threshold."""

@@ -102,11 +102,11 @@ class Survival(Task):
         ]
         groups = torch.arange(len(seen)) if seen.groups is None else seen.groups
         unit = units[0] if units else ""
-        found = Baseline.fitted(seen.outputs[:, 0], seen.y, groups, unit=unit, least=least)
-        return None if found is None else asdict(found)
+        fitted = Baseline.fitted(seen.outputs[:, 0], seen.y, groups, unit=unit, least=least)
+        return None if fitted is None else asdict(fitted)
 
-    def with_baseline(self, given: Any) -> Task:
-        return self if given is None else Survival(Baseline.read(given))
+    def with_baseline(self, table: Any) -> Task:
+        return self if table is None else Survival(Baseline.read(table))
 
     def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
         import torch

@@ -136,7 +136,11 @@ class Task(ABC):
                 (slope,) = torch.autograd.grad(loss, answer)
             answer = answer.detach()
             tried = answer - rate * slope
-            answer, rate = (tried, 1.5 * rate) if loss_of(tried) < loss else (answer, rate / 4)
+            if loss_of(tried) < loss:
+                answer = tried
+                rate *= 1.5
+            else:
+                rate /= 4
         return answer
 
     def paired(self, outputs: Tensor, y: Tensor) -> tuple[Tensor, Tensor] | None:
@@ -156,7 +160,7 @@ class Task(ABC):
         records. No figure in it rests on fewer than `least` of them. `columns`: `data.columns`."""
         return None
 
-    def with_baseline(self, given: Any) -> Task:
+    def with_baseline(self, table: Any) -> Task:
         """The task that answers with this `baseline`, or without one (None). Raises ValueError."""
         return self
 
@@ -171,7 +175,7 @@ class Task(ABC):
         return classes or columns
 
     def is_probability(self, answer: str) -> bool:
-        """Whether the answer with this name is one."""
+        """Whether the answer with this name is a probability."""
         return self.gives_probabilities
 
     def meaning(self, answers: Sequence[str]) -> list[str]:

@@ -1,4 +1,5 @@
-"""Which figures rest on too few records to leave an owner's machine (`share.least_records`).
+"""Decide which figures are computed from too few records to leave an owner's machine
+(`share.least_records`).
 
 Rules kept here:
 - records of one group, such as a patient, count as one;

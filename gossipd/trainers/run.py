@@ -1,4 +1,7 @@
-"""A trainer's way through the network's run: what it is told at the beginning, and its end.
+"""Code that the callbacks of all trainers share: plan a run's length, and wait for its end.
+
+A *trainer* is a library's training loop, such as that of Lightning. Its *plan* is the number of
+steps that its script has asked for. The *joint model* is the network's final one.
 
 Rules kept here:
 - a trainer never does more steps than its script has planned. If these end before the run, or it
@@ -29,8 +32,8 @@ ENDLESS_EPOCHS = 1_000
 def founding_steps(
     planned: int, *, resumed_at: int, epochs: float, callback: str = "GossipCallback"
 ) -> int:
-    """The length of a run that a trainer founds, whose `planned` steps take so many `epochs`; 0 if
-    the job's own length holds."""
+    """Return the length of a run that a trainer founds; 0 if the job's own length holds. The
+    `planned` steps take so many `epochs`."""
     if planned >= ENDLESS_STEPS or epochs >= ENDLESS_EPOCHS:
         say(
             f"{planned} steps are taken to mean that the job decides when training ends. To found"
@@ -43,8 +46,8 @@ def founding_steps(
 def tell_plan(
     peer: Peer, *, planned: int, resumed_at: int, remedy: str = "set max_steps={}"
 ) -> None:
-    """Say how a trainer's own plan goes with the run. `planned` is 0 if it has no end. `remedy`
-    is how to plan more steps, with a place for their number."""
+    """Tell the owner how the trainer's own plan fits the run. `planned` is 0 if it has no end.
+    `remedy` says how to plan more steps, with a place for their number."""
     if peer.finished:
         say("the run has ended already: this trainer takes its final model, and does not train")
         return

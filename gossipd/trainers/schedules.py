@@ -26,7 +26,7 @@ class Schedule:
 
     def __init__(self, scheduler: Any) -> None:
         self._scheduler = scheduler
-        self._keep()
+        self._save_state()
 
     def move_to(self, position: int) -> None:
         """Set the rates that the scheduler gives after so many of its steps. One that was resumed
@@ -44,9 +44,9 @@ class Schedule:
                 warnings.filterwarnings("ignore", r".*`(lr_scheduler|optimizer)\.step\(\)`")
                 for _ in range(position - scheduler.last_epoch):
                     scheduler.step()
-        self._keep()
+        self._save_state()
 
-    def _keep(self) -> None:
+    def _save_state(self) -> None:
         self._state = self._scheduler.state_dict()
         self._groups = [
             {name: _copy(group[name]) for name in SCHEDULED if name in group}
@@ -61,5 +61,5 @@ class Schedule:
 
 
 def _copy(value: Any) -> Any:
-    """A rate may be a tensor, which schedulers change in place."""
+    """Copy a scheduled value. A rate may be a tensor, which schedulers change in place."""
     return value.clone() if hasattr(value, "clone") else value

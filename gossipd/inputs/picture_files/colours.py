@@ -1,4 +1,5 @@
-"""The colours of a picture as a viewer shows them: by its ICC profile, and on a ground.
+"""Convert a picture's colours to those that a viewer shows: by its ICC profile, and on a background
+(the *ground*).
 
 A transparent picture lies on white. A light one, such as white strokes, lies on black.
 """
@@ -37,7 +38,7 @@ class Colours:
 
     @classmethod
     def of(cls, image: Image, white: float) -> Colours:
-        """Looks at all pixels of a transparent picture."""
+        """Choose the conversion for a picture. This looks at all pixels of a transparent one."""
         if image.mode in WHITE:  # Pillow inverts only TIFF files of up to 8 bits
             return cls(white, is_negative=tiff_tags(image).get(PHOTOMETRIC) == 0)
         profile = image.info.get("icc_profile")
@@ -50,7 +51,7 @@ class Colours:
         return self.ground is None and self.profile is None and not self.is_negative
 
     def shown(self, part: Image) -> Image:
-        """The picture or a part of it, as RGB or L."""
+        """Convert the picture, or a part of it, to RGB or L."""
         from PIL import Image
 
         if part.mode in WHITE:
@@ -85,10 +86,12 @@ def _opaque_mode(image: Image) -> str:
 
 
 def _ground(image: Image) -> int | None:
-    """None also if nothing at all is visible: some programs fill an unused channel with 0."""
+    """Choose the grey behind a transparent picture; None if it is opaque. Also None if nothing at
+    all is visible: some programs fill an unused channel with 0."""
     if not image.has_transparency_data:
         return None
-    cover = light = 0
+    cover = 0
+    light = 0
     for _, strip in strips(image):
         grey, alpha = (numpy.asarray(band) for band in _as(strip, "RGBA").convert("LA").split())
         cover += int(alpha.sum(dtype=numpy.uint64))
@@ -100,8 +103,8 @@ def _ground(image: Image) -> int | None:
 
 @functools.lru_cache(maxsize=8)  # the pictures of one camera have the same profile
 def _to_srgb(profile: bytes, mode: str) -> Any:
-    """None for sRGB itself, and for a profile that is damaged or for other channels, which viewers
-    ignore too."""
+    """Build the transform from an ICC profile to sRGB. Returns None for sRGB itself, and for a
+    profile that is damaged or for other channels, which viewers ignore too."""
     from PIL import ImageCms
 
     try:

@@ -63,15 +63,15 @@ _IS_READING = ContextVar("is_reading_dicom", default=False)
 
 @dataclass(frozen=True, slots=True)
 class Ids:
-    """Of the patient and of the examination; '' if the file has none."""
+    """The ids of the patient and of the examination; '' if the file has none."""
 
     patient: str = field(repr=False)
     study: str = field(repr=False)
 
 
 def ids_of(file: Path) -> Ids:
-    """Reads only the header. Raises PictureRefused if that shows that the file cannot be used;
-    PictureDamaged."""
+    """Read the ids from the header. Raises PictureRefused if the header shows that the file cannot
+    be used, and PictureDamaged."""
     with _quietly("its DICOM header is damaged"):
         header = _read(file, with_pixels=False)
         _decoder(header)
@@ -85,16 +85,16 @@ def ct_window(file: Path) -> tuple[float, float] | None:
         header = _read(file, with_pixels=False)
         if not _is_ct(header):
             return None
-        view = _having(header, "FrameVOILUTSequence")
-        centre = _first(view, "WindowCenter")
-        width = _first(view, "WindowWidth") or 0.0
+        view = _header_part(header, "FrameVOILUTSequence")
+        centre = _first_number(view, "WindowCenter")
+        width = _first_number(view, "WindowWidth") or 0.0
         is_sound = centre is not None and abs(centre) < MAX_HU and 1 <= width < MAX_HU
         return (centre or 0.0, width) if is_sound else WIDE_WINDOW
 
 
 def _is_ct(data: Any) -> bool:
     """Whether the values are Hounsfield units."""
-    scale = _having(data, "PixelValueTransformationSequence")
+    scale = _header_part(data, "PixelValueTransformationSequence")
     return data.get("Modality") == "CT" and "RescaleIntercept" in scale
 
 
@@ -210,7 +210,8 @@ def _decoder(header: Any) -> str:
 
 
 def _in_8_bits(stored: Values, brightness: Callable[[Values], Values]) -> Values:
-    """`brightness` gives 0 to 1. In strips, because it takes 8 bytes for each pixel."""
+    """Convert stored values to 8 bits. `brightness` maps them to the range from 0 to 1. It gets
+    strips of rows, because it takes 8 bytes for each pixel."""
     rows = max(1, STRIP_PIXELS // stored.shape[1])
     parts = (brightness(stored[top : top + rows]) for top in range(0, len(stored), rows))
     return numpy.concatenate(
@@ -223,14 +224,14 @@ def _brightness(
 ) -> Callable[[Values], Values]:
     """The function from stored grey values to 0 (black) to 1. pydicom's own steps do not end in a
     known range, and wrap around in tables of 8 bits."""
-    scale = _having(data, "PixelValueTransformationSequence")
-    view = _having(data, "FrameVOILUTSequence")
-    slope = _first(scale, "RescaleSlope") or 1.0
-    intercept = _first(scale, "RescaleIntercept") or 0
+    scale = _header_part(data, "PixelValueTransformationSequence")
+    view = _header_part(data, "FrameVOILUTSequence")
+    slope = _first_number(scale, "RescaleSlope") or 1.0
+    intercept = _first_number(scale, "RescaleIntercept") or 0
     modality_table = _table(data, scale.get("ModalityLUTSequence"))
     view_table = _table(data, view.get("VOILUTSequence"))
-    centre = _first(view, "WindowCenter")
-    width = _first(view, "WindowWidth") or 0.0
+    centre = _first_number(view, "WindowCenter")
+    width = _first_number(view, "WindowWidth") or 0.0
     function = view.get("VOILUTFunction")
     if window and _is_ct(data):
         (centre, width) = window
@@ -244,7 +245,9 @@ def _brightness(
     if centre is not None and width > 0:
         is_exact = function in ("LINEAR_EXACT", "SIGMOID") or width <= 1
         low = centre - width / 2
-        high = centre + width / 2 - (not is_exact)
+        high = centre + width / 2
+        if not is_exact:
+            high -= 1
     elif _is_ct(data):
         low = AIR_HU
         high = BONE_HU
@@ -263,11 +266,11 @@ def _brightness(
 
     def brightness(part: Values) -> Values:
         if view_table:
-            found = view_table.look_up(measured(part)) / view_table.highest
+            level = view_table.look_up(measured(part)) / view_table.highest
         else:
-            found = (measured(part) - low) / (high - low or 1.0)
-            found = (1 + numpy.tanh(2 * found - 1)) / 2 if function == "SIGMOID" else found
-        return 1 - found if is_negative else found
+            level = (measured(part) - low) / (high - low or 1.0)
+            level = (1 + numpy.tanh(2 * level - 1)) / 2 if function == "SIGMOID" else level
+        return 1 - level if is_negative else level
 
     return brightness
 
@@ -295,8 +298,8 @@ class _Table:
 
     def look_up(self, values: Values) -> Values:
         places = (numpy.nan_to_num(values).round() - self.first).clip(0, len(self.entries) - 1)
-        found: Values = self.entries[places.astype(numpy.intp)]
-        return found
+        entries: Values = self.entries[places.astype(numpy.intp)]
+        return entries
 
 
 def _table(data: Any, sequence: Any) -> _Table | None:
@@ -311,15 +314,16 @@ def _table(data: Any, sequence: Any) -> _Table | None:
     return _Table(numpy.array(entries, numpy.float64, ndmin=1)[:count], first, 2**bits - 1)
 
 
-def _having(data: Any, name: str) -> Any:
-    """The part of the header with such settings. "Enhanced" files have them in groups."""
+def _header_part(data: Any, name: str) -> Any:
+    """Return the part of the header that has the settings of the sequence `name`. "Enhanced" files
+    have them in groups."""
     for groups in ("PerFrameFunctionalGroupsSequence", "SharedFunctionalGroupsSequence"):
-        if (frames := data.get(groups)) and (found := frames[0].get(name)):
-            return found[0]
+        if (frames := data.get(groups)) and (sequence := frames[0].get(name)):
+            return sequence[0]
     return data
 
 
-def _first(part: Any, name: str) -> float | None:
+def _first_number(part: Any, name: str) -> float | None:
     """The first number of an element, None if it is empty or missing."""
     if name not in part or not part[name].VM:
         return None

@@ -94,14 +94,14 @@ def check_decoder(form: str) -> None:
 
 
 def check_size(width: int, height: int) -> None:
-    """Raises PictureDamaged."""
+    """Raise PictureDamaged if a picture has too many pixels."""
     if width * height > MAX_PIXELS or max(width, height) > MAX_SIDE:
         raise PictureDamaged(f"it has {width:,} x {height:,} pixels; {LIMIT}")
 
 
 def check_whole(image: Image, white: float) -> None:
-    """Raises PictureRefused if Pillow would read only a part: the first page, or the upper 8 bits
-    of colours that use the lower ones. Before the pixels are read."""
+    """Raise PictureRefused if Pillow would read only a part: the first page, or the upper 8 bits of
+    colours that use the lower ones. Call this before the pixels are read."""
     if _has_several_pages(image):
         raise PictureRefused(SEVERAL)
     if white not in (0, 65535) and has_deep_colour(image):
@@ -109,7 +109,8 @@ def check_whole(image: Image, white: float) -> None:
 
 
 def has_deep_colour(image: Image) -> bool:
-    """Whether the file has 16 bits for each of several channels. Before the pixels are read."""
+    """Whether the file has 16 bits for each of several channels. Call this before the pixels are
+    read."""
     if len(image.getbands()) == 1:
         return False
     if image.format == "TIFF":
@@ -118,7 +119,7 @@ def has_deep_colour(image: Image) -> bool:
 
 
 def tiff_tags(image: Image) -> Any:
-    """Those of the current page by their numbers; none for other formats."""
+    """Return the TIFF tags of the current page, by their numbers; none for other formats."""
     return getattr(image, "tag_v2", {})
 
 

@@ -107,10 +107,10 @@ def _evaluate_probabilities(
     ratios |= decision_metrics(risks, has_classes=has_classes)
 
     if risks.are_classes:  # among many classes, only the predicted one is checked for calibration
-        is_checked = risks.said  # true where the model decides for yes
+        is_checked = risks.decided  # true where the model decides for yes
         min_predictions = min_records
     else:
-        is_checked = np.ones_like(risks.said)
+        is_checked = np.ones_like(risks.decided)
         min_predictions = min_records * len(histograms)  # a record has one for each question
     probabilities = risks.probabilities[is_checked]
     truth = risks.truth[is_checked]

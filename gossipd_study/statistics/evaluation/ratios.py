@@ -115,7 +115,7 @@ def decision_metrics(risks: Risks, *, has_classes: bool) -> dict[str, Ratio]:
 
     `has_classes` is false for a multi-label task. With two classes, the macro F1 averages over
     "yes" and "no"; with labels, only over each label's "yes"."""
-    predicts_yes = risks.said
+    predicts_yes = risks.decided
     truth = risks.truth
     if risks.are_classes:  # more than two
         return {
