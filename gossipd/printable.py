@@ -26,14 +26,15 @@ def printable(text: str) -> str:
 
 
 def printable_lines(text: str) -> str:
-    """The same for several lines. All lines after the first are indented, so that they do not look
-    like separate messages."""
+    """Like `printable`, for several lines. All lines after the first are indented, so that they do
+    not look like separate messages."""
     return "\n  ".join(map(printable, text.split("\n")))
 
 
 def escape_output() -> None:
     """From now on, both standard outputs write `printable` text, line ends and tabs."""
-    sys.stdout, sys.stderr = escaping(sys.stdout), escaping(sys.stderr)
+    sys.stdout = escaping(sys.stdout)
+    sys.stderr = escaping(sys.stderr)
     sys.excepthook = traceback.print_exception  # without the colours of Python 3.13
 
 
@@ -53,7 +54,7 @@ class _Escaping:
         self.below = below
 
     def write(self, text: str) -> int:
-        self.below.write(BETWEEN_SPACING.sub(lambda found: printable(found[0]), text))
+        self.below.write(BETWEEN_SPACING.sub(lambda match: printable(match[0]), text))
         return len(text)
 
     def writelines(self, lines: Iterable[str]) -> None:

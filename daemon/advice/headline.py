@@ -1,4 +1,10 @@
-"""One sentence about how training goes at this peer, and what its owner can do about it."""
+"""Chooses the *headline* of the status: one sentence about how training goes at this peer, and what
+its owner can do about it.
+
+The most important thing comes first: this site's withdrawal, a collapse of the model (its metrics
+have dropped sharply), a serious finding of the doctor, a site that is missing from the finished
+model, and last the state of the job.
+"""
 
 from __future__ import annotations
 
@@ -23,6 +29,7 @@ from daemon.advice.partner_headlines import concern, waiting
 from daemon.advice.result_headlines import after_collapse, finished, other_models, study_headline
 from daemon.advice.roster import awaited_sites, disconnected
 from daemon.advice.withdrawals import own_withdrawal, withdrawn_sites
+from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.state.closed_group import OUTSIDE
 from daemon.job_commands import with_job
@@ -80,26 +87,26 @@ def headline(node: Node, job: LocalJob) -> Headline:
 def _most_important(node: Node, job: LocalJob) -> Headline:
     if withdrawal := own_withdrawal(job):
         return Headline("quiet", withdrawal)
-    usual = _apart_from_collapse(node, job)
+    usual = _headline_without_collapse(node, job)
     collapse = next(collapsed(job), None)
     if collapse is None:
         return usual
     progress = job.local.progress
     message = after_collapse(collapse.message, progress)
-    # What else the owner has to know follows, but no second verdict on the model.
-    if progress.state not in ("training", "finished") or _problem(node, job):
+    # Append the other news, but no second statement on the model's quality.
+    if progress.state not in (State.TRAINING, State.FINISHED) or _serious_problem(node, job):
         message = message.with_remedies(as_sentence(usual.message))
-    elif progress.state == "finished":
+    elif progress.state is State.FINISHED:
         message = message.with_remedies(other_models(job))
     elif partners := concern(job):
         message = message.with_remedies(as_sentence(partners.message))
     return Headline("attention", message)
 
 
-def _apart_from_collapse(node: Node, job: LocalJob) -> Headline:
-    if problem := _problem(node, job):
+def _headline_without_collapse(node: Node, job: LocalJob) -> Headline:
+    if problem := _serious_problem(node, job):
         return Headline("attention", as_sentences(problem))
-    usual = _of_job(job)
+    usual = _job_headline(job)
     for caution in data_cautions(job):
         usual = Headline(usual.tone, usual.message.with_remedies(as_sentence(caution.message)))
     # A site that is not in a finished model comes first. What else needs attention follows.
@@ -111,7 +118,7 @@ def _apart_from_collapse(node: Node, job: LocalJob) -> Headline:
     return Headline("attention", message)
 
 
-def _problem(node: Node, job: LocalJob) -> Message | None:
+def _serious_problem(node: Node, job: LocalJob) -> Message | None:
     """Return a problem that matters more than the state of training."""
     progress = job.local.progress
     if urgent := exclusion(node) or duplicate(node) or failing_learner(progress):
@@ -130,12 +137,14 @@ def _problem(node: Node, job: LocalJob) -> Message | None:
     if progress.state.is_active and (lost := lost_relays(node)):
         return lost
     # A member with an old version may stay for the whole run, and must hide nothing else.
-    if serious and not (progress.state == "training" and _of_job(job).tone == "attention"):
+    if serious and not (
+        progress.state is State.TRAINING and _job_headline(job).tone == "attention"
+    ):
         return serious[0].message.prefixed("versions: ")
     return None
 
 
-def _of_job(job: LocalJob) -> Headline:
+def _job_headline(job: LocalJob) -> Headline:
     """Say what the job waits for, or else in which state it is."""
     progress = job.local.progress
     if job.config.learner.enabled and not (job.id or job.local.overlay.members.me.learner):
@@ -146,46 +155,46 @@ def _of_job(job: LocalJob) -> Headline:
     if withdrawn := _held_up_by_withdrawal(job):
         return Headline("attention", withdrawn)
     if _needs_other_sites(job) and (alone := disconnected(job)):
-        if progress.state == "training" and job.posted and job.posted.job.peers_needed == 1:
+        if progress.state is State.TRAINING and job.posted and job.posted.job.peers_needed == 1:
             alone = alone.with_remedies("Meanwhile this site trains alone.")
         return Headline("attention", alone)
     if lack := unapproved_members(job):
         return Headline("attention", as_sentences(lack.message))
-    if progress.state in ("waiting", "off") and (awaited := awaited_sites(job)):
+    if progress.state in (State.WAITING, State.OFF) and (awaited := awaited_sites(job)):
         return Headline("attention", awaited)
     if answer := study_headline(job):
         return answer
     if progress.status.reason_code == NO_BASE:
         return Headline("attention", as_sentences(training(job).message))
     delay = hold_up(job)
-    if delay is not None and delay.state == "problem" and progress.state != "paused":
+    if delay is not None and delay.state == "problem" and progress.state is not State.PAUSED:
         return Headline("attention", as_sentences(delay.message))
     reason = as_sentence(progress.reason)
     match progress.state:
-        case "training":
+        case State.TRAINING:
             return concern(job) or _while_training(job)
-        case "waiting" if progress.start.awaited:
+        case State.WAITING if progress.start.awaited:
             return Headline("quiet", Message(f"Training waits: {progress.reason}.", AWAITED))
-        case "waiting":
+        case State.WAITING:
             return waiting(job)
-        case "idle" | "starting" | "bootstrapping":
+        case State.IDLE | State.STARTING | State.BOOTSTRAPPING:
             return _before_training(job)
-        case "paused" | "stopped":
+        case State.PAUSED | State.STOPPED:
             return _interrupted(job)
-        case "finished":
+        case State.FINISHED:
             return finished(job)
-        case "finished alone":
+        case State.FINISHED_ALONE:
             return Headline("attention", FINISHED_ALONE.with_remedies(reason, other_models(job)))
-        case "off":
+        case State.OFF:
             return Headline("quiet", NO_LEARNER)
-        case "no script":
+        case State.NO_SCRIPT:
             return Headline("attention", Message("The training script does not run.", reason))
         case _:
-            fails = f"{_work(job)} does not work at this"
+            fails = f"{_subject(job)} does not work at this"
             return Headline("attention", Message(f"{fails} peer.", reason, page=f"{fails} site."))
 
 
-def _work(job: LocalJob) -> str:
+def _subject(job: LocalJob) -> str:
     """Name what the job does, as the subject of a sentence."""
     return "Training" if job.posted is None or job.posted.job.trains else "The study"
 
@@ -196,7 +205,7 @@ def _needs_other_sites(job: LocalJob) -> bool:
     if stage in ("done", "failed"):
         return False
     state = job.local.progress.state
-    return state.is_active or (state.startswith("finished") and stage != "none")
+    return state.is_active or (state.is_finished and stage != "none")
 
 
 def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
@@ -206,14 +215,14 @@ def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
     if withdrawn is None or job.posted is None:
         return None
     if not progress.start.has_begun:
-        return withdrawn if progress.state in ("waiting", "off") else None
+        return withdrawn if progress.state in (State.WAITING, State.OFF) else None
     if not (progress.state.is_active or progress.state.is_finished):
         return None
     if job.extension.stage().state not in ("none", "done"):
         effect = "The study's totals wait, because they need every site."
-    elif progress.state == "waiting":
+    elif progress.state is State.WAITING:
         effect = "Training waits."
-    elif progress.state == "training" and not progress.warnings:
+    elif progress.state is State.TRAINING and not progress.warnings:
         effect = "Training goes on, and the model keeps what it has learnt so far."
     else:
         return None
@@ -222,11 +231,11 @@ def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
 
 def _before_training(job: LocalJob) -> Headline:
     progress = job.local.progress
-    if progress.state == "idle" and job.board.posted is None:
+    if progress.state is State.IDLE and job.board.posted is None:
         if job.local.events.since(0, prefix=UNREADABLE):
             return Headline("attention", UNREADABLE_JOB)
         return Headline("quiet", NO_JOB)
-    if progress.state == "starting":
+    if progress.state is State.STARTING:
         if progress.start.features is not None:
             text = (
                 f"The pretrained model computes the records' features: {progress.start.features}."
@@ -235,7 +244,7 @@ def _before_training(job: LocalJob) -> Headline:
         if job.base.arrival is not None and not job.base.arrival.is_whole:
             return Headline("quiet", as_sentences(progress.reason).with_remedies(RESUMED))
     return Headline(
-        "quiet", Message(f"{_work(job)} is about to start.", as_sentence(progress.reason))
+        "quiet", Message(f"{_subject(job)} is about to start.", as_sentence(progress.reason))
     )
 
 
@@ -262,9 +271,9 @@ def _interrupted(job: LocalJob) -> Headline:
     """Say who has paused or stopped training, and how it goes on."""
     local = job.local
     progress = local.progress
-    if progress.state == "paused" and local.paused:
-        return Headline("quiet", Message(f"{_work(job)} is paused.", "Resume it when you like."))
-    if progress.state == "stopped" and job.board.unapproved:
+    if progress.state is State.PAUSED and local.paused:
+        return Headline("quiet", Message(f"{_subject(job)} is paused.", "Resume it when you like."))
+    if progress.state is State.STOPPED and job.board.unapproved:
         approve = Remedy(
             "look at it and approve it: gossipctl job approve", page="look at it and approve it"
         )
@@ -278,11 +287,11 @@ def _interrupted(job: LocalJob) -> Headline:
             page="Ask the founder to resume it.",
         )
         return Headline(
-            "quiet", Message(f"{_work(job)} is {progress.state} {progress.reason}.", resume)
+            "quiet", Message(f"{_subject(job)} is {progress.state} {progress.reason}.", resume)
         )
-    if progress.state == "paused":  # it was resumed, and the learner has yet to notice
-        return Headline("quiet", Message(f"{_work(job)} is about to go on."))
+    if progress.state is State.PAUSED:  # it was resumed, and the learner has yet to notice
+        return Headline("quiet", Message(f"{_subject(job)} is about to go on."))
     if progress.status.reason_code == TURN:
         return Headline("quiet", IN_TURN)
-    stopped = f"{_work(job)} is stopped at this"
+    stopped = f"{_subject(job)} is stopped at this"
     return Headline("quiet", Message(f"{stopped} peer.", START, page=f"{stopped} site."))

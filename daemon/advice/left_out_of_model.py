@@ -1,8 +1,10 @@
-"""Tells a site that its records are not in a finished model, and the job's author whose are not."""
+"""Warns when a finished model lacks the records of a site. That site's owner is told, and so is the
+job's author."""
 
 from __future__ import annotations
 
 from daemon.advice.roster import not_awaited
+from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.record.statements import Record, unrecorded
 from daemon.results.contributions import is_in_model, not_in_model
@@ -13,7 +15,7 @@ SAVE = Remedy("To save this model: gossipctl model export FILE.", page="")
 
 
 def left_out_of_model(job: LocalJob) -> Message | None:
-    """A sentence and the next step, if a site is left out of a model that is finished."""
+    """Return a sentence and the next step if a site is left out of a finished model."""
     progress = job.local.progress
     has_model = progress.state.is_finished
     if not has_model and not progress.state.is_halted:
@@ -22,7 +24,7 @@ def left_out_of_model(job: LocalJob) -> Message | None:
     if not record.model_sha256:
         return None
     ended = "Training is finished" if has_model else "The others have finished"
-    if progress.state != "off" and is_in_model(job, record) is False:
+    if progress.state is not State.OFF and is_in_model(job, record) is False:
         who = progress.author or "You"
         message = Message(
             f"{ended}, but this site's records are not in the model.",
@@ -60,7 +62,8 @@ def _missed(job: LocalJob, record: Record) -> list[str]:
 
 
 def _only_inherited(job: LocalJob, record: Record) -> list[str]:
-    """This site, or for the author any live one, if others have trained without it."""
+    """Name the sites whose records are in the model only from earlier runs. The author is told of
+    all live ones; another owner only of this site."""
     local = job.local
     trained = {part.key for part in record.sites}
     if not trained or unrecorded(record.gaps):

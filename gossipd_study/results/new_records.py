@@ -88,34 +88,34 @@ def _pictures(model: Model, path: Path, own: OwnTable, notes: list[Message]) -> 
 
 
 def _pictures_in(folder: Path, model: Model, notes: list[Message]) -> list[Path]:
-    found = listed(
+    listing = listed(
         folder,
         [folder],
         preparation=max(model.preparation, AS_SEEN),
         white=model.facts["images"].get("white", 0.0),
         advice="for this older model, save them as PNG in the folder itself",
     )
-    left_out = found.left_out.with_names(folder)
-    if not found.pictures[0]:
+    left_out = listing.left_out.with_names(folder)
+    if not listing.pictures[0]:
         message = chained([Message(f"{folder}: there is no picture in this folder"), *left_out])
         raise LearnerError("data", message)
     notes += left_out
-    return found.pictures[0]
+    return listing.pictures[0]
 
 
 def _class_of(name: str, classes: Sequence[str], renamed: Mapping[str, str]) -> str | None:
     """The class whose folder a picture is in."""
     folders = {unicodedata.normalize("NFC", part) for part in Path(name).parts[:-1]}
     folders = {unicodedata.normalize("NFC", renamed.get(folder, folder)) for folder in folders}
-    found = [known for known in classes if unicodedata.normalize("NFC", known) in folders]
-    return found[0] if len(found) == 1 else None
+    matching = [known for known in classes if unicodedata.normalize("NFC", known) in folders]
+    return matching[0] if len(matching) == 1 else None
 
 
 def _arrays(model: Model, path: Path) -> Generator[Portion]:
-    found = archives.read(path)
-    if "x" not in found:
+    stored = archives.read(path)
+    if "x" not in stored:
         raise LearnerError("data", f"{path} has no array x")
-    x = found["x"]
+    x = stored["x"]
     task = task_named(model.facts["target"])
     if not hasattr(x, "read"):
         have_pixels = model.facts.get("have_pixels", False)
@@ -126,7 +126,7 @@ def _arrays(model: Model, path: Path) -> Generator[Portion]:
         raise LearnerError(
             "data", Message(f"{path}: x is {[*x.shape]}", f"give {wanted_records(model)}")
         )
-    y = arrays.targets(found["y"], task, str(path)) if "y" in found else None
+    y = arrays.targets(stored["y"], task, str(path)) if "y" in stored else None
     names = [*model.answers(torch.zeros(1, model.facts["outputs"]))[0]]
     for start in range(0, x.shape[0], PORTION):
         chosen = torch.arange(start, min(start + PORTION, x.shape[0]))

@@ -114,15 +114,15 @@ def _answer(question: Predict) -> dict[str, Any]:
 
     own = OwnTable(**question.own)
     with closing(portions(model, question.records, own, question.keep, notes)) as read:
-        found = _rows(map(for_portion, read), question.most_rows, question.descriptor)
-    if not found["rows"]:
+        reply = _rows(map(for_portion, read), question.most_rows, question.descriptor)
+    if not reply["rows"]:
         message = chained(notes).prefixed(f"{question.records}: no record can be read. ")
         raise LearnerError("data", message)
     notes += map(Message, known.notes())
     columns = model.facts.get("columns") or {}
     return {
         "target": scoring.task.name,
-        **found,
+        **reply,
         "notes": [str(note) for note in notes],
         "page_notes": [str(note.for_page()) for note in notes if note.page],
         "figures": known.figures(),
@@ -148,7 +148,7 @@ def runner(
     @torch.no_grad()
     def run(x: Tensor) -> Tensor:
         batches = torch.split(x, SMALL_BATCH if is_small else PORTION)
-        outputs = torch.cat([network(one.to(device)).float() for one in batches])
+        outputs = torch.cat([network(batch.to(device)).float() for batch in batches])
         if len(outputs) != len(x):
             raise ValueError(f"the network gives {len(outputs)} answers for {len(x)} records")
         return outputs.cpu()
