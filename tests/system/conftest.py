@@ -52,6 +52,6 @@ def network(tmp_path_factory):
 
 @pytest.fixture
 def short_drafts(monkeypatch):
-    """Drafted jobs have 10 rounds in place of 100, unless the programs start cold. The tests
-    of test_study.py keep the whole length."""
+    """Drafted jobs have 10 rounds in place of 100, unless the programs start cold. The plain
+    study of test_study.py keeps the whole length."""
     monkeypatch.setenv("TESTS_DRAFTED_ROUNDS", "10")

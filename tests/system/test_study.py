@@ -171,7 +171,10 @@ def sites_arrive(year, is_secure):
     )  # fmt: skip
     config, job = (str(year.folder / name) for name in ("gossipd.toml", "job.toml"))
     drafted = year.folder / "job.toml"  # test_totals.py has the dearer cross-validation
-    drafted.write_text(drafted.read_text().replace('"cross-validation"', '"held-out"'))
+    text = drafted.read_text().replace('"cross-validation"', '"held-out"')
+    if is_secure:  # the others wait while a site is off, so a shorter run does not end too soon
+        text = text.replace("passes = 30", "rounds = 40")
+    drafted.write_text(text)
     year.start("North", "--config", config, "--job", job)
     year.all_wait_for(South="not invited", Lake="not invited", East="not invited")
     year.join("South")
@@ -217,7 +220,8 @@ def test_every_site_says_truly_who_made_each_model(year, is_secure):
     # A column is corrected, and the fifth site is on the roster now. Later runs are shorter.
     job = year.folder / "job.toml"
     text = job.read_text().replace('"East"]', '"East", "West"]')
-    text = text.replace("min_peers = 4", "min_peers = 5").replace("passes = 30", "rounds = 10")
+    text = text.replace("min_peers = 4", "min_peers = 5")
+    text = re.sub("passes = 30|rounds = 40", "rounds = 10", text)
     text = text.replace('evaluation = "held-out"', "")
     job.write_text(re.sub(r'"weight" = .*', '"weight" = {kind = "left out"}', text))
     year.ctl("North", "job", "submit", job)

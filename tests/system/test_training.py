@@ -58,6 +58,7 @@ kind = "shards"
 parts = 5
 [training]
 rounds = 6
+local_steps = 1
 min_peers = 5
 """
 
