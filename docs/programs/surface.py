@@ -276,7 +276,7 @@ def _imports() -> Iterator[str]:
 
 
 def _sources() -> Iterator[str]:
-    pages = [ROOT / "README.md", *(ROOT / "docs").glob("*.md"), *(ROOT / "examples").rglob("*.md")]
+    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md"), *(ROOT / "examples").rglob("*.md")]
     for page in pages:
         text = page.read_text()
         yield from re.findall(r"```python\n(.*?)```", text, re.DOTALL)
