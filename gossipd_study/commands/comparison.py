@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from cli.control.command import Arguments, Commands, present
 from cli.control.models import say_if_unfinished
 from cli.transfers import write_errors
+from daemon.job.life import State
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
 from gossipd_study.commands.own_models import (
     LIMIT_S,
@@ -125,7 +126,8 @@ def _script(target: Target, script: list[str]) -> ModelComparison:
             raise ControlError(REFUSED, f"the script has ended with exit code {exit_code}")
         if (folder / "last.json").exists():
             figures = {"accuracy": train["accuracy_after"], "loss": train["test_loss"]}
-            is_evaluated = train["state"].startswith("finished")  # else the model has moved on
+            # Before the end, the model has moved on since its last evaluation.
+            is_evaluated = train["state"] in (State.FINISHED, State.FINISHED_ALONE)
             about = {
                 "job": json.dumps(call(target, "job.show")["job"]),
                 "round": train["round"] + train["earlier_rounds"],

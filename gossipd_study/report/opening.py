@@ -16,6 +16,7 @@ import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from daemon.job.life import State
 from gossipd_study.answer.effects import effects_sentence
 from gossipd_study.answer.in_short import (
     InShort,
@@ -159,9 +160,9 @@ def _warnings(facts: Facts) -> Iterator[str]:
         return
     planned_rounds = facts.settings["training"]["rounds"]
     state = facts.status.get("state")
-    if facts.last_round < planned_rounds and state != "finished":
+    if facts.last_round < planned_rounds and state != State.FINISHED:
         yield f"This site's model has {facts.last_round} of the {planned_rounds} planned rounds."
-    if state == "finished alone":
+    if state == State.FINISHED_ALONE:
         yield "This site has finished without the others, so their models may differ from its own."
     if facts.is_private:
         yield NOT_COVERED
