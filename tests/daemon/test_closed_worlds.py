@@ -116,8 +116,9 @@ async def sent_by(peer):
     return [row for row in (await peer.call("privacy.sent"))["sent"] if row["what"] != "job"]
 
 
-@pytest.mark.parametrize("seed", seeds(len(FATES)))
+@pytest.mark.parametrize("seed", sorted({*seeds(len(FATES)), 5}))
 async def test_every_recipient_is_named_in_an_approval(peers, small_job, seed):
+    """World 5 has both masked sums and an evaluation."""
     async with peers(certified=True) as start:
         world = ClosedWorld(start, seed)
         draw = world.draw

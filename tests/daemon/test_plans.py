@@ -326,7 +326,7 @@ class PlannedWorld(World):
 
     def __init__(self, start, seed):
         super().__init__(start, seed)
-        gossip = {"topology": "ring"} if seed % 3 == 2 else {}
+        gossip = {"topology": "ring"} if seed % 2 == 1 else {}
         upload_s = {name: self.draw.choice([1.0, UPLOAD_S, 8.0]) for name in "abcde"}
         self.network = Network(upload_s, rounds=90, training={"min_peers": 2}, gossip=gossip)
         self.owners = {owner.name: owner for owner in self.network.owners}

@@ -433,7 +433,7 @@ async def year(study, seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", sorted({*seeds(4), 48, 61}))
+@pytest.mark.parametrize("seed", sorted({*seeds(len(EVENTS)), 48, 61}))
 async def test_no_record_names_a_site_without_steps_or_omits_one_with(peers, tmp_path, seed):
     """Every second world has certificates and a roster. In world 48 a site fetches a model during
     the merge, and in 61 both members of a site take steps."""

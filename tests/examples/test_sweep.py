@@ -2,7 +2,9 @@
 
 import os
 import runpy
+import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -12,6 +14,7 @@ from gossipd.system import shell
 
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "examples" / "sweep"
+LIMIT_S = 300  # for each program that the sweep starts
 
 
 @pytest.mark.long
@@ -20,6 +23,7 @@ def test_optuna_runs_two_trials_and_names_the_better_one(tmp_path, monkeypatch, 
     train = shell.join([sys.executable, str(FOLDER / "train.py"), "1"])
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
     monkeypatch.setattr(sys, "argv", ["sweep.py", "2", "0"])
+    monkeypatch.setattr(subprocess, "run", partial(subprocess.run, timeout=LIMIT_S))
     monkeypatch.chdir(tmp_path)
     with (
         local_peer("ann", tmp_path / "a") as ann,

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from learner.job.reading import job_from_file
+from tests.releases.script_corpus import shortened_copy
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 
@@ -30,7 +31,7 @@ def test_the_scripts_train_together(example, figure, tmp_path):
     text = (EXAMPLES / example / "job.toml").read_text()
     short = tmp_path / "job.toml"
     short.write_text(re.sub(r"(rounds|local_steps|parts|min_peers) = \d+", r"\1 = 2", text))
-    train = f"{sys.executable} {EXAMPLES / example / 'train.py'}"
+    train = f"{sys.executable} {shortened_copy(EXAMPLES, tmp_path) / example / 'train.py'}"
     done = subprocess.run(
         [sys.executable, "-P", "-m", "cli.gossipd", "local", short, "--train", train, "--json"],
         capture_output=True, text=True, timeout=300, check=False,

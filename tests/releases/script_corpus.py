@@ -82,6 +82,7 @@ PRIVATE = {"privacy": {"mechanism": "records"}}
 SHORTER = {
     "language_model/sources.py": ("EXCERPTS = 64", "EXCERPTS = 1"),
     "language_model/train.py": ('write(b"def ", 300)', 'write(b"def ", 3)'),
+    "segmentation/train.py": ("pictures(microscope, 50,", "pictures(microscope, 2,"),
 }
 
 # By name: the text after START, and the settings of the job.
@@ -193,6 +194,17 @@ def script_of_manual(commit):
     return re.search(r"# train\.py\n.*?(?=```)", page, re.S)[0]
 
 
+def shortened_copy(examples, folder):
+    """Copy a folder of examples into `folder`, with the edits of SHORTER. Returns the copy."""
+    ignored = shutil.ignore_patterns("__pycache__", "node_modules")
+    copy = shutil.copytree(examples, folder / "examples", ignore=ignored)
+    for name, (long, short) in SHORTER.items():
+        text = (copy / name).read_text()
+        assert long in text
+        (copy / name).write_text(text.replace(long, short))
+    return copy
+
+
 def write(folder):
     """The cases for the probe, by name; their files are written into `folder` if needed."""
     texts = {name: (START + textwrap.dedent(text), job) for name, (text, job) in WRITTEN.items()}
@@ -204,15 +216,7 @@ def write(folder):
         file.write_text(text)
         cases[name] = {"file": str(file), "job": job}
     # The last release has these examples of the one before it unchanged.
-    examples = shutil.copytree(
-        source_of(RELEASES[-1]) / "examples",
-        folder / "released",
-        ignore=shutil.ignore_patterns("__pycache__"),
-    )
-    for name, (long, short) in SHORTER.items():
-        text = (examples / name).read_text()
-        assert long in text
-        (examples / name).write_text(text.replace(long, short))
+    examples = shortened_copy(source_of(RELEASES[-1]) / "examples", folder)
     for file in [*sorted(examples.glob("*/train.py")), *sorted(examples.glob("scripts/*.py"))]:
         text = file.read_text()
         # A config needs a daemon, which the probe lacks.

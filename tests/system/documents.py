@@ -218,8 +218,8 @@ class Reader:
             step = step.replace(example, ours)
         if step.startswith("make demo") and forks.SETTINGS in os.environ:
             commands = self._run(["make", "--dry-run", "demo"])
-            assert ".venv/bin/gossipd demo" in commands  # which .ci/without-study runs
-            return commands
+            assert ".venv/bin/gossipd demo" in commands
+            step = "gossipd demo --rounds 60"  # shorter, and as a fork
         step = _WORDS.sub(lambda word: self._look_up(word[1]), step)
         if step.startswith("gossipd relay"):
             return self._start_relay(step)
