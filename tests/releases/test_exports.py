@@ -4,7 +4,6 @@
 import functools
 import json
 import subprocess
-import sys
 from pathlib import Path
 
 import numpy
@@ -13,6 +12,7 @@ import torch
 from PIL import Image
 
 import gossipd
+from gossipd.launch import module_command
 from gossipd_study.results.prediction import answered
 from tests.releases.programs import COMMITS, TODAY, is_refused, observe, unexplained
 
@@ -176,8 +176,7 @@ def test_predict_gives_its_outputs(seen, folder, monkeypatch, commit, with_job):
 
 def test_the_command_asks_for_the_job_where_the_weights_do_not_tell(seen, folder):
     then = expected(seen, "10f101a", ["table"])
-    gossipctl = Path(sys.executable).with_name("gossipctl")
-    command = [gossipctl, "--json", "predict", "table 10f101a", "table.csv"]
+    command = [*module_command("cli.gossipctl"), "--json", "predict", "table 10f101a", "table.csv"]
     refused = subprocess.run(command, cwd=folder, capture_output=True, text=True)
     assert refused.returncode == 1
     assert "--trained-by job.toml" in refused.stdout + refused.stderr
